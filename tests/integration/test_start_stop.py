@@ -151,12 +151,11 @@ def test_a_signal_ends_a_node_that_still_opens_its_data(idle_cluster, opened, fi
 
 def test_clients_do_not_use_up_the_files_that_a_node_needs(idle_cluster) -> None:
     """A snapshot, or a new segment of the log, for which none is left ends the node."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (200, hard))
-    try:
-        start(idle_cluster)
-    finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    limited = ["sh", "-c", 'ulimit -S -n 200 && exec "$@"', "sh"]  # this process may have more open
+    where = ["--dir", idle_cluster.directory, "--base-port", str(idle_cluster.nodes[0].client_port)]
+    command = [sys.executable, "-m", "kvraft", "cluster", "start", *where]
+    subprocess.run([*limited, *command], check=True, capture_output=True, timeout=120.0)
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = {resource.prlimit(node.pid(), resource.RLIMIT_NOFILE) for node in idle_cluster.nodes}
     assert allowed == {(min(hard, 1 << 16), hard)}
 
