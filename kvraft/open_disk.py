@@ -26,7 +26,6 @@ from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
-from kvraft.storage.cluster_name import read_name, save_name
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk
 from kvraft.storage.errors import (
@@ -125,15 +124,9 @@ class OpenDisk:
         """Save what this disk may do, before it does that."""
         self.directory.facts.save(standing)
 
-    @property
-    def cluster_name(self) -> str:
-        """The name that the members of its cluster have agreed on; empty: none yet."""
-        return read_name(self.disk, self.directory.path)
-
     def save_name(self, name: str) -> None:
-        """Save that name, if it is new."""
-        if name != self.cluster_name:
-            save_name(self.disk, self.directory.path, name)
+        """Save the name that the members of its cluster have agreed on."""
+        self.directory.save_name(name)
 
     @property
     def committed(self) -> Committed | None:
@@ -171,7 +164,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
     )
     with _closed_on_failure(directory):
         refuse_stopped(directory)
-        check_name(disk, path, config.cluster)
+        check_name(directory, config.cluster)
         check_members(disk, directory, config.peers)
         if config.rejoin:
             prepare_rejoin(disk, directory)
@@ -233,9 +226,9 @@ def resume(path: str) -> str:
         return standing.stopped
 
 
-def check_name(disk: Disk, path: str, cluster: str) -> None:
+def check_name(directory: DataDirectory, cluster: str) -> None:
     """Refuse another name in --cluster than the cluster has: the data is probably a copy."""
-    name = read_name(disk, path)
+    path, name = directory.path, directory.cluster_name
     if name and cluster not in ("", name):
         raise WrongDirectory(
             f"{path} has data of the cluster {name}, which keeps its name, and --cluster says "

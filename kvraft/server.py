@@ -257,7 +257,7 @@ class Server:
             version=version("kvraft"),
             limits=limits_within(allowed),
             request_limits=self._limits,
-            cluster_name=config.cluster or disk.cluster_name,
+            cluster_name=config.cluster or disk.directory.cluster_name,
         )
         self._replica.majority_at -= max(disk.idle_s(), 0.0)
         self._housekeeping = Housekeeping(self._replica, driver, allowed)
@@ -279,7 +279,7 @@ class Server:
             rejoining=on_disk.rejoining,
             command_version=NEWEST_VERSION,
             endpoint=config.advertise,
-            cluster_name=config.cluster or disk.cluster_name,
+            cluster_name=config.cluster or disk.directory.cluster_name,
             standing=disk.directory.facts.standing,
             committed=disk.committed,
             term_starts=disk.term_starts,
@@ -291,7 +291,7 @@ class Server:
             identity=identity,
             directory=disk,
             log=disk.wal,
-            disk=NodeDisk(disk.wal, disk.snapshots, disk.directory.facts, self._writer),
+            disk=NodeDisk(disk.wal, disk.snapshots, disk.directory, self._writer),
             doors=self._driver,
             application=self._replica,
             timing=self._timing,

@@ -27,6 +27,7 @@ from kvraft.consensus.port import (
 )
 from kvraft.consensus.reads import Reads
 from kvraft.consensus.renewal import Renewal
+from kvraft.consensus.repair import Repair
 from kvraft.consensus.replication import AppendReceiver, CommitNotices, Proposals, Replication
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
@@ -421,7 +422,7 @@ class RaftEngine:
         term = shared.journal.term_at(index)
         assert term is not None, "the log begins behind what is applied"
         sink = shared.disk.create(index, term)
-        return index, OwnSnapshot(shared, self._receiver, self._sender.repair, index, sink)
+        return index, OwnSnapshot(shared, self._receiver, index, sink)
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; return False if the link did not take it."""
@@ -453,6 +454,7 @@ class RaftEngine:
                 ),
                 *(f"{peer} refuses {shared.name}: {reason}" for peer, reason in refusals),
                 *self._handshake.outdated(),
+                *self._repair.problems(),
             ),
         )
 
@@ -624,8 +626,11 @@ class RaftEngine:
         self._follower_contact = FollowerContact(shared, self._links, self._membership)
         self._elections = Elections(shared, self._links, self._membership)
         self._append_receiver = AppendReceiver(shared, self._links, self._membership)
-        self._receiver = SnapshotReceiver(shared, self._links, self._membership, self._handshake)
-        self._sender = SnapshotSender(shared, self._links, self._snapshot_installed)
+        self._repair = Repair(shared)
+        self._receiver = SnapshotReceiver(
+            shared, self._links, self._membership, self._handshake, self._repair
+        )
+        self._sender = SnapshotSender(shared, self._links, self._repair, self._snapshot_installed)
         self._replication = Replication(
             shared, self._links, self._membership, self._handshake, self._sender
         )
@@ -731,6 +736,8 @@ class RaftEngine:
     # -- in each turn
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
+        if now >= self._repair.poll_at:
+            self._repair.poll(now)
         if self._membership.committed_history.keep(now):
             for peer in self._shared.peers:
                 self._compare_history(peer)

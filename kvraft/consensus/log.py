@@ -15,9 +15,10 @@ from zlib import crc32
 
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.consensus.settings import Flow
+from kvraft.storage.directory import DataDirectory
+from kvraft.storage.scrub import Damage, Progress, Scrubber
 from kvraft.storage.snapshot_file import SnapshotFile
 from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
-from kvraft.storage.standing import StandingFiles
 from kvraft.storage.wal import WriteAheadLog
 
 # -- SyncObj's form of a log command
@@ -330,6 +331,8 @@ _STEPS: Final = 16
 """The age of commands is measured in so many steps."""
 _AT_ONCE: Final = 1_000
 """Most commands dropped from memory at once, which takes half a millisecond."""
+_WRITTEN_AGAIN: Final = 10_000
+"""Most entries that are copied from a damaged part of the log, which takes 10 ms."""
 
 
 class Log(Protocol):
@@ -352,8 +355,8 @@ class Log(Protocol):
         """Return a durable record, and some of those behind it; StorageError if it cannot."""
         ...
 
-    def begin_segment(self) -> None:
-        """Let the next record begin a segment."""
+    def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
+        """Begin a segment, with records that are durable together; return its first sequence."""
         ...
 
 
@@ -600,7 +603,8 @@ class Journal:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
             self._recent = len(self._sizes)
-        return self._sequences[0]
+        # Until the records of `detach` are durable, the old ones count.
+        return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
     def _back_from(self, at: int, size: int) -> int:
         """Return the list position of the last entry before `size` bytes of commands."""
@@ -615,7 +619,8 @@ class Journal:
     def _forget_commands(self) -> None:
         """Drop some old commands from memory that are applied, and on disk."""
         entries = self.entries
-        end = min(self._old_index, self.applied(), self.durable_index) + 1 - entries[0].log_index
+        written = bisect_right(self._sequences, self.durable_sequence)
+        end = min(min(self._old_index, self.applied()) + 1 - entries[0].log_index, written)
         for at in range(self._recent, min(end, self._recent + _AT_ONCE)):
             command, index, term = entries[at]
             self._sizes.append(len(command))
@@ -631,10 +636,33 @@ class Journal:
         at = entries[0].log_index - self.entries[0].log_index
         return entries if at >= self._recent else list(self.whole(at, at + len(entries)))
 
-    def begin_segment(self) -> int:
-        """Let the next entry be in another segment than those before; return its index."""
-        self._log.begin_segment()
-        return self.last_index + 1
+    def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
+        """Begin a segment; return its first sequence."""
+        first = self._log.begin_segment(records)
+        self.sequence = self._log.sequence
+        return first
+
+    def detach(self, index: int, sequence: int) -> bool:
+        """Trim the log to a snapshot at `index`, so that it needs no record below `sequence`.
+
+        Later entries that have such records are written again. False, and nothing is changed, if
+        they are too many or not in memory: that needs a newer snapshot.
+        """
+        at = index - self.first_index
+        if self._sequences[at] >= sequence:
+            self.trim(index, 0)
+            return True
+        tail = self.entries[at + 1 :]
+        if len(tail) > _WRITTEN_AGAIN or not all(entry.command for entry in tail):
+            return False
+        self.trim(index, 0)
+        term = self.entries[0].term
+        records = [(RESET, VERSION, pack_reset(index, term))]
+        records += [(ADD, VERSION, pack_add(entry)) for entry in tail]
+        self.begin_segment(records)
+        self.entries[0] = Entry(NO_OP, index, term)
+        self._sequences = [*range(self.sequence - len(tail), self.sequence + 1)]
+        return True
 
     def whole(self, at: int, stop: int) -> Iterator[Entry]:
         """Yield the entries of a slice with their commands, wherever those are."""
@@ -727,11 +755,12 @@ class NodeDisk:
     """The node's disk, apart from the log's buffer; only `kick` may block, on a fast disk."""
 
     def __init__(
-        self, wal: WriteAheadLog, store: SnapshotStore, standing: StandingFiles, writer: Writer
+        self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer
     ) -> None:
         self._wal = wal
         self._store = store
-        self._standing = standing
+        self._standing = directory.facts
+        self._scrubber = Scrubber(directory, wal, store)
         self._writer = writer
 
     @property
@@ -761,6 +790,10 @@ class NodeDisk:
     def drop_before(self, sequence: int) -> None:
         """Delete log segments below this sequence."""
         self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
+
+    def scrub(self, done: Callable[[Damage | Progress], None], *, anew: bool) -> None:
+        """Check the next piece of the node's files, or `anew` the first."""
+        self._writer.submit(lambda: self._scrubber.step(anew=anew), done)
 
     def keep_committed(self, committed: Committed) -> None:
         """Record an entry that is committed and durable."""

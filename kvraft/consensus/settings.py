@@ -77,6 +77,12 @@ class Timing:
     as it writes nothing."""
     close_ms: int = 250
     """Longest time in which a stopping node sends what is queued."""
+    scrub_step_ms: int = 100
+    """Pause between two reads of 64 KiB that check the node's files: a GiB takes half an hour."""
+    scrub_pause_ms: int = 10_000
+    """Pause before each pass over all files."""
+    repair_pause_ms: int = 30_000
+    """Pause before a file is replaced whose predecessor was damaged too: the disk may be broken."""
     event_repeat_ms: int = 10_000
     """Shortest pause between log lines about the same problem of a link."""
 

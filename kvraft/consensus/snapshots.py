@@ -3,82 +3,16 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
-from math import inf
-from typing import Final, Protocol
+from typing import Protocol
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership import Handshake, Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
 from kvraft.consensus.port import Loading, SnapshotSink
+from kvraft.consensus.repair import Repair
 from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
 from kvraft.storage.snapshot_file import SnapshotFile
-
-# -- Damage on the disk of a running node
-#
-# What cannot be read for a follower is in this node's state as well. So the node goes on, and takes
-# a new snapshot, which replaces a damaged one, and the log up to its end. A segment can go once the
-# snapshot covers it whole, so a new one begins with the next entry.
-
-
-GOES_ON: Final = "this node goes on, and replaces the file by a new snapshot of its state"
-PAUSE_S: Final = 30.0
-"""Pause before another new snapshot if the last one cannot be read either: the disk may be broken.
-"""
-
-
-class Repair:
-    """Replaces what is damaged on this node's disk by new snapshots of its state."""
-
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
-        self._asked = False  # for a snapshot that is not done yet
-        self._pause_until = -inf
-        self.snapshot: SnapshotFile | None = None
-        """A snapshot that is damaged; it must be replaced while it is the newest."""
-        self.log_below = 0
-        """The log is damaged somewhere below this entry, which begins a segment; 0: it is not."""
-
-    def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
-        """Note that a snapshot cannot be read."""
-        if self.snapshot is not snapshot:
-            if self.snapshot is not None:
-                self._pause_until = self._shared.doors.now() + PAUSE_S
-            self.snapshot = snapshot
-            self._warn(error)
-
-    def log_damaged(self, error: StorageError) -> None:
-        """Note that old entries cannot be read."""
-        if not self.log_below:
-            self.log_below = self._shared.journal.begin_segment()
-            self._warn(error)
-
-    def _warn(self, error: StorageError) -> None:
-        self._shared.doors.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
-
-    def poll(self) -> None:
-        """Take a snapshot that covers the damaged part of the log, once that can go."""
-        if self.log_below and self._shared.syncobj.applied >= self.log_below:
-            self.take_snapshot()
-
-    def take_snapshot(self) -> None:
-        """Take a snapshot, unless one is on its way or it is too early."""
-        if not self._asked and self._shared.doors.now() >= self._pause_until:
-            self._asked = True
-            self._shared.application.take_snapshot(inf, self._done)
-
-    def _done(self, _: object) -> None:
-        self._asked = False
-
-    def trim(self, index: int) -> int:
-        """Drop the log that the new snapshot at `index` covers; return from where it is needed."""
-        shared = self._shared
-        needed = shared.journal.trim(index, 0 if self.log_below else shared.flow.log_tail_bytes)
-        if self.log_below and shared.journal.first_index >= self.log_below:
-            self.log_below = 0
-            shared.doors.event("the damaged part of the log is replaced")
-        return needed
-
 
 # -- Leader: sending
 #
@@ -105,10 +39,10 @@ class Installed(Protocol):
 class SnapshotSender:
     """Sends snapshots, at most one at a time to each follower."""
 
-    def __init__(self, shared: Shared, links: Links, installed: Installed) -> None:
+    def __init__(self, shared: Shared, links: Links, repair: Repair, installed: Installed) -> None:
         self._shared = shared
         self._links = links
-        self.repair = Repair(shared)
+        self._repair = repair
         self._installed = installed
         self._to: dict[str, _Outgoing] = {}
         self._waiting: dict[str, int] = {}
@@ -118,9 +52,9 @@ class SnapshotSender:
         """Send the newest snapshot, or a new one if that ends before `least`, or is damaged."""
         self.stop(peer)
         current = self._shared.disk.current
-        if current is None or current.index < least or current is self.repair.snapshot:
+        if current is None or current.index < least or current is self._repair.snapshot:
             self._waiting[peer] = least
-            self.repair.take_snapshot()
+            self._repair.take_snapshot()
             return
         snapshot = self._shared.disk.pin()
         assert snapshot is not None, "there is a newest one"
@@ -132,7 +66,7 @@ class SnapshotSender:
 
     def replace_entries(self, peer: str, last: int, error: StorageError) -> None:
         """Send a snapshot in place of entries up to `last`, which the log's damage may concern."""
-        self.repair.log_damaged(error)
+        self._repair.log_damaged(error)
         self.start(peer, last)
 
     def stop(self, peer: str) -> None:
@@ -157,7 +91,7 @@ class SnapshotSender:
             try:
                 data = out.snapshot.read(out.sent, flow.snapshot_chunk_bytes)
             except StorageError as error:
-                self.repair.snapshot_damaged(out.snapshot, error)
+                self._repair.snapshot_damaged(out.snapshot, error)
                 self.start(peer, out.snapshot.index)
                 return
             if not self._send(peer, out, data):
@@ -206,7 +140,6 @@ class SnapshotSender:
 
     def poll(self, now: float) -> None:
         """Send a window again whose answer is overdue, and new snapshots that are done."""
-        self.repair.poll()
         for peer, least in list(self._waiting.items()):
             self.start(peer, least)
         if not self._to or not self._shared.switches.ask_again:
@@ -252,9 +185,15 @@ class SnapshotReceiver:
     """Receives and installs snapshots, one at a time."""
 
     def __init__(
-        self, shared: Shared, links: Links, membership: Membership, handshake: Handshake
+        self,
+        shared: Shared,
+        links: Links,
+        membership: Membership,
+        handshake: Handshake,
+        repair: Repair,
     ) -> None:
         self._shared = shared
+        self._repair = repair
         self._links = links
         self._membership = membership
         self._handshake = handshake
@@ -333,10 +272,22 @@ class SnapshotReceiver:
                 incoming.sink.commit(lambda: self._durable(incoming))
             return False
         assert incoming.loading is not None
-        if not incoming.loading.step():
-            return True
-        self._adopt(incoming, incoming.loading)
+        try:
+            if not incoming.loading.step():
+                return True
+        except StorageError as error:
+            self._unreadable(error)
+        else:
+            self._adopt(incoming, incoming.loading)
         return False
+
+    def _unreadable(self, error: StorageError) -> None:
+        """Give up the snapshot that is being loaded; the sender's next question begins it again."""
+        current = self._shared.disk.current
+        assert current is not None
+        self._repair.snapshot_damaged(current, error)
+        self.incoming = None
+        self.tell_waiting()
 
     def _begin(self, peer: str, message: SnapshotChunk) -> _Incoming:
         if self.incoming is not None:
@@ -432,7 +383,6 @@ class OwnSnapshot:
 
     shared: Shared
     receiver: SnapshotReceiver
-    repair: Repair
     index: int
     sink: SnapshotSink
 
@@ -464,7 +414,7 @@ class OwnSnapshot:
         self.receiver.disk_busy = False
         shared = self.shared
         shared.counters["snapshots_taken"] += 1
-        needed = self.repair.trim(self.index)
+        needed = shared.journal.trim(self.index, shared.flow.log_tail_bytes)
         shared.disk.keep_term_starts(shared.journal.older_starts)
         shared.disk.drop_before(needed)
         done()

@@ -6,8 +6,9 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 
 from kvraft.storage.disk import TEMPORARY, Closeable, Disk
-from kvraft.storage.errors import DamagedFile, DiskFull, StorageError, WrongDirectory
+from kvraft.storage.errors import DamagedFile, DiskFailed, DiskFull, StorageError, WrongDirectory
 from kvraft.storage.record import read_file, replace_file
+from kvraft.storage.small_file import SmallFile
 from kvraft.storage.standing import StandingFiles
 
 BALLAST_BYTES = 16 << 20
@@ -15,6 +16,9 @@ BALLAST_BYTES = 16 << 20
 
 _IDENTITY = "identity"
 _IDENTITY_KIND = 0x49
+_CLUSTER = "cluster"
+"""A file of its own: version 0.2 ignores it, but would call a new field in another file damage."""
+_CLUSTER_KIND = 0x4E
 _LOCK = "LOCK"
 _BALLAST = "ballast"
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
@@ -36,16 +40,17 @@ class Identity:
 class DataDirectory:
     """An open, locked data directory."""
 
-    def __init__(
-        self, disk: Disk, path: str, lock: Closeable, identity: Identity, facts: StandingFiles
-    ) -> None:
+    def __init__(self, disk: Disk, path: str, lock: Closeable, identity: Identity) -> None:
         """Use `open`."""
         self._disk = disk
         self._lock = lock
         self.path = path
         self.identity = identity
-        self.facts = facts
+        self._identity = SmallFile(disk, path, _IDENTITY, _IDENTITY_KIND)
+        self.facts = StandingFiles(disk, path, identity.disk_id)
         """What it must not forget besides."""
+        self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
+        self.small_files = (self._identity, self._cluster, *self.facts.files)
         self.wal_path = f"{path}/wal"
         self.snapshot_path = f"{path}/snapshots"
         self.ballast_path = f"{path}/{_BALLAST}"
@@ -63,16 +68,31 @@ class DataDirectory:
         lock = disk.lock(f"{path}/{_LOCK}")
         try:
             identity = _opened(disk, path, node_name, rejoin=rejoin, new_disk_id=new_disk_id)
-            facts = StandingFiles(disk, path, identity.disk_id)
+            return cls(disk, path, lock, identity)
         except BaseException:
             lock.close()
             raise
-        return cls(disk, path, lock, identity, facts)
 
     def save_identity(self, identity: Identity) -> None:
         """Replace the identity, atomically and durably (blocking)."""
-        _save(self._disk, self.path, identity)
+        self._identity.replace(_encoded(identity))
         self.identity = identity
+
+    @property
+    def cluster_name(self) -> str:
+        """The name that the members of its cluster have agreed on; empty: none yet."""
+        return (self._cluster.payload or b"").decode()
+
+    def save_name(self, name: str) -> None:
+        """Save that name if it is new, atomically and durably (blocking)."""
+        if name != self.cluster_name:
+            self._cluster.replace(name.encode())
+
+    def require_in_place(self) -> None:
+        """Raise WrongDirectory if the path leads to no data any more, or to other data."""
+        with suppress(DamagedFile, DiskFailed):  # there, but unreadable
+            if identity_of(self._disk, self.path).disk_id != self.identity.disk_id:
+                raise WrongDirectory(f"{self.path}: other data was put there while the node ran")
 
     def ensure_ballast(self, size: int = BALLAST_BYTES) -> bool:
         """Allocate the reserve if it is not there; False if there is no space for it.
@@ -148,7 +168,7 @@ def _created(
     identity = Identity(
         node_name=node_name, cluster_id=0, disk_id=new_disk_id, rejoining=rejoin, origin=0
     )
-    _save(disk, path, identity)
+    replace_file(disk, path, _IDENTITY, kind=_IDENTITY_KIND, payload=_encoded(identity))
     return identity
 
 
@@ -164,9 +184,8 @@ def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None
             raise WrongDirectory(f"{path}: the data of {owner} is in {other}; check --data-dir")
 
 
-def _save(disk: Disk, path: str, identity: Identity) -> None:
-    text = json.dumps(asdict(identity), sort_keys=True, indent=1) + "\n"
-    replace_file(disk, path, _IDENTITY, kind=_IDENTITY_KIND, payload=text.encode())
+def _encoded(identity: Identity) -> bytes:
+    return (json.dumps(asdict(identity), sort_keys=True, indent=1) + "\n").encode()
 
 
 def _read(disk: Disk, path: str) -> Identity:

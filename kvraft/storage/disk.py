@@ -5,6 +5,7 @@ The simulator has a twin of this door, so nothing else in the package may touch 
 
 import errno
 import fcntl
+import mmap
 import os
 import time
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError
+from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 
 TEMPORARY = ".tmp"
 """Suffix of a file that is being written or removed: what a crash leaves of it means nothing, and
@@ -22,7 +23,10 @@ SHRINK_BYTES = 16 << 20
 files for 60 to 80 ms on ext4, in steps for about 10 (measured)."""
 SHRINK_PAUSE_S = 0.005
 """Between two steps, for the fsyncs that wait."""
+_DIRECT_BYTES = 4 << 10
+"""A multiple of the logical block size of all usual devices."""
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+_DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
 """What file systems answer that have no fsync, or none for directories."""
 CANNOT_SYNC_DIRECTORIES = (
@@ -52,7 +56,17 @@ class File(Closeable, Protocol):
         """Make everything written durable (fdatasync); never to be tried again after an error."""
 
 
-class Disk(Protocol):
+class Reader(Protocol):
+    """The part of a disk that reads a file."""
+
+    def size(self, path: str) -> int:
+        """Size of a file in bytes."""
+
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
+        """Bytes from `offset`; the rest if `size` is -1; fewer than `size` only at the end."""
+
+
+class Disk(Reader, Protocol):
     """File system operations; every failure is a `StorageError`. Paths use `/`."""
 
     def makedirs(self, path: str) -> None:
@@ -64,11 +78,8 @@ class Disk(Protocol):
     def exists(self, path: str) -> bool:
         """Whether a file or directory is there."""
 
-    def size(self, path: str) -> int:
-        """Size of a file in bytes."""
-
-    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        """Bytes from `offset`; the rest if `size` is -1; fewer than `size` only at the end."""
+    def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """Like `read`, but from the device, where the file system can pass its cache by."""
 
     def create(self, path: str) -> File:
         """A new empty file; it must not exist. Durable only after `sync` and `sync_dir`."""
@@ -153,7 +164,7 @@ class OsDisk:
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
         """See `Disk`."""
-        with _explained("read", path), Path(path).open("rb", buffering=0) as file:
+        with _reading(path, offset), Path(path).open("rb", buffering=0) as file:
             file.seek(offset)
             wanted = os.fstat(file.fileno()).st_size - offset if size < 0 else size
             pieces: list[bytes] = []
@@ -161,6 +172,16 @@ class OsDisk:
                 pieces.append(piece)
                 wanted -= len(piece)
             return b"".join(pieces)
+
+    def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """See `Disk`."""
+        with _reading(path, offset):
+            try:
+                return _read_direct(path, offset, size)
+            except OSError as error:
+                if error.errno != errno.EINVAL:  # which says that there is no O_DIRECT here
+                    raise
+        return self.read(path, offset, size)
 
     def create(self, path: str) -> "OsFile":
         """See `Disk`."""
@@ -291,6 +312,19 @@ class OsFile:
             os.close(fd)
 
 
+def _read_direct(path: str, offset: int, size: int) -> bytes:
+    """Read with O_DIRECT, which takes whole blocks into memory that is aligned like them."""
+    skipped = offset % _DIRECT_BYTES
+    blocks = -(-(skipped + size) // _DIRECT_BYTES)
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | getattr(os, "O_DIRECT", 0))
+    try:
+        with mmap.mmap(-1, blocks * _DIRECT_BYTES) as memory:
+            got = os.preadv(fd, [memory], offset - skipped)
+            return memory[skipped : min(got, skipped + size)]
+    finally:
+        os.close(fd)
+
+
 def _syncs_nothing(error: BaseException | None) -> bool:
     """Whether an fsync failed because the file system has none: squashfs, or a read-only one."""
     return isinstance(error, OSError) and error.errno in (*_NO_FSYNC, errno.EROFS)
@@ -312,6 +346,18 @@ def _explained(operation: str, path: str) -> Iterator[None]:
         yield
     except OSError as error:
         raise _storage_error(error, operation, path) from error
+
+
+@contextmanager
+def _reading(path: str, offset: int) -> Iterator[None]:
+    """Like `_explained`, but an error of the medium is damage."""
+    with _explained("read", path):
+        try:
+            yield
+        except OSError as error:
+            if error.errno in _DAMAGE:
+                raise UnreadableFile(path, offset, error.strerror or str(error)) from error
+            raise
 
 
 def _storage_error(error: OSError, operation: str, path: str) -> StorageError:

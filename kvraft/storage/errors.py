@@ -1,6 +1,6 @@
 """What storage can fail with. It stops the node: none of it may be retried or ignored.
 
-Only what a running node reads again for others it can replace, as its state has all of that.
+Only what a running node fails to read again it can replace, as its memory has all of that.
 """
 # ruff: noqa: N818 - the names say what was found ("a damaged log"), as operators read them
 
@@ -8,6 +8,7 @@ REJOIN_ADVICE = (
     "stop this node, keep the directory for inspection, and start the node on an empty directory "
     "with --rejoin"
 )
+NEWER_ADVICE = "start the version of kvraft that wrote it"
 
 
 class StorageError(Exception):
@@ -43,6 +44,13 @@ class DamagedLog(DamagedFile):
 
 class DamagedSnapshot(DamagedFile):
     """A snapshot or backup file (or CURRENT) that fails its checksums."""
+
+
+class UnreadableFile(DamagedFile):
+    """The device cannot read a file, or the file system finds its own checksum wrong."""
+
+    def __init__(self, file: str, offset: int, reason: str) -> None:
+        super().__init__(file, offset, f"it cannot be read from there on ({reason})")
 
 
 class WrongDirectory(StorageError):

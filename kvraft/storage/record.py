@@ -11,7 +11,7 @@ import zlib
 from typing import NamedTuple
 
 from kvraft.storage.disk import TEMPORARY, Disk
-from kvraft.storage.errors import DamagedFile
+from kvraft.storage.errors import NEWER_ADVICE, DamagedFile
 
 _FRAME = struct.Struct(">IIQQBB")
 _CHECKED = struct.Struct(">IQQBB")  # the same without the checksum
@@ -58,6 +58,12 @@ def claimed(data: memoryview, offset: int) -> tuple[int, int]:
     return sequence, durable
 
 
+def claimed_bytes(data: memoryview) -> int:
+    """Size of what may be a frame at the beginning, unchecked; at most that of the largest."""
+    length: int = _FRAME.unpack_from(data)[0]
+    return min(_UNCOUNTED + length, FRAME_BYTES + MAX_RECORD_BYTES)
+
+
 def decode(data: memoryview, offset: int, salt: int) -> Frame | None:
     """The frame at `offset`, or None if no whole, undamaged frame starts there."""
     if offset + FRAME_BYTES > len(data):
@@ -76,6 +82,11 @@ def decode(data: memoryview, offset: int, salt: int) -> Frame | None:
 # -- Files of one frame, replaced as a whole: CURRENT, the identity and the standing
 
 
+def framed(kind: int, payload: bytes) -> bytes:
+    """The content of such a file."""
+    return encode(Record(0, kind, 1, payload), durable=0, salt=0)
+
+
 def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
     """Write a framed file and put it in the place of `name`, durably (blocking).
 
@@ -83,7 +94,7 @@ def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: b
     empty or torn file. The last fsync is what makes the replacement survive.
     """
     path = f"{directory}/{name}"
-    write_new(disk, path + TEMPORARY, encode(Record(0, kind, 1, payload), durable=0, salt=0))
+    write_new(disk, path + TEMPORARY, framed(kind, payload))
     disk.rename(path + TEMPORARY, path)
     disk.sync_dir(directory)
 
@@ -111,6 +122,6 @@ def read_file(disk: Disk, path: str, *, kind: int) -> bytes:
             path,
             0,
             f"it is of version {frame.version}, this version reads 1",
-            "start the version of kvraft that wrote it",
+            NEWER_ADVICE,
         )
     return data[frame.start : frame.end]

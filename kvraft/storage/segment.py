@@ -9,7 +9,7 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from kvraft.storage.errors import DamagedLog
+from kvraft.storage.errors import NEWER_ADVICE, DamagedLog
 from kvraft.storage.record import Record, decode
 
 SEGMENT = 255
@@ -83,7 +83,7 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
             path,
             0,
             f"it is of format {frame.version}, this version reads {FORMAT}",
-            "start the version of kvraft that wrote it",
+            NEWER_ADVICE,
         )
     segment.preamble, owner = _SEGMENT_PAYLOAD.unpack_from(data, frame.start)
     if owner != disk_id:

@@ -11,10 +11,11 @@ The digest is over version, index, term, meta and state, and so the same on ever
 import hashlib
 import struct
 import zlib
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kvraft.storage.disk import Disk
+from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
 BLOCK_BYTES = 64 << 10
@@ -34,7 +35,7 @@ _FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
 class SnapshotFile:
     """A finished snapshot on disk. It stays readable while it is current or pinned."""
 
-    disk: Disk = field(repr=False, compare=False)
+    disk: Reader = field(repr=False, compare=False)
     path: str
     index: int
     term: int
@@ -132,7 +133,7 @@ class SnapshotEncoder:
         footer = _checksummed(_FOOTER.pack(0, self._state_bytes, self.digest))
         return b"".join((*last, footer))
 
-    def described(self, disk: Disk, path: str) -> SnapshotFile:
+    def described(self, disk: Reader, path: str) -> SnapshotFile:
         """The finished file at `path`."""
         return SnapshotFile(
             disk, path, self._index, self._term, self._meta, self._state_bytes, self.digest
@@ -144,18 +145,24 @@ class SnapshotEncoder:
         return head, block
 
 
-def verify_backup(disk: Disk, path: str) -> SnapshotFile:
+def verify_backup(disk: Reader, path: str) -> SnapshotFile:
     """Read a snapshot or backup file whole; raises DamagedSnapshot naming the bad offset."""
+    return deque(verifying(disk, path), maxlen=1)[0]
+
+
+def verifying(disk: Reader, path: str) -> Iterator[SnapshotFile]:
+    """Verify a file in steps: yield its description after its ends, and after each block."""
     found = _described(disk, path)
+    yield found
     digest = _hash_of(found.index, found.term, found.meta)
     for block in found.blocks():
         digest.update(block)
+        yield found
     if digest.digest() != found.digest:
         raise DamagedSnapshot(path, 0, "its content does not have the digest of its footer")
-    return found
 
 
-def _described(disk: Disk, path: str) -> SnapshotFile:
+def _described(disk: Reader, path: str) -> SnapshotFile:
     size = disk.size(path)
     head = disk.read(path, 0, _HEADER.size + META_BYTES + _CHECKSUM.size)
     index, term, meta = _read_header(path, head)

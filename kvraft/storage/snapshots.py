@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DamagedSnapshot
-from kvraft.storage.record import read_file, replace_file
+from kvraft.storage.small_file import SmallFile
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile, verify_backup
 
 _CURRENT = "CURRENT"
@@ -72,6 +72,8 @@ class SnapshotStore:
         self.disk = disk
         self.directory = directory
         self.current: SnapshotFile | None = None
+        self.pointer = SmallFile(disk, directory, _CURRENT, _CURRENT_KIND)
+        """The file CURRENT."""
         self._started = 0
         self._pins: dict[str, int] = {}
         self._lock = threading.Lock()  # of current and pins: the loop reads, a thread commits
@@ -79,8 +81,8 @@ class SnapshotStore:
     @classmethod
     def open(cls, disk: Disk, directory: str) -> "SnapshotStore":
         """Create or open; reads the current snapshot whole, and raises DamagedFile."""
-        store = cls(disk, directory)
         disk.makedirs(directory)
+        store = cls(disk, directory)
         names = disk.listdir(directory)
         if _CURRENT in names:
             store.current = store._read_current(names)
@@ -117,7 +119,7 @@ class SnapshotStore:
         self.disk.rename(written, path)
         self.disk.sync_dir(self.directory)
         text = json.dumps({"file": encoder.name, "digest": encoder.digest.hex()}) + "\n"
-        replace_file(self.disk, self.directory, _CURRENT, kind=_CURRENT_KIND, payload=text.encode())
+        self.pointer.replace(text.encode())
         snapshot = encoder.described(self.disk, path)
         with self._lock:
             self.current = snapshot
@@ -128,8 +130,8 @@ class SnapshotStore:
         return snapshot
 
     def _read_current(self, names: Sequence[str]) -> SnapshotFile:
-        current = f"{self.directory}/{_CURRENT}"
-        pointer = json.loads(read_file(self.disk, current, kind=_CURRENT_KIND))
+        assert self.pointer.payload is not None
+        current, pointer = self.pointer.path, json.loads(self.pointer.payload)
         path = f"{self.directory}/{pointer['file']}"
         if pointer["file"] not in names:
             raise DamagedSnapshot(path, 0, f"{current} names it, but it is missing")

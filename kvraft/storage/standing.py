@@ -9,9 +9,10 @@ from dataclasses import asdict, dataclass, field
 from struct import Struct
 from typing import Final
 
-from kvraft.storage.disk import Disk
-from kvraft.storage.errors import DamagedFile
-from kvraft.storage.record import Record, decode, encode, read_file, replace_file, write_new
+from kvraft.storage.disk import TEMPORARY, Disk
+from kvraft.storage.errors import NEWER_ADVICE, DamagedFile
+from kvraft.storage.record import decode, framed, write_new
+from kvraft.storage.small_file import SmallFile, require_content
 
 _STANDING: Final = "standing"
 _STANDING_KIND: Final = 0x53
@@ -64,67 +65,80 @@ class StandingFiles:
     """Reads and writes the standing, the mark and the term starts of one data directory."""
 
     def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
-        self._disk = disk
-        self._path = path
-        self._disk_id = disk_id
-        self._slot = 0
+        self._standing = SmallFile(disk, path, _STANDING, _STANDING_KIND)
         self.standing = self._read()
-        self.committed = self._newest_mark()
-        self.term_starts = self._read_term_starts()
+        self._marks = MarkFile(disk, path, disk_id)
+        self.committed = self._marks.newest
+        self._terms = SmallFile(disk, path, _TERM_STARTS, _TERM_STARTS_KIND)
+        self.term_starts = [(a, b, c) for a, b, c in json.loads(self._terms.payload or b"[]")]
+        self.files: Sequence[SmallFile | MarkFile] = (self._standing, self._marks, self._terms)
 
     def save(self, standing: Standing) -> None:
         """Replace the standing, atomically and durably (blocking)."""
         fields = {name: value for name, value in asdict(standing).items() if value or name in _OLD}
-        text = json.dumps(fields, sort_keys=True, indent=1) + "\n"
-        replace_file(self._disk, self._path, _STANDING, kind=_STANDING_KIND, payload=text.encode())
+        self._standing.replace((json.dumps(fields, sort_keys=True, indent=1) + "\n").encode())
         self.standing = standing
 
     def remember(self, committed: Mark) -> None:
-        """Note an entry that is committed and on this disk.
-
-        Not synced: a mark that a power loss takes back protects less, and costs no commit an fsync.
-        """
-        payload = _MARK.pack(self._disk_id, *committed)
-        record = encode(Record(0, _COMMITTED_KIND, 1, payload), durable=0, salt=0)
-        self._slot = 1 - self._slot
-        path, offset = f"{self._path}/{_COMMITTED}", self._slot * _SLOT_BYTES
-        self._disk.rewrite(path, offset, record, sync=False)
+        """Note an entry that is committed and on this disk."""
+        self._marks.write(committed)
 
     def save_term_starts(self, starts: Sequence[Start]) -> None:
         """Replace what is known of terms that began before the log does."""
         if list(starts) != self.term_starts:
             self.term_starts = [*starts]
-            payload = json.dumps(self.term_starts).encode()
-            replace_file(
-                self._disk, self._path, _TERM_STARTS, kind=_TERM_STARTS_KIND, payload=payload
-            )
-
-    def _read_term_starts(self) -> list[Start]:
-        file = f"{self._path}/{_TERM_STARTS}"
-        if not self._disk.exists(file):
-            return []
-        return [
-            (a, b, c) for a, b, c in json.loads(read_file(self._disk, file, kind=_TERM_STARTS_KIND))
-        ]
+            self._terms.replace(json.dumps(self.term_starts).encode())
 
     def _read(self) -> Standing:
-        file = f"{self._path}/{_STANDING}"
-        if not self._disk.exists(file):
-            return Standing()
-        fields = json.loads(read_file(self._disk, file, kind=_STANDING_KIND))
         try:
-            return Standing(**fields)
+            return Standing(**json.loads(self._standing.payload or b"{}"))
         except TypeError as error:
-            raise DamagedFile(file, 0, f"its fields are unknown here ({error})") from error
+            problem = f"its fields are unknown here ({error})"
+            raise DamagedFile(self._standing.path, 0, problem, NEWER_ADVICE) from error
 
-    def _newest_mark(self) -> Mark | None:
-        """Return what was noted last. A mark that a crash tore, or of another disk, is none."""
-        file, size = f"{self._path}/{_COMMITTED}", 2 * _SLOT_BYTES
-        if not self._disk.exists(file) or self._disk.size(file) != size:
-            write_new(self._disk, file, bytes(size))
-            self._disk.sync_dir(self._path)
-            return None
-        data = memoryview(self._disk.read(file))
+
+class MarkFile:
+    """The file `committed`: two marks, written in turn. It belongs to the snapshot thread."""
+
+    def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
+        self._disk = disk
+        self._directory = directory
+        self._path = f"{directory}/{_COMMITTED}"
+        self._disk_id = disk_id
+        self._slot = 0
+        self._content = bytearray(2 * _SLOT_BYTES)
+        if disk.exists(self._path) and disk.size(self._path) == len(self._content):
+            self._content[:] = disk.read(self._path)
+        else:
+            write_new(disk, self._path, bytes(self._content))
+            disk.sync_dir(directory)
+        self.newest = self._newest()
+        """What was noted last before the start."""
+
+    def write(self, mark: Mark) -> None:
+        """Write a mark over the older one.
+
+        Not synced: a mark that a power loss takes back protects less, and costs no commit an fsync.
+        """
+        record = framed(_COMMITTED_KIND, _MARK.pack(self._disk_id, *mark))
+        self._slot = 1 - self._slot
+        offset = self._slot * _SLOT_BYTES
+        self._disk.rewrite(self._path, offset, record, sync=False)
+        self._content[offset : offset + len(record)] = record
+
+    def check(self) -> None:
+        """Raise a StorageError unless the disk has what was written."""
+        require_content(self._disk, self._path, bytes(self._content))
+
+    def restore(self) -> None:
+        """Write the file again, from memory."""
+        write_new(self._disk, self._path + TEMPORARY, bytes(self._content))
+        self._disk.rename(self._path + TEMPORARY, self._path)
+        self._disk.sync_dir(self._directory)
+
+    def _newest(self) -> Mark | None:
+        """A mark that a crash tore, or of another disk, is none."""
+        data = memoryview(bytes(self._content))
         found: list[tuple[Mark, int]] = []
         for slot in (0, 1):
             frame = decode(data, slot * _SLOT_BYTES, 0)

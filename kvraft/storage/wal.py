@@ -113,12 +113,21 @@ class WriteAheadLog:
             )
         planned = self._planned_bytes + FRAME_BYTES + len(payload)
         if not self._plans_segment or planned > self._segment_bytes:
-            self._plan_segment()
+            self.begin_segment()
         return self._buffer(kind, version, payload)
 
-    def begin_segment(self) -> None:
-        """Let the next record begin a segment."""
-        self._plans_segment = False
+    def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
+        """Buffer the beginning of a segment; return its first sequence.
+
+        `records` extend its preamble (at most 65,535 in all): a crash leaves all of them, or none.
+        """
+        preamble, first = [*self.preamble(), *records], self.sequence + 1
+        self._chunks.append(_Chunk(opens_segment=True))
+        self._planned_bytes, self._plans_segment = 0, True
+        self._buffer(SEGMENT, FORMAT, segment_payload(len(preamble), self._disk_id))
+        for kind, version, payload in preamble:
+            self._buffer(kind, version, payload)
+        return first
 
     def take(self) -> Batch | None:
         """Detach what is buffered, to be written; None if there is nothing."""
@@ -188,14 +197,6 @@ class WriteAheadLog:
             self._file.close()
             self._file = None
         self._failed = True
-
-    def _plan_segment(self) -> None:
-        preamble = self.preamble()
-        self._chunks.append(_Chunk(opens_segment=True))
-        self._planned_bytes, self._plans_segment = 0, True
-        self._buffer(SEGMENT, FORMAT, segment_payload(len(preamble), self._disk_id))
-        for kind, version, payload in preamble:
-            self._buffer(kind, version, payload)
 
     def _buffer(self, kind: int, version: int, payload: bytes) -> int:
         if not self._chunks:

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from kvraft.storage import directory, recovery, segment, snapshot_file, snapshots
+from kvraft.storage import directory, recovery, segment, small_file, snapshot_file, snapshots
 from kvraft.storage.errors import DamagedLog, DiskFailed, DiskFull
 from kvraft.storage.record import FRAME_BYTES, Frame, Record, encode
 from kvraft.storage.wal import WriteAheadLog
@@ -207,7 +207,7 @@ def strays_removed_before_current_is_durable(monkeypatch):
 
 
 def old_snapshot_removed_before_current_is_replaced(monkeypatch):
-    honest = snapshots.replace_file
+    honest = small_file.replace_file
 
     def hasty(disk, at, name, *, kind, payload):
         for old in disk.listdir(at):
@@ -215,10 +215,10 @@ def old_snapshot_removed_before_current_is_replaced(monkeypatch):
                 disk.remove(f"{at}/{old}")
         honest(disk, at, name, kind=kind, payload=payload)
 
-    monkeypatch.setattr(snapshots, "replace_file", hasty)
+    monkeypatch.setattr(small_file, "replace_file", hasty)
 
 
-def replaced_in_place(monkeypatch, *, module):
+def replaced_in_place(monkeypatch):
     def in_place(disk, at, name, *, kind, payload):
         path = f"{at}/{name}"
         record = encode(Record(0, kind, 1, payload), durable=0, salt=0)
@@ -231,7 +231,8 @@ def replaced_in_place(monkeypatch, *, module):
         file.sync()
         disk.sync_dir(at)
 
-    monkeypatch.setattr(module, "replace_file", in_place)
+    for module in directory, small_file:
+        monkeypatch.setattr(module, "replace_file", in_place)
 
 
 SEEDED_BUGS = {
@@ -277,8 +278,8 @@ SEEDED_BUGS = {
         SnapshotSubject,
         old_snapshot_removed_before_current_is_replaced,
     ),
-    "CURRENT written in place": (SnapshotSubject, partial(replaced_in_place, module=snapshots)),
-    "identity written in place": (IdentitySubject, partial(replaced_in_place, module=directory)),
+    "CURRENT written in place": (SnapshotSubject, replaced_in_place),
+    "identity written in place": (IdentitySubject, replaced_in_place),
 }
 
 

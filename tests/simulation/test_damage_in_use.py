@@ -6,8 +6,7 @@ import pytest
 
 from kvraft.consensus.log import Entry
 from kvraft.consensus.messages import Append
-from kvraft.consensus.settings import Flow
-from kvraft.consensus.snapshots import PAUSE_S
+from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup
 from kvraft_chaos.simulation.node import DATA, Settings
@@ -16,6 +15,7 @@ from tests.support.engines import stopped, tell
 
 WAL = f"{DATA}/wal"
 SNAPSHOTS = f"{DATA}/snapshots"
+PAUSE_S = Timing().repair_pause_ms / 1000
 FLOW = Flow(snapshot_chunk_bytes=512, log_tail_bytes=64 << 10)
 """Only the newest 4 KiB of commands stay in memory."""
 SETTINGS = Settings(flow=FLOW, segment_bytes=1 << 20)
@@ -65,17 +65,9 @@ def flip(world, name, path):
 
 
 def fail_reads(world, name, path):
-    """Let the disk answer every read of this file with an error, until it is replaced."""
+    """Let the disk answer reads of the middle of this file with an error."""
     disk = world[name].disk
-    read, damaged = disk.read, disk._file(path)
-    disk.damaged = True
-
-    def failing(asked, offset=0, size=-1):
-        if asked == path and disk._file(path) is damaged:
-            raise DiskFailed(path, "read", "Input/output error")
-        return read(asked, offset, size)
-
-    disk.read = failing
+    disk.fail_reads(path, disk.size(path) // 2)
 
 
 def warned(world, name, path):

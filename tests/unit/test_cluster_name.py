@@ -15,7 +15,7 @@ def config(tmp_path):
     peers = "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:3"
     config = load(["--name", "n1", "--data-dir", str(tmp_path / "n1"), "--peers", peers], {})
     opened = open_disk(config)
-    assert opened.cluster_name == ""
+    assert opened.directory.cluster_name == ""
     opened.save_name("shop")
     opened.close()
     return config
@@ -40,5 +40,5 @@ def test_another_name_is_refused_with_the_way_out_and_changes_nothing(config):
 @pytest.mark.parametrize("name", ["shop", ""])
 def test_the_same_name_and_none_are_right(config, name):
     opened = open_disk(replace(config, cluster=name))
-    assert opened.cluster_name == "shop"
+    assert opened.directory.cluster_name == "shop"
     opened.close()

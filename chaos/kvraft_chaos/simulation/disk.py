@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar
 
-from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError
+from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 from kvraft.storage.wal import Batch, WriteAheadLog
 from kvraft_chaos.simulation.chance import Chance
 
@@ -38,6 +38,8 @@ class FileNode:
     cached: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     pending: list[tuple[int, bytes]] = field(default_factory=list)
+    unreadable: int | None = None
+    """Offset of a byte that no read gets."""
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the cache."""
@@ -73,7 +75,9 @@ class FileNode:
 
     def copy(self) -> "FileNode":
         """Return an independent copy."""
-        return FileNode(bytearray(self.cached), bytearray(self.durable), list(self.pending))
+        return FileNode(
+            bytearray(self.cached), bytearray(self.durable), list(self.pending), self.unreadable
+        )
 
     def _keep_prefix(self, chance: Chance) -> None:
         left = chance.below(sum(len(data) for _, data in self.pending) + 1)
@@ -246,13 +250,18 @@ class SimulatedDisk:
         self.kill()
         self._root.lose(chance, lambda: loss or chance.pick(tuple(Loss)))
 
-    def flip_bit(self, path: str, offset: int, bit: int) -> None:
-        """Simulate a corrupted bit."""
+    def flip_bit(self, path: str, offset: int, bit: int, *, cached: bool = True) -> None:
+        """Simulate a corrupted bit; if not `cached` too, the page cache hides it."""
         self.damaged = True
         node = self._file(path)
-        for content in (node.cached, node.durable):
+        for content in (node.cached, node.durable) if cached else (node.durable,):
             if offset < len(content):
                 content[offset] ^= 1 << bit
+
+    def fail_reads(self, path: str, offset: int) -> None:
+        """Simulate a bad sector: reads of this byte fail for as long as the file exists."""
+        self.damaged = True
+        self._file(path).unreadable = offset
 
     def fill(self, *, left: int) -> None:
         """Fill the disk up to `left` free bytes."""
@@ -303,8 +312,16 @@ class SimulatedDisk:
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
         """See `Disk`."""
-        end = None if size < 0 else offset + size
-        return bytes(self._file(path).cached[offset:end])
+        node = self._file(path)
+        return _piece(node, path, node.cached, offset, size)
+
+    def read_uncached(self, path: str, offset: int, size: int) -> bytes:
+        """See `Disk`. What was written and is not durable yet counts too."""
+        node = self._file(path)
+        content = bytearray(node.durable)
+        for at, data in node.pending:
+            _put(content, at, data)
+        return _piece(node, path, content, offset, size)
 
     def create(self, path: str) -> "SimulatedFile":
         """See `Disk`."""
@@ -464,6 +481,13 @@ class SimulatedLock:
         """See `Closeable`."""
         if self._locks.get(self._path) is self:
             del self._locks[self._path]
+
+
+def _piece(node: FileNode, path: str, content: bytearray, offset: int, size: int) -> bytes:
+    end = len(content) if size < 0 else offset + size
+    if node.unreadable is not None and offset <= node.unreadable < end:
+        raise UnreadableFile(path, offset, "Input/output error")
+    return bytes(content[offset:end])
 
 
 def _parts(path: str) -> list[str]:

@@ -14,17 +14,16 @@ from kvraft.consensus.log import Entry, Journal, NodeDisk, QueuedSnapshot
 from kvraft.consensus.membership import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Role, TermStart
+from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
-from kvraft.consensus.snapshots import GOES_ON
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
-from kvraft.storage.cluster_name import read_name, save_name
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import StorageError
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft.storage.standing import Standing, StandingFiles
+from kvraft.storage.standing import Standing
 from kvraft.storage.wal import WriteAheadLog
 from kvraft.turn import Turn
 from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, Store
@@ -184,7 +183,8 @@ _ID_BITS = 1 << 52
 class Settings:
     """The settings of a run. The defaults are for scripts: nothing is random."""
 
-    timing: Timing = field(default_factory=Timing)
+    timing: Timing = field(default_factory=lambda: Timing(scrub_pause_ms=3_600_000))
+    """Files are scrubbed only in runs that damage them."""
     flow: Flow = field(default_factory=lambda: Flow(snapshot_chunk_bytes=512))
     """Tiny chunks, so that snapshots of short histories have many."""
     switches: Switches = field(default_factory=Switches)
@@ -220,11 +220,11 @@ class _WatchedDisk(NodeDisk):
         self,
         wal: WriteAheadLog,
         store: SnapshotStore,
-        standing: StandingFiles,
+        directory: DataDirectory,
         writer: SimulatedWriter,
         begun: Callable[[], None],
     ) -> None:
-        super().__init__(wal, store, standing, writer)
+        super().__init__(wal, store, directory, writer)
         self._begun = begun
 
     def create(self, index: int, term: int) -> QueuedSnapshot:
@@ -259,7 +259,7 @@ class Process:
             node.disk, DATA, node.name, rejoin=node.rejoin, new_disk_id=new_disk_id
         )
         refuse_stopped(self.directory)
-        check_name(node.disk, DATA, node.cluster_name)
+        check_name(self.directory, node.cluster_name)
         if settings.switches.compare_names:
             check_members(node.disk, self.directory, node.peers)
         if node.rejoin:
@@ -324,7 +324,7 @@ class Process:
             cluster_id=mine.cluster_id,
             origin=mine.origin,
             rejoining=mine.rejoining,
-            cluster_name=read_name(node.disk, DATA) or node.cluster_name,
+            cluster_name=self.directory.cluster_name or node.cluster_name,
             command_version=node.command_version,
             endpoint=f"{node.name}:4379",
             standing=self.directory.facts.standing,
@@ -338,7 +338,7 @@ class Process:
             directory=self,
             log=self.wal,
             disk=_WatchedDisk(
-                self.wal, self._store, self.directory.facts, self.writer, self._snapshot_begun
+                self.wal, self._store, self.directory, self.writer, self._snapshot_begun
             ),
             doors=self,
             application=self.ledger,
@@ -358,7 +358,7 @@ class Process:
 
     def save_name(self, name: str) -> None:
         """Save the cluster's name."""
-        self._save(lambda: save_name(self._node.disk, DATA, name))
+        self._save(lambda: self.directory.save_name(name))
 
     def _save(self, action: Callable[[], None]) -> None:
         try:

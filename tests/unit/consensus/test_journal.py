@@ -187,6 +187,8 @@ def test_a_hole_is_refused_with_advice():
 def test_trim_keeps_a_tail_and_names_what_the_disk_needs():
     journal = filled(20)
     size = len(journal.entries[-1].command)
+    assert journal.trim(18, 3 * size) == 0, "all, until the first entry's record is durable"
+    journal.on_durable(journal.sequence)
     needed = journal.trim(18, 3 * size)
     assert journal.first_index == 15
     assert needed == 14  # record 14 added entry 15

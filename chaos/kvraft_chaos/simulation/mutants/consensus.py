@@ -20,7 +20,7 @@ from kvraft.consensus.settings import Switches
 from kvraft.consensus.shared import Shared
 from kvraft.consensus.snapshots import SnapshotReceiver
 from kvraft.consensus.syncobj import LEADER, SyncObjNode
-from kvraft.storage import record, recovery, segment, snapshot_file, snapshots, wal
+from kvraft.storage import record, recovery, segment, small_file, snapshot_file, snapshots, wal
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.record import Frame
@@ -462,11 +462,12 @@ def old_snapshot_removed_before_current_is_durable() -> Patch:
 
     def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
         path = f"{directory}/{name}"
-        framed = record.encode(record.Record(0, kind, 1, payload), durable=0, salt=0)
-        record.write_new(disk, path + TEMPORARY, framed)
+        record.write_new(disk, path + TEMPORARY, record.framed(kind, payload))
         disk.rename(path + TEMPORARY, path)
+        if name != "CURRENT":
+            disk.sync_dir(directory)
 
-    return replaced(snapshots, "replace_file", replace_file)
+    return replaced(small_file, "replace_file", replace_file)
 
 
 @mutant("a_damaged_snapshot_is_refused", "damage-accepted")

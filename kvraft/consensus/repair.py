@@ -1,0 +1,124 @@
+"""Damage on the disk of a running node: looked for, and replaced from the node's own memory.
+
+What cannot be read any more is in the node's state as well. So a new snapshot replaces a damaged
+one, and the log up to its end. A new segment begins with term, vote and members as this process
+knows them; nothing is taken from other nodes, which cannot know how this one has voted.
+"""
+
+from collections.abc import Iterator
+from math import inf
+from typing import Final
+
+from kvraft.consensus.log import FIRST_INDEX
+from kvraft.consensus.shared import Shared
+from kvraft.storage.errors import StorageError
+from kvraft.storage.scrub import Damage, Part, Progress
+from kvraft.storage.snapshot_file import SnapshotFile
+
+GOES_ON: Final = "this node goes on, and replaces the file by what it has in memory"
+WHOLE_AGAIN: Final = "the damaged files are replaced, and all files were read again and are whole"
+
+
+class Repair:
+    """Has the node's files scrubbed, and replaces those that are damaged."""
+
+    def __init__(self, shared: Shared) -> None:
+        self._shared = shared
+        self.poll_at = shared.doors.now() + shared.timing.scrub_pause_ms / 1000
+        """When to call `poll`."""
+        self.snapshot: SnapshotFile | None = None
+        """A snapshot that is damaged; it must be replaced while it is the newest."""
+        self._log_below = 0  # the log is damaged below this sequence, which begins a segment
+        self._drop_at: int | None = None  # once this sequence is durable, that part can go
+        self._asked = False  # for a snapshot that is not done yet
+        self._scrubbing = False  # a step is on its way
+        self._pause_until = -inf
+        self._found: dict[Part, str] = {}  # since the last pass that found nothing
+        self._is_new_pass = False  # the scrubber must not go on where it was
+
+    def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
+        """Note that a snapshot cannot be read."""
+        if self.snapshot is not snapshot:
+            self.snapshot = snapshot
+            self._note(Part.SNAPSHOT, error)
+
+    def log_damaged(self, error: StorageError) -> None:
+        """Note that old entries cannot be read."""
+        if not self._log_below:
+            self._log_below = self._shared.journal.begin_segment()
+            self._note(Part.LOG, error)
+
+    def _note(self, part: Part, error: StorageError) -> None:
+        shared = self._shared
+        if part in self._found:  # what has replaced it is damaged too
+            self._pause_until = shared.doors.now() + shared.timing.repair_pause_ms / 1000
+        self._found[part] = error.fact
+        self._is_new_pass = True
+        self._poll_soon()
+        shared.counters["damaged_files"] += 1
+        shared.doors.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
+
+    def problems(self) -> Iterator[str]:
+        """Yield a line for each damage whose replacement was not read back yet."""
+        name = self._shared.name
+        for fact in self._found.values():
+            yield f"{name} is replacing a damaged file; do not restart it now: {fact}"
+
+    def poll(self, now: float) -> None:
+        """Take the next step of a repair, or else of the scrubber."""
+        self._poll_soon()
+        current = self._shared.disk.current
+        if self._scrubbing or now < self._pause_until:
+            return
+        if current is not None and current is self.snapshot:
+            self.take_snapshot()
+        elif self._log_below:
+            self._replace_log(FIRST_INDEX if current is None else current.index)
+        else:
+            self._scrubbing = True
+            self._shared.disk.scrub(self._scrubbed, anew=self._is_new_pass)
+            self._is_new_pass = False
+
+    def _poll_soon(self) -> None:
+        self.poll_at = self._shared.doors.now() + self._shared.timing.scrub_step_ms / 1000
+
+    def _scrubbed(self, found: Damage | Progress) -> None:
+        shared, self._scrubbing = self._shared, False
+        if isinstance(found, Damage):
+            if found.part is Part.SMALL_FILE:
+                self._note(found.part, found.error)
+            elif found.part is Part.LOG:
+                self.log_damaged(found.error)
+            elif found.snapshot is not None:
+                self.snapshot_damaged(found.snapshot, found.error)
+        elif found is Progress.ALL_WHOLE and not self._is_new_pass:
+            self.poll_at = shared.doors.now() + shared.timing.scrub_pause_ms / 1000
+            shared.counters["scrubs"] += 1
+            if self._found:
+                self._found.clear()
+                shared.doors.event(WHOLE_AGAIN)
+
+    def take_snapshot(self) -> None:
+        """Take a snapshot, unless one is on its way, it is too early, or it would be dropped."""
+        shared, current = self._shared, self._shared.disk.current
+        is_behind = current is not None and shared.syncobj.applied < current.index
+        if not (self._asked or is_behind) and shared.doors.now() >= self._pause_until:
+            self._asked = True
+            shared.application.take_snapshot(inf, self._done)
+
+    def _done(self, _: object) -> None:
+        self._asked = False
+
+    def _replace_log(self, index: int) -> None:
+        """Make the damaged segments needless, given a snapshot up to `index`; then delete them."""
+        shared, journal = self._shared, self._shared.journal
+        if self._drop_at is not None:
+            if journal.durable_sequence >= self._drop_at:
+                shared.disk.keep_term_starts(journal.older_starts)
+                shared.disk.drop_before(self._log_below)
+                self._log_below, self._drop_at = 0, None
+        elif index <= shared.syncobj.applied and journal.detach(index, self._log_below):
+            self._drop_at = journal.sequence
+            shared.doors.wake()
+        else:
+            self.take_snapshot()

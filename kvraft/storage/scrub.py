@@ -1,0 +1,149 @@
+"""The scrubber: reads a running node's files from the disk itself, a little at a time."""
+
+from collections.abc import Iterator
+from enum import Enum
+from typing import NamedTuple, Protocol
+
+from kvraft.storage.directory import DataDirectory
+from kvraft.storage.disk import Disk
+from kvraft.storage.errors import DamagedLog, StorageError
+from kvraft.storage.record import FRAME_BYTES, claimed_bytes, decode
+from kvraft.storage.segment import MARK, salt_of, segment_path
+from kvraft.storage.snapshot_file import BLOCK_BYTES, SnapshotFile, verifying
+from kvraft.storage.snapshots import SnapshotStore
+from kvraft.storage.wal import WriteAheadLog
+
+STEP_BYTES = BLOCK_BYTES
+"""Bytes of the log that one step reads, unless a record is larger. The event loop waits while they
+are parsed: at most a millisecond."""
+
+
+class Part(Enum):
+    """What is damaged."""
+
+    SMALL_FILE = "it is written again already"
+    SNAPSHOT = "it needs a new snapshot"
+    LOG = "it needs a new segment"
+
+
+class Damage(NamedTuple):
+    """What a step has found."""
+
+    part: Part
+    error: StorageError
+    snapshot: SnapshotFile | None = None
+
+
+class Progress(Enum):
+    """The result of a step that has found nothing."""
+
+    GOES_ON = "the pass is not over"
+    ALL_WHOLE = "the pass is over"
+
+
+class Restorable(Protocol):
+    """A file whose content is in memory too."""
+
+    def check(self) -> None:
+        """Raise a StorageError unless the disk has that content."""
+
+    def restore(self) -> None:
+        """Write it again."""
+
+
+class _Uncached:
+    """A `Reader` that passes the page cache by, in which a damaged file can still be whole."""
+
+    def __init__(self, disk: Disk) -> None:
+        self.size = disk.size
+        self._disk = disk
+
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
+        return self._disk.read_uncached(path, offset, self.size(path) if size < 0 else size)
+
+
+class Scrubber:
+    """Belongs to the snapshot thread, so no file is deleted during a step."""
+
+    def __init__(self, directory: DataDirectory, wal: WriteAheadLog, store: SnapshotStore) -> None:
+        self._disk = store.disk
+        self._directory = directory
+        self._wal = wal
+        self._store = store
+        self._salt = salt_of(directory.identity.disk_id)
+        self._steps = self._pass()
+
+    def step(self, *, anew: bool) -> Damage | Progress:
+        """Check the next piece (blocking). A pass begins `anew`, after damage, or after the last.
+
+        WrongDirectory if files are amiss because the whole directory is gone.
+        """
+        if anew:
+            self._steps = self._pass()
+        found = next(self._steps, Progress.ALL_WHOLE)
+        if found is not Progress.GOES_ON:
+            self._steps = self._pass()
+        return found
+
+    def _pass(self) -> Iterator[Damage | Progress]:
+        if facts := [*self._restore_small_files()]:
+            yield Damage(Part.SMALL_FILE, StorageError("; ".join(facts)))
+        snapshot = self._store.current
+        for part, steps in (Part.SNAPSHOT, self._snapshot(snapshot)), (Part.LOG, self._log()):
+            try:
+                for _ in steps:
+                    yield Progress.GOES_ON
+            except StorageError as error:
+                self._directory.require_in_place()
+                yield Damage(part, error, snapshot)
+
+    def _restore_small_files(self) -> Iterator[str]:
+        """Write the damaged ones again, and yield what was wrong with each."""
+        files: list[Restorable] = [*self._directory.small_files, self._store.pointer]
+        for file in files:
+            try:
+                file.check()
+            except StorageError as error:
+                self._directory.require_in_place()
+                file.restore()
+                yield error.fact
+
+    def _snapshot(self, snapshot: SnapshotFile | None) -> Iterator[None]:
+        """Check a snapshot for as long as it is the newest; a newer one is the next pass's."""
+        if snapshot is not None:
+            for _ in verifying(_Uncached(self._disk), snapshot.path):
+                yield
+                if self._store.current is not snapshot:
+                    return
+
+    def _log(self) -> Iterator[None]:
+        """Check the records that are durable now."""
+        durable, firsts = self._wal.durable, self._wal.segments()  # in this order: both grow
+        for first, following in zip(firsts, [*firsts[1:], None], strict=False):
+            if following is None:
+                yield from self._segment(first, durable)
+            else:
+                yield from self._segment(first, following - 1, is_closed=True)
+
+    def _segment(self, first: int, last: int, *, is_closed: bool = False) -> Iterator[None]:
+        """Check records `first` to `last`, and that a closed segment ends with good frames."""
+        path, offset, sequence = segment_path(self._directory.wal_path, first), 0, first - 1
+        while first in self._wal.segments():
+            if sequence >= last and (not is_closed or offset == self._disk.size(path)):
+                return
+            data, at = self._read(path, offset), 0
+            while frame := decode(data, at, self._salt if offset + at else 0):
+                if frame.sequence != sequence + (frame.kind != MARK):
+                    break
+                at, sequence = frame.end, frame.sequence
+            if not at:
+                raise DamagedLog(path, offset, f"no good record of sequence {sequence + 1}")
+            offset += at
+            yield
+
+    def _read(self, path: str, offset: int) -> memoryview:
+        """Return the next piece of a segment, with its first frame whole."""
+        data = memoryview(self._disk.read_uncached(path, offset, STEP_BYTES))
+        if len(data) >= FRAME_BYTES and (size := claimed_bytes(data)) > STEP_BYTES:
+            return memoryview(self._disk.read_uncached(path, offset, size))
+        return data
