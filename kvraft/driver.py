@@ -52,6 +52,11 @@ def start_again(*, has_data: bool) -> NoReturn:
     os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - ourselves
 
 
+def log_event(text: str, *, warning: bool = False) -> None:
+    """Log an event."""
+    logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
+
+
 class Driver:
     """The consensus `Doors` and the replica's `Environment`, on one asyncio loop."""
 
@@ -60,6 +65,7 @@ class Driver:
         """Returns monotonic seconds."""
         self.random = random.random
         """Returns a random number in [0, 1)."""
+        self.event = log_event
         self._loop = loop
         self._tick_s = tick_ms / 1000
         self._awake = False
@@ -120,10 +126,6 @@ class Driver:
     def wake_in(self, seconds: float) -> None:
         """Take a turn after about so many seconds."""
         self._loop.call_later(seconds, self._turn)
-
-    def event(self, text: str, *, warning: bool = False) -> None:
-        """Log an event."""
-        logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
 
     def fatal(self, reason: str) -> NoReturn:
         """Stop the process at once, so that nothing that is not sent yet is sent.

@@ -30,7 +30,8 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.driver import GOES_ON, Driver, start_again
+from kvraft.damaged_directory import calls_for_rejoining, give_up
+from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.memory import Ceiling, allowed_bytes, return_what_is_free
@@ -44,7 +45,7 @@ from kvraft.service.cluster import HostStatus
 from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, ClientServer, build_server
 from kvraft.settings_watch import SettingsWatch
-from kvraft.storage.errors import DiskFailed, StorageError
+from kvraft.storage.errors import DamagedFile, DiskFailed, StorageError
 from kvraft.storage.writer import LogWriter
 from kvraft.tls import Certificates, TlsError
 
@@ -307,15 +308,7 @@ class Server:
             logger.warning("other nodes will refuse this one: %s", fault)
         if config.peer_tls_optional:
             self._warn(ANYBODY_IS_A_PEER)
-        return PeerTransport(
-            without_ipv6(config.peer_listen),
-            {name: address for name, address in config.peers.items() if name != config.name},
-            event=self._driver.event,
-            dial=config.dial,
-            timing=self._timing,
-            tls=tls,
-            tls_optional=config.peer_tls_optional,
-        )
+        return peer_transport(config, tls, self._timing)
 
     def _on_durable(self, sequence: int) -> None:
         self._engine.on_durable(sequence)  # wakes the driver if something may commit or apply
@@ -364,6 +357,19 @@ class Server:
         end = loop.time() + limit_s
         while not condition() and loop.time() < end:  # noqa: ASYNC110
             await asyncio.sleep(DRAIN_POLL_S)  # the parts are sans-I/O: nothing to await
+
+
+def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timing) -> PeerTransport:
+    """Return the connections to the other members, not yet opened."""
+    return PeerTransport(
+        without_ipv6(config.peer_listen),
+        {name: address for name, address in config.peers.items() if name != config.name},
+        event=log_event,
+        dial=config.dial,
+        timing=timing,
+        tls=tls,
+        tls_optional=config.peer_tls_optional,
+    )
 
 
 def without_ipv6(address: Address) -> Address:
@@ -472,6 +478,18 @@ def _does_not_fit(reason: str) -> NoReturn:
     os._exit(1)
 
 
+def _open_or_rejoin(config: ServerConfig) -> OpenDisk:
+    """Open the data directory; a node that may rejoin sets damaged data aside, if that is safe."""
+    try:
+        return open_disk(config)
+    except DamagedFile as damage:
+        if not (config.rejoin and calls_for_rejoining(damage)):
+            raise
+        tls = None if config.peer_tls is None else Certificates(config.peer_tls)
+        asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
+    return open_disk(config)
+
+
 def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     """Run one node; return its exit status. `read_again` reads its settings as the next start."""
     name = config.name.replace("%", "%%")
@@ -489,7 +507,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     ceiling = Ceiling(_does_not_fit)
     ceiling.start()
     try:
-        disk = open_disk(config)
+        disk = _open_or_rejoin(config)
         asyncio.run(Server(config, disk, read_again, ceiling.stop).run())
     except CANNOT_START as error:
         logger.critical("cannot start: %s%s", error, owner_advice(error, config.data_dir))

@@ -4,7 +4,7 @@ A log does not show which of its last entries a majority has, so all are used: w
 a write is done must find it, and whoever was told nothing must expect either.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
@@ -21,10 +21,11 @@ from kvraft.consensus.port import ApplyError
 from kvraft.core.commands import decode_entry
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
-from kvraft.open_disk import OpenDisk, load_state, open_contents, open_idle
+from kvraft.open_disk import load_state, open_contents, open_idle
+from kvraft.salvage import salvage
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import StorageError, WrongDirectory
-from kvraft.storage.snapshot_file import SnapshotEncoder
+from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
 
 ASK_IT = "leave out --data-dir to ask it, or stop it first"
@@ -47,30 +48,46 @@ class StoredState:
 def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredState:
     """Apply a stopped node's log to its snapshot, whole or up to the entry `before`."""
     with closing(open_idle(disk, path, ASK_IT)) as directory:
-        node = directory.identity.node_name
-        stored = _applied(node, open_contents(disk, directory), before)
+        node, opened = directory.identity.node_name, open_contents(disk, directory)
+        current, journal = opened.snapshots.current, Journal(opened.wal)
+        index, term = _end_of(current)
+        journal.align(index, term)
+        behind = journal.entries[index + 1 - journal.first_index :]
+        stored = _applied(node, current, behind, before)
     if not stored.machine.cluster_id:
         raise WrongDirectory(f"{path}: {node} had not joined its cluster yet")
     return stored
 
 
-def _applied(node: str, opened: OpenDisk, before: int | None) -> StoredState:
-    current, journal = opened.snapshots.current, Journal(opened.wal)
-    machine = StateMachine() if current is None else load_state(current)
-    index, term = (FIRST_INDEX, 0) if current is None else (current.index, current.term)
-    journal.align(index, term)
-    end = journal.last_index + 1
+def combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
+    """Like `stored_state`, from what several directories have together, damaged or not."""
+    found = salvage(disk, paths)
+    stored = _applied("the cluster", found.snapshot, found.entries, before)
+    if not stored.machine.cluster_id:
+        raise WrongDirectory("none of these nodes had joined its cluster yet")
+    return stored
+
+
+def _end_of(snapshot: SnapshotFile | None) -> tuple[int, int]:
+    return (FIRST_INDEX, 0) if snapshot is None else (snapshot.index, snapshot.term)
+
+
+def _applied(
+    node: str, snapshot: SnapshotFile | None, behind: Sequence[Entry], before: int | None
+) -> StoredState:
+    machine = StateMachine() if snapshot is None else load_state(snapshot)
+    index, term = _end_of(snapshot)
+    end = index + len(behind) + 1
     if before is None:
         before = end
     elif not index < before <= end:
         raise StorageError(
             f"what {node} has can end before entry {index + 1} to {end}, not {before}"
         )
-    for entry in journal.entries:
-        if index < entry.log_index < before:
-            term = entry.term
-            if entry.command != NO_OP:
-                _apply(machine, entry)
+    for entry in behind[: before - index - 1]:
+        term = entry.term
+        if entry.command != NO_OP:
+            _apply(machine, entry)
     return StoredState(node, machine, term, end - before)
 
 

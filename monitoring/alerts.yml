@@ -177,6 +177,14 @@ groups:
           description: "Clients wait for it. Move other programs off the disk, or the node to a better one."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
 
+      - alert: KvraftDiskDamaged
+        expr: increase(kvraft_damaged_files_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file."
+          description: "It replaces the file by itself, and its log names it. Check the disk: it may be failing."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#damaged-files
+
       - alert: KvraftLoopSaturated
         expr: kvraft_loop_busy_ratio > 0.8
         for: 10m

@@ -11,7 +11,7 @@ from kvraft.cli.exit_status import asking
 from kvraft.cli.options import Settings, client_command
 from kvraft.cli.output import print_done, print_json, print_table, printable
 from kvraft.cli.status import require_answer, warn
-from kvraft.cli.stopped_node import DataDir, read_directory
+from kvraft.cli.stopped_node import DataDir, read_directories
 from kvraft_client.values import NodeHash, StateHash
 
 
@@ -66,7 +66,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 def _stored_hash(data_dir: Path) -> StateHash:
     from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - the server's
 
-    stored = read_directory(data_dir)
+    stored = read_directories([data_dir])
     machine = stored.machine
     *_, digest = steps(machine.freeze())
     assert digest is not None, "the digest comes last"

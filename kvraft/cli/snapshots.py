@@ -11,14 +11,14 @@ from kvraft.cli.arguments import Serializable, path_of
 from kvraft.cli.options import Settings, client_command, reporting_command
 from kvraft.cli.output import count_of_keys, print_done, print_json, printable, tell_if_old
 from kvraft.cli.pages import Commands
-from kvraft.cli.stopped_node import DataDir, read_directory
+from kvraft.cli.stopped_node import DataDirs, read_directories
 from kvraft_client.values import SnapshotInfo
 
 if TYPE_CHECKING:
     from kvraft_client import Client
 
 SALVAGED = (
-    "this backup has what one node had stored: it can include last writes that were never "
+    "this backup has what {} had stored: it can include last writes that were never "
     "acknowledged, and lacks what only the other nodes had"
 )
 CUT_OFF = (
@@ -58,7 +58,7 @@ def save(
     ],
     *,
     serializable: Serializable = False,
-    data_dir: DataDir = None,
+    data_dirs: DataDirs = None,
     before: Annotated[
         int | None,
         typer.Option(
@@ -74,8 +74,8 @@ def save(
     limits.
     """
     with _busy("saving a snapshot ..."):
-        if data_dir is not None:
-            info = _salvage(data_dir, before, file)
+        if data_dirs:
+            info = _salvage(data_dirs, before, file)
         elif before is not None:
             raise typer.BadParameter("it needs --data-dir", param_hint="'--before'")
         else:
@@ -152,12 +152,12 @@ def _require_majority(kv: "Client") -> None:
         raise
 
 
-def _salvage(data_dir: Path, before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
-    """Save the data in a directory without a running node, and describe it."""
+def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
+    """Save the data in directories without a running node, and describe it."""
     from kvraft.stopped_node import as_backup  # noqa: PLC0415 - the server's
     from kvraft_client.environment import target_of  # noqa: PLC0415
 
-    stored = read_directory(data_dir, before)
+    stored = read_directories(data_dirs, before)
     target = target_of(file)
     try:
         for part in as_backup(stored):
@@ -165,7 +165,9 @@ def _salvage(data_dir: Path, before: int | None, file: "Path | BinaryIO") -> Sna
         info = target.commit()
     finally:
         target.abort()
-    text = SALVAGED if before is None else CUT_OFF.format(before=before, count=stored.left_out)
+    text = SALVAGED.format("one node" if len(data_dirs) == 1 else "these nodes")
+    if before is not None:
+        text = CUT_OFF.format(before=before, count=stored.left_out)
     typer.echo(f"kvraft: {text}", err=True)
     return info
 

@@ -1,6 +1,7 @@
 """What commands share that read the data directory of a stopped node."""
 
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -20,23 +21,45 @@ DataDir = Annotated[
     ),
 ]
 
+DataDirs = Annotated[
+    list[Path] | None,
+    typer.Option(
+        "--data-dir",
+        help="Read the data directory of a stopped node instead of asking the cluster. Given "
+        "several times: all that these directories have together, also if they are damaged.",
+        metavar="DIR",
+        parser=path_of,
+    ),
+]
+ANOTHER = (
+    "read the directory of another node, or save what several have together: "
+    "kvraft snapshot save --data-dir A --data-dir B FILE"
+)
 
-def read_directory(data_dir: Path, before: int | None = None) -> "StoredState":
-    """Return what a directory holds; BadParameter says why it cannot be read."""
+
+def read_directories(data_dirs: Sequence[Path], before: int | None = None) -> "StoredState":
+    """Return what directories hold; BadParameter says why they cannot be read."""
     from kvraft.consensus.port import ApplyError  # noqa: PLC0415 - the server's
-    from kvraft.stopped_node import CANNOT_READ, stored_state  # noqa: PLC0415
+    from kvraft.stopped_node import CANNOT_READ, combined_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import REJOIN_ADVICE  # noqa: PLC0415
 
+    paths = [str(each) for each in data_dirs]
+    if len({each.resolve() for each in data_dirs}) < len(paths):
+        raise typer.BadParameter("a directory is named twice", param_hint="'--data-dir'")
     try:
-        return stored_state(OsDisk(), str(data_dir), before)
+        if len(paths) > 1:
+            return combined_state(OsDisk(), paths, before)
+        return stored_state(OsDisk(), paths[0], before)
     except ApplyError as error:
-        save = f"kvraft snapshot save --data-dir {shlex.quote(str(data_dir))}"
+        save = "kvraft snapshot save" + "".join(
+            f" --data-dir {shlex.quote(each)}" for each in paths
+        )
         problem = (
             f"{error}; try another version of kvraft, or save what was before it: "
             f"{save} --before {error.index} FILE"
         )
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
     except CANNOT_READ as error:
-        problem = str(error).replace(REJOIN_ADVICE, "read the directory of another node")
+        problem = str(error).replace(REJOIN_ADVICE, ANOTHER)
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error

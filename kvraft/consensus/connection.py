@@ -16,10 +16,10 @@ from zlib import crc32
 
 from kvraft.consensus.port import (
     Committed,
-    Consensus,
     EventDoor,
     Hello,
     HelloRefused,
+    LinkListener,
     ProtocolError,
     TermStart,
 )
@@ -550,7 +550,7 @@ class TlsContexts(Protocol):
 class Plane:
     """Settings, counters and log of a node's peer connections."""
 
-    consensus: Consensus
+    consensus: LinkListener
     peers: frozenset[str]
     timing: Timing
     flow: Flow

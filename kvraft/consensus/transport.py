@@ -27,7 +27,7 @@ from kvraft.consensus.connection import (
     uses_tls,
 )
 from kvraft.consensus.own_address import OwnAddress
-from kvraft.consensus.port import Consensus, EventDoor, Hello, HelloRefused, ProtocolError
+from kvraft.consensus.port import EventDoor, Hello, HelloRefused, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.listener import Listener
 
@@ -710,7 +710,7 @@ class PeerTransport:
         self.address = listen_on
         """The address for peers; once started, with the port that the system chose."""
 
-    async def start(self, consensus: Consensus) -> None:
+    async def start(self, consensus: LinkListener) -> None:
         """Listen, and dial every peer from now on; PeerListenError if the port cannot be opened."""
         sockets = await listen(self._listen_on)
         self.address = Address(*sockets[0].getsockname()[:2])

@@ -6,10 +6,18 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 
 from kvraft.storage.disk import TEMPORARY, Closeable, Disk
-from kvraft.storage.errors import DamagedFile, DiskFailed, DiskFull, StorageError, WrongDirectory
+from kvraft.storage.errors import (
+    NEWER_ADVICE,
+    DamagedFile,
+    DiskFailed,
+    DiskFull,
+    StorageError,
+    WrongDirectory,
+)
 from kvraft.storage.record import read_file, replace_file
+from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
-from kvraft.storage.standing import StandingFiles
+from kvraft.storage.standing import STANDING_FILES, MarkFile, StandingFiles, read_standing
 
 BALLAST_BYTES = 16 << 20
 """Given up after ENOSPC: enough to recover, take a snapshot's first steps and drop old segments."""
@@ -21,6 +29,10 @@ _CLUSTER = "cluster"
 _CLUSTER_KIND = 0x4E
 _LOCK = "LOCK"
 _BALLAST = "ballast"
+_WAL = "wal"
+_SNAPSHOTS = "snapshots"
+_DATA = (_IDENTITY, _CLUSTER, *STANDING_FILES, _WAL, _SNAPSHOTS)
+"""What is set aside. The identity goes first: without it, no version starts on the rest."""
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
 """What a directory may hold and still be empty: leavings of a crash before its identity was
 durable (nothing was promised then), and what mkfs puts at the root of a volume."""
@@ -51,8 +63,8 @@ class DataDirectory:
         """What it must not forget besides."""
         self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
         self.small_files = (self._identity, self._cluster, *self.facts.files)
-        self.wal_path = f"{path}/wal"
-        self.snapshot_path = f"{path}/snapshots"
+        self.wal_path = f"{path}/{_WAL}"
+        self.snapshot_path = f"{path}/{_SNAPSHOTS}"
         self.ballast_path = f"{path}/{_BALLAST}"
 
     @classmethod
@@ -67,6 +79,8 @@ class DataDirectory:
         disk.makedirs(path)
         lock = disk.lock(f"{path}/{_LOCK}")
         try:
+            if was_cut_short(disk, path):
+                _set_aside(disk, path)
             identity = _opened(disk, path, node_name, rejoin=rejoin, new_disk_id=new_disk_id)
             return cls(disk, path, lock, identity)
         except BaseException:
@@ -126,6 +140,48 @@ class DataDirectory:
         self._lock.close()
 
 
+class DamagedDirectory:
+    """A locked data directory that may be damaged, and what it still says of itself."""
+
+    def __init__(self, disk: Disk, path: str) -> None:
+        """Raises WrongDirectory, AlreadyLocked. What cannot be read is 0, or empty."""
+        self._disk = disk
+        self._path = path
+        self.wal_path = f"{path}/{_WAL}"
+        self.snapshot_path = f"{path}/{_SNAPSHOTS}"
+        self.cluster_id = self.disk_id = self.committed_index = 0
+        self.stopped = ""
+        """Why its node must not run before an operator has decided."""
+        with suppress(DamagedFile):
+            identity = identity_of(disk, path)
+            self.cluster_id, self.disk_id = identity.cluster_id, identity.disk_id
+        self._lock = disk.lock(f"{path}/{_LOCK}")
+        with suppress(DamagedFile):
+            self.stopped = read_standing(disk, path).stopped
+        with suppress(DamagedFile):
+            self.committed_index = (MarkFile(disk, path, self.disk_id).newest or (0,))[0]
+
+    @property
+    def lacks_bytes(self) -> int:
+        """How much more free space its data would need a second time."""
+        disk = self._disk
+        folders = [each for each in (self.wal_path, self.snapshot_path) if disk.exists(each)]
+        size = sum(disk.size(f"{each}/{name}") for each in folders for name in disk.listdir(each))
+        return max(size - disk.free_bytes(self._path), 0)
+
+    def set_aside(self) -> str:
+        """Leave an empty directory, which rejoins; return where the data is now."""
+        return _set_aside(self._disk, self._path)
+
+    def close(self) -> None:
+        """Unlock."""
+        self._lock.close()
+
+
+def _set_aside(disk: Disk, path: str) -> str:
+    return set_aside(disk, path, (*_DATA, *(name + TEMPORARY for name in _DATA)))
+
+
 def identity_of(disk: Disk, path: str) -> Identity:
     """Read whose directory this is without opening it; WrongDirectory where it is nobody's."""
     if not disk.exists(f"{path}/{_IDENTITY}"):
@@ -157,6 +213,9 @@ def _created(
     rejoin: bool,
     new_disk_id: int,
 ) -> Identity:
+    if any(map(is_set_aside, names)):
+        rejoin = True  # whatever the settings say now: its former data has voted
+        names = [name for name in names if not is_set_aside(name) and name != _BALLAST]
     _refuse_a_folder_beside(disk, path, names)
     strange = [name for name in names if name not in _HARMLESS]
     if strange:
@@ -194,4 +253,5 @@ def _read(disk: Disk, path: str) -> Identity:
     try:
         return Identity(**fields)
     except TypeError as error:
-        raise DamagedFile(file, 0, f"its fields are not those of an identity ({error})") from error
+        problem = f"its fields are not those of an identity ({error})"
+        raise DamagedFile(file, 0, problem, NEWER_ADVICE) from error

@@ -100,7 +100,7 @@ class Disk(Reader, Protocol):
         """A new file whose `size` bytes are really allocated; it must not exist."""
 
     def rename(self, src: str, dst: str) -> None:
-        """Rename over whatever is there, atomically; durable only after `sync_dir`."""
+        """Rename a file or directory over what is there, atomically; durable after `sync_dir`."""
 
     def remove(self, path: str) -> None:
         """Remove a file; durable only after `sync_dir`."""

@@ -41,6 +41,15 @@ def segment_payload(preamble_records: int, disk_id: int) -> bytes:
     return _SEGMENT_PAYLOAD.pack(preamble_records, disk_id)
 
 
+def owner_of(data: memoryview) -> int:
+    """The disk that a segment was written for; 0 if its first record is damaged."""
+    frame = decode(data, 0, 0)
+    if frame is None or (frame.kind, frame.version) != (SEGMENT, FORMAT):
+        return 0
+    owner: int = _SEGMENT_PAYLOAD.unpack_from(data, frame.start)[1]
+    return owner
+
+
 @dataclass(slots=True)
 class Segment:
     """The undamaged beginning of a segment file."""

@@ -23,6 +23,7 @@ _COMMITTED_KIND: Final = 0x43
 _MARK: Final = Struct(">QQQQ")  # disk id, index and term of the entry, term in which it was learned
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
+STANDING_FILES: Final = (_STANDING, _COMMITTED, _TERM_STARTS)
 _SLOT_BYTES: Final = 512
 """A sector: a crash while one mark is written leaves the other whole."""
 
@@ -61,12 +62,25 @@ def may_have_voted(disk: Disk, path: str) -> bool:
     return disk.exists(f"{path}/{_STANDING}")
 
 
+def read_standing(disk: Disk, path: str) -> Standing:
+    """The standing of a data directory; raises DamagedFile."""
+    return _parsed(SmallFile(disk, path, _STANDING, _STANDING_KIND))
+
+
+def _parsed(file: SmallFile) -> Standing:
+    try:
+        return Standing(**json.loads(file.payload or b"{}"))
+    except TypeError as error:
+        problem = f"its fields are unknown here ({error})"
+        raise DamagedFile(file.path, 0, problem, NEWER_ADVICE) from error
+
+
 class StandingFiles:
     """Reads and writes the standing, the mark and the term starts of one data directory."""
 
     def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
         self._standing = SmallFile(disk, path, _STANDING, _STANDING_KIND)
-        self.standing = self._read()
+        self.standing = _parsed(self._standing)
         self._marks = MarkFile(disk, path, disk_id)
         self.committed = self._marks.newest
         self._terms = SmallFile(disk, path, _TERM_STARTS, _TERM_STARTS_KIND)
@@ -88,13 +102,6 @@ class StandingFiles:
         if list(starts) != self.term_starts:
             self.term_starts = [*starts]
             self._terms.replace(json.dumps(self.term_starts).encode())
-
-    def _read(self) -> Standing:
-        try:
-            return Standing(**json.loads(self._standing.payload or b"{}"))
-        except TypeError as error:
-            problem = f"its fields are unknown here ({error})"
-            raise DamagedFile(self._standing.path, 0, problem, NEWER_ADVICE) from error
 
 
 class MarkFile:

@@ -336,6 +336,13 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             lambda look: look.counter("disk_stalls"),
         ),
         Metric(
+            "damaged_files_total",
+            COUNTER,
+            "How often the node found its files damaged, and replaced them.",
+            lambda look: look.counter("damaged_files"),
+            alerts=True,
+        ),
+        Metric(
             "disk_free_bytes",
             GAUGE,
             "Free space on the disk with the data.",

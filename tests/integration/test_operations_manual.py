@@ -20,11 +20,13 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from released import environment_of
 from waiting import until
 
+from kvraft.consensus.repair import WHOLE_AGAIN
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.open_disk import STOPPED_ADVICE
 from kvraft.service.health import LIVENESS
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
+from kvraft.storage.segment import FORMAT, MARK
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 
@@ -70,6 +72,7 @@ RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL
 (EXPIRES,) = shown("Renewing")
 SAVE_STOPPED, RESUME = shown("A node that stays stopped")
 (REJOIN,) = shown("One lost disk")
+(COMBINE,) = shown("Damaged files")
 SALVAGE, SAVE_ONE = shown("Two of three nodes lost")
 TRY, SAVE_BEFORE = shown("A command that stops all nodes")
 (RESTORE,) = shown("Restoring a backup")
@@ -254,6 +257,74 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     site.start(command=RESTORE)
     site.serves()
     assert "v" in site.done("kvraft get k")
+
+
+def put_for_good(site, numbers, *values):
+    """Write values, and wait until a mark in these nodes' logs tells damage from a torn write."""
+    for value in values:
+        site.done(f"kvraft put {value} {value}-value")
+    last = re.compile(f"{values[-1]}-value.*".encode() + bytes([FORMAT, MARK]) + rb"\Z", re.DOTALL)
+    segments = [min((site.data(number) / "wal").iterdir()) for number in numbers]
+    until(lambda: all(last.search(each.read_bytes()) for each in segments), LIMIT_S)
+
+
+def rot(site, number, text):
+    """Change a value in a node's log; return the file."""
+    segment = min((site.data(number) / "wal").iterdir())
+    with segment.open("r+b") as file:
+        file.seek(file.read().index(text))
+        file.write(b"?")
+    return segment
+
+
+def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
+    site.start()
+    site.begin()
+    put_for_good(site, "12", "first")
+    running = rot(site, "1", b"first-value")
+    site.stop("2")
+    stopped = rot(site, "2", b"first-value")
+
+    site.start("2")
+
+    until(lambda: "damaged-1" in site.log("2"), LIMIT_S)
+    site.serves()
+    assert f"{stopped} is damaged" in site.log("2")
+    assert b"?irst-value" in (site.data("2") / "damaged-1/wal" / stopped.name).read_bytes()
+    until(lambda: WHOLE_AGAIN in site.log("1"), LIMIT_S)
+    assert f"{running} is damaged" in site.log("1")
+    assert not running.exists()
+    site.stop("1")
+    site.start("1")
+    site.stop("3")
+    site.serves("12")
+    assert "first-value" in site.done("kvraft get first")
+    assert not (site.data("1") / "damaged-1").exists()
+
+
+def test_two_damaged_directories_stay_and_together_have_every_write(site):
+    site.start()
+    site.begin()
+    site.stop("3")
+    put_for_good(site, "12", "first", "second", "third")
+    site.stop("12")
+    rot(site, "1", b"first-value")
+    rot(site, "2", b"second-value")
+
+    site.start()
+
+    for number in "12":
+        assert site.nodes[number].wait(LIMIT_S) == 1
+        assert "it cannot rejoin now, as n" in site.log(number)
+        assert not (site.data(number) / "damaged-1").exists()
+    site.stop()
+    for number in "123":
+        site.data(number).rename(site.folder / f"n{number}")
+    site.done(COMBINE)
+    site.start(command=RESTORE)
+    site.serves()
+    listed = site.done("kvraft list")
+    assert all(f"{value}-value" in listed for value in ("first", "second", "third"))
 
 
 BUG = """

@@ -9,15 +9,19 @@ from kvraft.consensus.messages import Append
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup
+from kvraft_chaos.simulation.damage import DAMAGE, TIMING, damaged_files
+from kvraft_chaos.simulation.disk import Loss
 from kvraft_chaos.simulation.node import DATA, Settings
+from kvraft_chaos.simulation.runs import run_seed
 from kvraft_chaos.simulation.world import World
-from tests.support.engines import stopped, tell
+from tests.support.engines import status, stopped, tell
 
 WAL = f"{DATA}/wal"
 SNAPSHOTS = f"{DATA}/snapshots"
 PAUSE_S = Timing().repair_pause_ms / 1000
 FLOW = Flow(snapshot_chunk_bytes=512, log_tail_bytes=64 << 10)
 """Only the newest 4 KiB of commands stay in memory."""
+SEED = 3
 SETTINGS = Settings(flow=FLOW, segment_bytes=1 << 20)
 """The log is one segment, as most of it is on a real node."""
 
@@ -212,3 +216,98 @@ def test_a_disk_that_cannot_read_snapshots_is_not_kept_busy_with_them(world):
 
     leader.disk.read = read
     world.until(world.converged, PAUSE_S)
+
+
+def test_a_snapshot_that_rots_as_it_arrives_is_sent_again(world):
+    write(world, 900)
+    take_snapshot(world, "A")
+    world.wipe("C")
+    node = world["C"]
+    node.rejoin = True
+
+    def rot_the_first(step):
+        if step.operation == "rename" and "CURRENT" in step.path:
+            node.disk.on_step = None
+            flip(world, "C", snapshot(world, "C"))
+
+    world.restart("C")
+    node.disk.on_step = rot_the_first
+
+    world.until(world.converged)
+    assert status(world, "C").counters["damaged_files"] == 1
+    assert not damaged_files(node)
+
+
+# -- What the scrubber finds
+
+
+@pytest.fixture
+def scrubbed():
+    with World(settings=replace(SETTINGS, timing=TIMING)) as world:
+        world.boot("A")
+        yield world
+        assert world.violations == []
+
+
+def is_healed(world, name):
+    return not damaged_files(world[name]) and not status(world, name).problems
+
+
+@damages
+@pytest.mark.parametrize("name", ["A", "B"])
+@pytest.mark.parametrize("writes", [0, 300])
+def test_the_log_of_an_idle_node_is_healed_and_status_says_so_meanwhile(
+    scrubbed, damage, name, writes
+):
+    write(scrubbed, writes)
+    (path,) = files(scrubbed, name, WAL)
+    damage(scrubbed, name, path)
+
+    scrubbed.until(lambda: any(path in line for line in status(scrubbed, name).problems))
+    scrubbed.until(lambda: is_healed(scrubbed, name))
+
+    assert status(scrubbed, name).counters["damaged_files"] == 1
+    assert scrubbed.leads("A")
+    write(scrubbed, 10)
+    scrubbed[name].crash(power=True, loss=Loss.EVERYTHING)
+    assert scrubbed[name].start()
+    scrubbed.until(scrubbed.converged)
+
+
+def test_a_node_that_is_cut_off_heals_its_log_with_what_is_not_committed_yet(scrubbed):
+    write(scrubbed, 300)
+    scrubbed.cut_off("A")
+    for _ in range(3):
+        scrubbed.write("A")
+    scrubbed.run(0.1)
+    log = scrubbed["A"].log
+    tail = log.between(log.last_index - 2, log.last_index)
+    flip(scrubbed, "A", *files(scrubbed, "A", WAL))
+
+    scrubbed.until(lambda: not damaged_files(scrubbed["A"]))
+
+    scrubbed["A"].crash(power=True, loss=Loss.EVERYTHING)
+    assert scrubbed["A"].log.between(tail[0].log_index, tail[-1].log_index) == tail
+
+
+def test_old_segments_stay_until_what_is_copied_from_them_is_durable(scrubbed):
+    write(scrubbed, 10)
+    node = scrubbed["B"]
+    (path,) = files(scrubbed, "B", WAL)
+    flip(scrubbed, "B", path)
+    scrubbed.until(lambda: len(files(scrubbed, "B", WAL)) == 2)
+    node.speed.hangs = True
+    scrubbed.run(0.5)
+
+    take_snapshot(scrubbed, "B")
+    scrubbed.run(0.5)
+
+    node.disk.mend()
+    assert path in files(scrubbed, "B", WAL)
+
+
+def test_a_run_with_damage_heals_files_and_sets_a_disk_aside():
+    run = run_seed(SEED, workload=DAMAGE)
+
+    assert run.violations == []
+    assert {"files_healed", "disks_set_aside"} <= run.counts.keys()

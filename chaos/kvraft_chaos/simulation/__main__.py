@@ -13,6 +13,7 @@ from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.request import known
 from kvraft_chaos.simulation import failure_file, report
 from kvraft_chaos.simulation.campaign import Run
+from kvraft_chaos.simulation.damage import COUNTED, DAMAGE
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
 from kvraft_chaos.simulation.report import shown
@@ -78,6 +79,8 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     settings = (options.workload, options.upgrade_from, options.liveness, options.keep)
     if options.plan and (options.mutants or options.replay or any(settings)):
         parser.error("--plan goes with --seeds, --mutant and --jobs: it says all else")
+    if options.workload in (OPERATORS, DAMAGE) and (options.liveness or options.upgrade_from):
+        parser.error(f"--workload {options.workload} has faults of its own")
     if options.liveness and (options.mutants or options.replay or options.upgrade_from):
         parser.error("--liveness goes with --seeds, --nodes, --workload and --mutant")
     return options
@@ -87,9 +90,10 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the random clients or faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, OPERATORS),
+        choices=(*WORKLOADS, OPERATORS, DAMAGE),
         metavar="NAME",
-        help=f"clients of one: {', '.join(WORKLOADS)}; or {OPERATORS}, who make mistakes",
+        help=f"clients of one: {', '.join(WORKLOADS)}; or {OPERATORS}, who make mistakes; "
+        f"or {DAMAGE} to the files of running nodes",
     )
     parser.add_argument(
         "--upgrade-from",
@@ -182,6 +186,8 @@ def _campaign(options: argparse.Namespace) -> int:
     finding = "" if by_seeds_alone else _schedule_finding(options.mutant)
     if options.workload:
         figures = {"workload": options.workload} | figures
+    if options.workload == DAMAGE:
+        figures |= {name: sum(run.counts.get(name, 0) for run in done) for name in COUNTED}
     if options.plan:
         figures["not_simulated"] = sorted({each for run in done for each in run.skipped})
     if options.mutant:

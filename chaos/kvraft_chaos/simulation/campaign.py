@@ -3,7 +3,8 @@
 import time
 import traceback
 import zlib
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kvraft.consensus.settings import Switches
@@ -85,6 +86,8 @@ class Run:
     """Name of the clients' workload; None: the simulator's random mix."""
     skipped: tuple[str, ...] = ()
     """Faults of a real run's plan that the simulator does not have, with the reason."""
+    counts: Mapping[str, int] = field(default_factory=dict)
+    """How often rare things happened, by name."""
 
     def in_figures(self) -> "Run":
         """Return a copy without log and plan, to save memory in campaigns of many seeds."""
@@ -149,10 +152,7 @@ class Campaign:
         self._seed = seed
         self._horizon = HORIZON if horizon is None else horizon
         self._workload = workload
-        settings = draw_settings(seed, switches)
-        if workload is not None:
-            settings = with_history(settings)
-        self._world = World(size, seed, settings)
+        self._world = World(size, seed, self._settings(draw_settings(seed, switches)))
         self._scheduler = self._world.scheduler
         self._trace = 0
         self._world.network.streams.taps.append(self._tap)
@@ -165,6 +165,12 @@ class Campaign:
         self._upgrade = release and RollingUpgrade(self._world, seed, release)
         self._plan = draw_plan(seed, self._world.names, self._horizon) if plan is None else plan
 
+    def _settings(self, drawn: Settings) -> Settings:
+        return drawn if self._workload is None else with_history(drawn)
+
+    def _nemesis(self) -> Nemesis:
+        return Nemesis(self._world)
+
     def _tap(self, source: str, target: str, message: bytes) -> None:
         when = f"{self._scheduler.now:.9f}{source}{target}".encode()
         self._trace = zlib.crc32(message, zlib.crc32(when, self._trace))
@@ -173,7 +179,7 @@ class Campaign:
         """Run it."""
         begun = time.perf_counter()
         world = self._world
-        nemesis = Nemesis(world)
+        nemesis = self._nemesis()
         clients = self._clients()
         with world:
             try:
@@ -203,6 +209,7 @@ class Campaign:
             plan=self._plan,
             log=world.log,
             workload=self._workload,
+            counts=world.shared.counters,
         )
 
     def _clients(self) -> Clients | WorkloadClients:

@@ -1,12 +1,13 @@
 """A simulated disk with page cache, faults and crashes, and a simulated log writer."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import TypeVar
 
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
+from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.wal import Batch, WriteAheadLog
 from kvraft_chaos.simulation.chance import Chance
 
@@ -40,11 +41,24 @@ class FileNode:
     pending: list[tuple[int, bytes]] = field(default_factory=list)
     unreadable: int | None = None
     """Offset of a byte that no read gets."""
+    rotten: dict[int, int] = field(default_factory=dict)
+    """What was written at each offset where a bit has flipped since."""
 
     def write(self, offset: int, data: bytes) -> None:
         """Write to the cache."""
         _put(self.cached, offset, data)
         self.pending.append((offset, data))
+        if self.rotten:
+            written = range(offset, offset + len(data))
+            self.rotten = {at: byte for at, byte in self.rotten.items() if at not in written}
+
+    def mend(self) -> None:
+        """Take all damage back."""
+        for offset, byte in self.rotten.items():
+            for content in (self.cached, self.durable):
+                if offset < len(content):
+                    content[offset] = byte
+        self.rotten, self.unreadable = {}, None
 
     def sync(self) -> None:
         """Make all cached writes durable."""
@@ -75,9 +89,8 @@ class FileNode:
 
     def copy(self) -> "FileNode":
         """Return an independent copy."""
-        return FileNode(
-            bytearray(self.cached), bytearray(self.durable), list(self.pending), self.unreadable
-        )
+        contents = bytearray(self.cached), bytearray(self.durable), list(self.pending)
+        return FileNode(*contents, self.unreadable, dict(self.rotten))
 
     def _keep_prefix(self, chance: Chance) -> None:
         left = chance.below(sum(len(data) for _, data in self.pending) + 1)
@@ -236,7 +249,7 @@ class SimulatedDisk:
         self.boot = 0
         """Number of crashes; files opened before the last one are invalid."""
         self.damaged = False
-        """Whether bits were flipped on it."""
+        """Whether bits were ever flipped on it, or reads made to fail."""
         self._root = DirectoryNode()
         self._locks: dict[str, SimulatedLock] = {}
 
@@ -254,6 +267,8 @@ class SimulatedDisk:
         """Simulate a corrupted bit; if not `cached` too, the page cache hides it."""
         self.damaged = True
         node = self._file(path)
+        if offset < len(node.cached):
+            node.rotten.setdefault(offset, node.cached[offset])
         for content in (node.cached, node.durable) if cached else (node.durable,):
             if offset < len(content):
                 content[offset] ^= 1 << bit
@@ -263,6 +278,26 @@ class SimulatedDisk:
         self.damaged = True
         self._file(path).unreadable = offset
 
+    def rotten(self) -> list[str]:
+        """Return the damaged files, but for those that a node has set aside."""
+        files = _files(self._root, "") if self.damaged else ()
+        return [path for path, node in files if node.rotten or node.unreadable is not None]
+
+    def mend(self) -> None:
+        """Take the damage of these files back."""
+        for path in self.rotten():
+            self._file(path).mend()
+
+    def intended(self, path: str) -> bytes:
+        """Return a file as it was written."""
+        twin = self._file(path).copy()
+        twin.mend()
+        return bytes(twin.cached)
+
+    def mount(self, name: str, other: "SimulatedDisk") -> None:
+        """Show another disk as a directory of this one."""
+        self._root.bind({name: other._root})  # noqa: SLF001 - of this class
+
     def fill(self, *, left: int) -> None:
         """Fill the disk up to `left` free bytes."""
         self.capacity_bytes = _used(self._root) + left
@@ -270,7 +305,7 @@ class SimulatedDisk:
     def clone(self) -> "SimulatedDisk":
         """Return an independent copy, as after `kill`."""
         twin = SimulatedDisk(self.capacity_bytes)
-        twin._root = self._root.copy({})
+        twin._root, twin.damaged = self._root.copy({}), self.damaged
         return twin
 
     def wipe(self) -> None:
@@ -360,10 +395,16 @@ class SimulatedDisk:
         """See `Disk`."""
         parent, name = self._parent(src)
         target, new_name = self._parent(dst)
-        assert parent is target, "storage renames within one directory only"
-        node = self._file(src)
+        if name not in parent.cached:
+            raise DiskFailed(src, "rename", "No such file or directory")
+        node = parent.cached[name]
         self._step("rename", src)
-        parent.bind({new_name: node, name: None})
+        if parent is target:
+            parent.bind({new_name: node, name: None})
+            return
+        for directory, change in (target, {new_name: node}), (parent, {name: None}):
+            directory.bind(dict(change))
+            directory.sync()  # as a journal commits both changes, or neither
 
     def remove(self, path: str) -> None:
         """See `Disk`."""
@@ -488,6 +529,14 @@ def _piece(node: FileNode, path: str, content: bytearray, offset: int, size: int
     if node.unreadable is not None and offset <= node.unreadable < end:
         raise UnreadableFile(path, offset, "Input/output error")
     return bytes(content[offset:end])
+
+
+def _files(directory: DirectoryNode, path: str) -> Iterator[tuple[str, FileNode]]:
+    for name, node in directory.cached.items():
+        if isinstance(node, FileNode):
+            yield path + name, node
+        elif not is_set_aside(name):
+            yield from _files(node, f"{path}{name}/")
 
 
 def _parts(path: str) -> list[str]:

@@ -80,7 +80,7 @@ class Observed(Protocol):
 
     @property
     def disk_lost(self) -> bool:
-        """Whether its disk was lost and it is not a voter again yet."""
+        """Whether its disk is damaged, or was lost and it is not a voter again yet."""
         ...
 
 
@@ -166,7 +166,9 @@ class Invariants:
             # in the log.
             if wanted is None or self.committed_in[index] >= term or index <= node.log.first_index:
                 continue
-            if node.log.entry(index) != wanted:
+            entry = node.log.entry(index)
+            is_unreadable = entry is None and index <= node.log.last_index and node.disk_lost
+            if entry != wanted and not is_unreadable:
                 detail = f"{node.name} leads term {term} without entry {index} of term {wanted[0]}"
                 self.report("leader-completeness", detail)
                 return

@@ -79,6 +79,10 @@ class NodeNetwork(Protocol):
         """Skip the pause before the next connection attempt."""
         ...
 
+    def is_whole(self, one: str, other: str) -> bool:
+        """Whether neither direction between two nodes is cut."""
+        ...
+
     def close(self, name: str, peer: str) -> None:
         """Close both connections with a peer."""
         ...
@@ -470,6 +474,10 @@ class Network:
             if name in key:
                 for connection in self._both(key):
                     self._break(connection, 0)
+
+    def is_whole(self, one: str, other: str) -> bool:
+        """Whether neither direction between two nodes is cut."""
+        return not (self.links[one, other].cut or self.links[other, one].cut)
 
     def is_open(self, source: str, target: str) -> bool:
         """Whether the source has a connection, or waits for one."""

@@ -1,7 +1,7 @@
 """A simulated machine, which runs at most one process of the real node."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import NoReturn, Protocol, TypeVar
@@ -13,15 +13,16 @@ from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log import Entry, Journal, NodeDisk, QueuedSnapshot
 from kvraft.consensus.membership import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
-from kvraft.consensus.port import Committed, Consensus, Role, TermStart
+from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.damaged_directory import calls_for_rejoining, obstacle
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
-from kvraft.storage.directory import DataDirectory
-from kvraft.storage.errors import StorageError
+from kvraft.storage.directory import DamagedDirectory, DataDirectory
+from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.standing import Standing
 from kvraft.storage.wal import WriteAheadLog
@@ -455,8 +456,10 @@ class Process:
         del warning
         self.events.append(text)
         self._node.note(text)
-        if GOES_ON in text and not self._node.disk.damaged:
-            self._node.shared.invariants.report("false-damage", f"{self._node.name}: {text}")
+        if GOES_ON in text:
+            self._node.shared.count("files_healed")
+            if not self._node.disk.damaged:
+                self._node.shared.invariants.report("false-damage", f"{self._node.name}: {text}")
 
     def fatal(self, reason: str) -> NoReturn:
         """Stop the node."""
@@ -715,7 +718,7 @@ class SimulatedNode:
         if crash_after_steps is not None:
             self.disk.on_step = crash_at(crash_after_steps, self.disk_chance.below(2000))
         try:
-            process = run_as(self, lambda: Process(self, self.shared.settings))
+            process = run_as(self, self._open)
         except Crash:
             self.disk.kill()
             self._keep_stored()
@@ -737,6 +740,33 @@ class SimulatedNode:
         self.run(process.begin)
         self._poll(process)
         return True
+
+    def _open(self) -> Process:
+        """Make a process; as in `kvraft.server`, damaged data is set aside where that is safe."""
+        try:
+            return Process(self, self.shared.settings)
+        except DamagedFile as damage:
+            if not (self.rejoin and calls_for_rejoining(damage)):
+                raise
+            self.disk.kill()
+            others = [name for name in self.peers if name != self.name]
+            with closing(DamagedDirectory(self.disk, DATA)) as directory:
+                if why := obstacle(directory, others, self._roll_call()):
+                    raise StorageError(f"{damage.fact}; {why}") from damage
+                self.note(f"sets its data aside: {damage.fact}")
+                self.shared.count("disks_set_aside")
+                self.wiped = True
+                directory.set_aside()
+        return Process(self, self.shared.settings)
+
+    def _roll_call(self) -> dict[str, Hello]:
+        """Return the HELLO of every node that would answer a dial."""
+        network = self.shared.network
+        return {
+            name: node.engine().hello()
+            for name, node in self.shared.nodes.items()
+            if node.process is not None and not node.paused and network.is_whole(self.name, name)
+        }
 
     def crash(self, *, power: bool = False, keep: int = 0, loss: Loss | None = None) -> None:
         """Kill the process, or (`power`) cut the machine's power, so that unsynced data is lost and
@@ -827,10 +857,10 @@ class SimulatedNode:
 
     @property
     def disk_lost(self) -> bool:
-        """Whether its disk was lost and it is not a voter again yet."""
+        """Whether its disk is damaged, or was lost and it is not a voter again yet."""
         if self.wiped and self.process is not None and self.process.is_member():
             self.wiped = False
-        return self.wiped or self.replaced
+        return self.wiped or self.replaced or bool(self.disk.rotten())
 
 
 _: type[Observed] = SimulatedNode

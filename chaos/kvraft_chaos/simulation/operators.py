@@ -163,6 +163,11 @@ class Machine:
         self._hang_up_outbound(peer)
         self._hang_up_inbound(peer)
 
+    def is_whole(self, one: str, other: str) -> bool:
+        """See `NodeNetwork`."""
+        del one
+        return self.network.is_whole(self.name, self.addresses[other])
+
     @property
     def _consensus(self) -> Consensus:
         return self.node.engine()

@@ -12,6 +12,7 @@ from kvraft.consensus.settings import Switches
 from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
+from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
 from kvraft_chaos.simulation.liveness import LivenessCampaign
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.registry import Mutant
@@ -51,6 +52,8 @@ def run_seed(
             return PlannedCampaign(planned, seed, switches).run()
         if workload == OPERATORS:
             return Operators(seed, size, switches).run()
+        if workload == DAMAGE:
+            return DamageCampaign(seed, size, switches, plan).run()
         if liveness:
             return LivenessCampaign(seed, size, switches, plan, workload).run()
         return Campaign(seed, size, switches, plan, workload, release=_release(released)).run()

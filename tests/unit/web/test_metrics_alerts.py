@@ -145,6 +145,11 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "40m",
     ),
     "KvraftMemoryLow": (full("memory_needed_bytes", "memory_limit_bytes"), "4m", "6m"),
+    "KvraftDiskDamaged": (
+        {'kvraft_damaged_files_total{job="kv",instance="a"}': "0x20 1x20"},
+        "20m",
+        "22m",
+    ),
     "KvraftDiskLow": (gauge("disk_free_bytes", 1 << 29), "4m", "6m"),
     "KvraftLeasesNearLimit": (full("leases", "leases_limit"), "4m", "6m"),
     "KvraftSessionsNearLimit": (full("sessions", "sessions_limit"), "4m", "6m"),

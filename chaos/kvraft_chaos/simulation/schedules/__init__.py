@@ -4,6 +4,7 @@ from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (
     clients,
     copies,
+    damage,
     elections,
     locks,
     log,
@@ -16,6 +17,7 @@ __all__ = [
     "SCHEDULES",
     "clients",
     "copies",
+    "damage",
     "elections",
     "locks",
     "log",

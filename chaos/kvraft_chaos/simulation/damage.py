@@ -1,0 +1,164 @@
+"""Runs in which files rot under running nodes, besides all other faults. Nobody repairs by hand.
+
+Any number of disks can be damaged at once. A process that ends before it has healed its disk has
+lost that disk, and only one may be lost at a time. If a second one would be, the run checks what an
+operator could salvage from all directories, and then takes that damage back.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from kvraft.consensus.log import FIRST_INDEX
+from kvraft.consensus.settings import Switches, Timing
+from kvraft.salvage import salvage
+from kvraft.storage.errors import StorageError
+from kvraft_chaos.simulation.campaign import HORIZON, Campaign
+from kvraft_chaos.simulation.chance import Chance
+from kvraft_chaos.simulation.clients import Clients
+from kvraft_chaos.simulation.disk import SimulatedDisk
+from kvraft_chaos.simulation.nemesis import CURRENT, Fault, Nemesis, draw_plan, guarded_spots
+from kvraft_chaos.simulation.node import DATA, Settings, SimulatedNode
+from kvraft_chaos.simulation.workload_clients import WorkloadClients
+from kvraft_chaos.simulation.world import World
+
+DAMAGE: Final = "damage"
+"""Its name among the workloads."""
+TIMING: Final = Timing(scrub_step_ms=20, scrub_pause_ms=400, repair_pause_ms=1_000)
+"""Scrubbing is as much faster as files are smaller."""
+KINDS: Final = ("rot", "hidden_rot", "bad_sector")
+"""A flipped bit, one that the page cache hides, and reads that fail."""
+BY_HAND: Final = ("bit_flip", "wipe_without_flag")
+"""Faults of other runs that need an operator."""
+PAUSE: Final = 3.0
+"""Average seconds between two faults of these kinds."""
+COUNTED: Final = ("files_healed", "disks_set_aside", "salvages", "salvages_refused")
+SMALL_FILES: Final = (
+    *(f"{DATA}/{name}" for name in ("identity", "standing", "terms", "committed", "cluster")),
+    CURRENT,
+)
+
+
+def draw_damage(seed: int, names: list[str]) -> list[Fault]:
+    """Return the seed's usual faults, and damage to one disk or several at once."""
+    chance = Chance(seed, "damage")
+    plan = [each for each in draw_plan(seed, names, HORIZON) if each.kind not in BY_HAND]
+    time = chance.waiting_time(PAUSE)
+    while time < HORIZON:
+        nodes = chance.sample(names, chance.pick((1, 1, 2, len(names))))
+        plan.append(Fault(round(time, 3), chance.pick(KINDS), tuple(nodes), 0.0))
+        time += chance.waiting_time(PAUSE)
+    return sorted(plan)
+
+
+def damaged_files(node: SimulatedNode) -> list[str]:
+    """Return the damaged files that a start reads: not snapshots that were replaced."""
+    pointer = node.disk.intended(CURRENT) if node.disk.exists(CURRENT) else b""
+    return [
+        path
+        for path in node.disk.rotten()
+        if not path.endswith(".snapshot") or path.rpartition("/")[2].encode() in pointer
+    ]
+
+
+class DamageNemesis(Nemesis):
+    """Carries out the faults of `draw_damage`."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        world.shared.process_ended.append(self._process_ended)
+
+    def heal_everything(self) -> None:
+        """End every fault but the damage; nodes that refuse to start try again."""
+        super().heal_everything()
+        for node in self._world.nodes.values():
+            self._start(node)
+
+    def _rot(self, fault: Fault) -> None:
+        for name in fault.nodes:
+            node = self._world.nodes[name]
+            if node.process is None or not node.process.is_member():
+                continue
+            disk, chance = node.disk, node.disk_chance
+            whole = disk.clone()
+            whole.mend()
+            spots = guarded_spots(whole, node.process.directory.identity.disk_id)
+            if not spots or chance.happens(0.2):
+                spots = [(path, disk.size(path)) for path in SMALL_FILES if disk.exists(path)]
+            path, size = chance.pick(spots)
+            offset = chance.below(size)
+            if fault.kind == "bad_sector":
+                disk.fail_reads(path, offset)
+            else:
+                disk.flip_bit(path, offset, chance.below(8), cached=fault.kind == "rot")
+            self.flips += 1
+            node.note(f"has {fault.kind} in {path}:{offset}")
+
+    _hidden_rot = _bad_sector = _rot
+
+    def _process_ended(self, name: str, _power: bool) -> None:  # noqa: FBT001 - a callback
+        node = self._world.nodes[name]
+        others = [each for each in self._world.nodes.values() if each is not node]
+        is_second = any(e.wiped or (e.process is None and e.disk.rotten()) for e in others)
+        if node.disk.rotten() and is_second:
+            if not any(each.wiped for each in others):
+                self._check_salvage()
+            node.disk.mend()
+            node.insert(node.disk)
+
+    def _check_salvage(self) -> None:
+        """Check that all directories together have every committed entry, or say that they lack
+        one: the same entry may be damaged in two of them, and not have reached the third.
+        """
+        world, disk = self._world, SimulatedDisk()
+        for name, node in world.nodes.items():
+            disk.mount(name, node.disk.clone())
+        try:
+            found = salvage(disk, [f"{name}/{DATA}" for name in world.names])
+        except StorageError as error:
+            world.shared.count("salvages_refused")
+            world.shared.trace(f"salvage is refused: {error}")
+            return
+        world.shared.count("salvages")
+        base = FIRST_INDEX if found.snapshot is None else found.snapshot.index
+        has = {entry.log_index: (entry.term, entry.command) for entry in found.entries}
+        for index, entry in world.invariants.committed.items():
+            if index > base and has.get(index) != entry:
+                world.invariants.report("salvage-loses", f"entry {index} is committed")
+
+
+class DamageCampaign(Campaign):
+    """One run with damage."""
+
+    def __init__(
+        self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
+    ) -> None:
+        super().__init__(seed, size, switches, plan, DAMAGE)
+        if plan is None:
+            self._plan = draw_damage(seed, self._world.names)
+
+    def _settings(self, drawn: Settings) -> Settings:
+        return replace(drawn, timing=TIMING)
+
+    def _nemesis(self) -> Nemesis:
+        return DamageNemesis(self._world)
+
+    def _clients(self) -> Clients:
+        return Clients(self._world, self._seed, self._horizon)
+
+    def _boot(self) -> None:
+        super()._boot()
+        for node in self._world.nodes.values():
+            node.rejoin = True
+
+    def _judge(self, clients: Clients | WorkloadClients) -> None:
+        super()._judge(clients)
+        world = self._world
+        for node in world.nodes.values():
+            if left := damaged_files(node):
+                world.invariants.report("damage-left", f"{node.name}: {left}")
+            node.rejoin = False
+            node.crash(power=True)
+        for node in world.nodes.values():
+            if not node.start():
+                world.invariants.report("healed-disk-refused", f"{node.name}: {node.refusal}")
+        world.invariants.sweep(world.nodes)

@@ -1,0 +1,54 @@
+"""Bugs in finding and healing damaged files."""
+
+from dataclasses import replace
+
+from kvraft import damaged_directory
+from kvraft.consensus.log import Journal
+from kvraft.consensus.port import Hello
+from kvraft.storage import scrub
+from kvraft.storage.disk import Disk
+from kvraft.storage.scrub import Damage, Progress, Scrubber
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
+
+
+@mutant("rot_that_the_page_cache_hides_is_healed", "damage-left")
+def scrub_reads_the_page_cache() -> Patch:
+    """The scrubber reads a snapshot from the page cache, not from the disk."""
+
+    def cached(disk: Disk) -> Disk:
+        return disk
+
+    return replaced(scrub, "_Uncached", cached)
+
+
+@mutant("a_healed_file_is_read_back", "whole-too-early")
+def healed_file_not_checked() -> Patch:
+    """What has replaced a damaged file counts as whole, without being read."""
+    step = Scrubber.step
+
+    def trusting(self: Scrubber, *, anew: bool) -> Damage | Progress:
+        return Progress.ALL_WHOLE if anew else step(self, anew=False)
+
+    return replaced(Scrubber, "step", trusting)
+
+
+@mutant("a_healed_log_has_the_own_vote", "votes-twice")
+def vote_healed_from_others() -> Patch:
+    """A healed log has what others know of the node: its term, but not its vote."""
+    detach = Journal.detach
+
+    def without_vote(self: Journal, index: int, sequence: int) -> bool:
+        self.vote = replace(self.vote, voted_for=None)
+        return detach(self, index, sequence)
+
+    return replaced(Journal, "detach", without_vote)
+
+
+@mutant("two_damaged_directories_are_not_both_set_aside", "two-set-aside")
+def set_aside_while_another_rejoins() -> Patch:
+    """Damaged data is set aside if the others answer, whether they have data or not."""
+
+    def answers(hello: Hello | None) -> str | None:
+        return "does not answer" if hello is None else None
+
+    return replaced(damaged_directory, "_no_voter", answers)

@@ -1,0 +1,114 @@
+"""Damaged files: healed on a running node, and set aside at a start."""
+
+from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
+from kvraft.consensus.repair import WHOLE_AGAIN
+from kvraft.storage.set_aside import is_set_aside
+from kvraft_chaos.simulation.damage import TIMING, damaged_files
+from kvraft_chaos.simulation.nemesis import SNAPSHOT, SNAPSHOTS, WAL
+from kvraft_chaos.simulation.node import DATA, Settings
+from kvraft_chaos.simulation.schedule import (
+    Findings,
+    arrivals,
+    decoded,
+    findings,
+    inject,
+    lose_unsynced,
+    process,
+    schedule,
+)
+from kvraft_chaos.simulation.schedules.log import write_all
+from kvraft_chaos.simulation.world import World
+
+SCRUBBED = Settings(timing=TIMING)
+
+
+def rot(world: World, name: str, directory: str, *, cached: bool = True) -> None:
+    """Flip a bit early in the oldest segment, or in the snapshot."""
+    disk = world[name].disk
+    file = next(each for each in disk.listdir(directory) if each.endswith((".log", SNAPSHOT)))
+    disk.flip_bit(f"{directory}/{file}", 60, 0, cached=cached)
+
+
+def says_it_is_whole(world: World, name: str) -> bool:
+    """Whether a node has told that a repair is over."""
+    return WHOLE_AGAIN in process(world, name).events
+
+
+@schedule(settings=SCRUBBED)
+def rot_that_the_page_cache_hides_is_healed(world: World) -> Findings:
+    """Two disks rot in different places, and then the power fails everywhere."""
+    world.boot("A")
+    write_all(world, 30)
+    world["B"].post(world["B"].ledger.snapshot)
+    world.run(0.1)
+    rot(world, "A", WAL, cached=False)
+    rot(world, "B", SNAPSHOTS, cached=False)
+    world.run(2.0)
+    lose_unsynced(world, "A", "B", "C")
+    if not all(node.start() for node in world.nodes.values()):
+        return {"damage-left"}
+    world.until(world.converged)
+    return findings(lost=world.lost())
+
+
+@schedule(settings=SCRUBBED)
+def a_healed_file_is_read_back(world: World) -> Findings:
+    """The snapshot that replaces a damaged one is damaged too."""
+    world.boot("A")
+    write_all(world, 30)
+    world["B"].post(world["B"].ledger.snapshot)
+    world.run(0.1)
+    rot(world, "B", SNAPSHOTS)
+    world.until(lambda: not damaged_files(world["B"]))
+    rot(world, "B", SNAPSHOTS)
+    world.until(lambda: says_it_is_whole(world, "B"))
+    return findings(whole_too_early=damaged_files(world["B"]))
+
+
+@schedule(settings=SCRUBBED)
+def a_healed_log_has_the_own_vote(world: World) -> Findings:
+    """C votes for B, of which nobody else hears. Its log is healed; then A asks in that term."""
+    world.boot("A")
+    write_all(world, 5)
+    world.until(world.converged)
+    world.hold_timers("A", "B")
+    term, log = world["C"].term + 1, world["C"].log
+    request = encode(VoteRequest(term, log.last_index, term - 1, forced=True))
+    world.cut_off("C", reset=True)
+    world.crash("A", "B")
+    world.restart("A", "B")
+    world.cut("A", "B")
+    world.heal("C")
+    world.until(lambda: all(world.network.is_up(*pair) for pair in ("AC", "CA", "BC", "CB")))
+    to_a, to_b = arrivals(world, "C", "A"), arrivals(world, "C", "B")
+    inject(world, "B", "C", request)
+    world.until(lambda: any(each.granted for each in decoded(to_b, VoteAnswer)))
+    world.cut_off("C")
+    rot(world, "C", WAL)
+    world.until(lambda: says_it_is_whole(world, "C"))
+    lose_unsynced(world, "C")
+    world.hold_timers("C")
+    world.heal("C")
+    world.reset("A", "C")
+    world.restart("C")
+    world.until(lambda: world.network.is_up("A", "C") and world.network.is_up("C", "A"))
+    inject(world, "A", "C", request)
+    world.until(lambda: decoded(to_a, VoteAnswer))
+    return findings(votes_twice=any(each.granted for each in decoded(to_a, VoteAnswer)))
+
+
+@schedule()
+def two_damaged_directories_are_not_both_set_aside(world: World) -> Findings:
+    """B has set its data aside and is not a voter yet, when C finds its own damaged."""
+    world.boot("A")
+    write_all(world, 30)
+    world.until(world.converged)
+    for name in "BC":
+        rot(world, name, WAL)
+        world[name].rejoin = True
+    world.crash("B")
+    world.restart("B")
+    world.crash("C")
+    world.restart("C")
+    emptied = [name for name in "BC" if any(map(is_set_aside, world[name].disk.listdir(DATA)))]
+    return findings(none_set_aside=not emptied, two_set_aside=len(emptied) > 1)

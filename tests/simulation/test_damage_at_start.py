@@ -1,0 +1,287 @@
+"""A node that finds its data damaged sets it aside and rejoins, or says why not; and salvage."""
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from kvraft.consensus.settings import Flow
+from kvraft.salvage import salvage
+from kvraft.storage.directory import DataDirectory
+from kvraft.storage.errors import StorageError
+from kvraft.storage.record import replace_file
+from kvraft.storage.segment import read_segment
+from kvraft_chaos.simulation.disk import Loss, SimulatedDisk
+from kvraft_chaos.simulation.nemesis import SNAPSHOTS, WAL
+from kvraft_chaos.simulation.node import DATA, Settings
+from kvraft_chaos.simulation.schedules.damage import rot
+from kvraft_chaos.simulation.world import World
+from tests.support.engines import write
+
+FIRST_SEGMENT = f"{WAL}/{1:020d}.log"
+
+
+@pytest.fixture
+def world():
+    settings = Settings(flow=Flow(snapshot_chunk_bytes=512, log_tail_bytes=0), segment_bytes=2_000)
+    with World(settings=settings) as world:
+        world.boot("A")
+        write(world, 10)
+        write(world, 10)
+        world.run(0.2)
+        for node in world.nodes.values():
+            node.rejoin = True
+        yield world
+        assert world.violations == []
+
+
+def contents(disk, directory=DATA):
+    """Return all files below a directory, by their path from there."""
+    found = {}
+    for name in disk.listdir(directory):
+        path = f"{directory}/{name}"
+        try:
+            found[name] = disk.intended(path)
+        except StorageError:
+            found |= {f"{name}/{inner}": data for inner, data in contents(disk, path).items()}
+    found.pop("LOCK", None)
+    return found
+
+
+@pytest.mark.parametrize("file", ["identity", "standing", FIRST_SEGMENT.removeprefix("data/")])
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_the_data_is_kept_whole_and_the_node_is_a_member_again(world, file, is_readable):
+    world.crash("C")
+    disk = world["C"].disk
+    before = contents(disk)
+    disk.flip_bit(f"{DATA}/{file}", 40, 0) if is_readable else disk.fail_reads(f"{DATA}/{file}", 40)
+
+    assert world["C"].start()
+
+    assert contents(disk, f"{DATA}/damaged-1") == before
+    world.until(lambda: world.converged() and not world["C"].disk_lost)
+    world.crash("B")
+    write(world)
+
+
+def test_it_can_happen_again(world):
+    for _ in range(2):
+        world.crash("C")
+        rot(world, "C", WAL)
+        world.restart("C")
+        world.until(lambda: world.converged() and not world["C"].disk_lost)
+        write(world, 5)
+
+    assert {"damaged-1", "damaged-2"} <= set(world["C"].disk.listdir(DATA))
+
+
+@pytest.mark.parametrize("loss", [Loss.EVERYTHING, Loss.SUBSET, Loss.NOTHING])
+def test_a_crash_at_any_step_loses_no_file_and_leaves_no_voter_without_data(world, loss):
+    node = world["C"]
+    node.crash(power=True)
+    rot(world, "C", WAL)
+    damaged, before = node.disk, contents(node.disk)
+    for steps in count():
+        node.insert(damaged.clone())
+        node.rejoin = True
+        if node.start(crash_after_steps=steps):
+            break
+        node.crash(power=True, loss=loss)
+        node.rejoin = not {"damaged.tmp", "damaged-1"} & set(node.disk.listdir(DATA))
+
+        assert node.start(), node.refusal
+
+        assert node.engine().hello().rejoining
+        assert contents(node.disk, f"{DATA}/damaged-1") == before
+        node.crash()
+    assert steps > 15
+
+
+def changed_standing(world, **fields):
+    directory = DataDirectory.open(world["C"].disk, DATA, "C", rejoin=False, new_disk_id=0)
+    directory.facts.save(replace(directory.facts.standing, **fields))
+    directory.close()
+
+
+def has_stopped(world):
+    changed_standing(world, stopped="B has another history")
+    world["C"].disk.fail_reads(f"{DATA}/identity", 0)
+
+
+def is_newer(world):
+    replace_file(world["C"].disk, DATA, "standing", kind=0x53, payload=b'{"of_version_9": 1}')
+
+
+def has_no_setting(world):
+    world["C"].rejoin = False
+
+
+OBSTACLES = {
+    "B does not answer": lambda world: world.crash("B"),
+    "A does not answer": lambda world: world.cut("A", "C"),
+    "MiB for a second copy": lambda world: world["C"].disk.fill(left=100),
+    "it had stopped because B has another history": has_stopped,
+    "start the version of kvraft that wrote it": is_newer,
+    "with --rejoin": has_no_setting,
+}
+
+
+@pytest.mark.parametrize("told", OBSTACLES)
+def test_the_data_stays_where_it_is_and_the_node_says_why(world, told):
+    world.crash("C")
+    rot(world, "C", WAL)
+    OBSTACLES[told](world)
+    before = contents(world["C"].disk)
+
+    assert not world["C"].start()
+
+    assert told in world["C"].refusal
+    assert contents(world["C"].disk) == before
+
+
+def test_the_only_data_with_a_committed_entry_stays_where_it_is(world):
+    old = {name: world[name].disk.clone() for name in "AB"}
+    write(world, 10)
+    world.run(0.2)
+    world.crash(*"ABC")
+    rot(world, "C", WAL)
+    for name, disk in old.items():
+        world[name].insert(disk)
+        world[name].replaced = True
+    world.restart(*"AB")
+
+    assert not world["C"].start()
+
+    assert "which was committed here" in world["C"].refusal
+
+
+# -- Salvage
+
+
+def salvaged(world, names="ABC"):
+    disk = SimulatedDisk()
+    for name in names:
+        disk.mount(name, world[name].disk.clone())
+    return salvage(disk, [f"{name}/{DATA}" for name in names])
+
+
+def records(world, name):
+    """Return where each frame of a node's log begins."""
+    disk = world[name].disk
+    disk_id = DataDirectory.open(disk.clone(), DATA, name, rejoin=False, new_disk_id=0).identity
+    for file in disk.listdir(WAL):
+        path = f"{WAL}/{file}"
+        segment = read_segment(memoryview(disk.read(path)), path, int(file[:-4]), disk_id.disk_id)
+        yield from ((path, offset) for _, offset in segment.starts)
+
+
+def offset_of(world, name, text):
+    """Return the path and the offset of some bytes in a node's log."""
+    disk = world[name].disk
+    files = {f"{WAL}/{file}": disk.intended(f"{WAL}/{file}") for file in disk.listdir(WAL)}
+    return next((path, data.index(text)) for path, data in files.items() if text in data)
+
+
+def write_without_c(world, *values):
+    world.crash("C")
+    for value in values:
+        outcome = world.write(world.leader(), value)
+        world.until(lambda: outcome.acknowledged)  # noqa: B023
+    world.run(0.2)
+
+
+def log_of(world, name="A"):
+    log = world[name].log
+    return log.between(log.first_index + 1, log.last_index)
+
+
+@pytest.mark.parametrize("is_readable", [True, False])
+def test_any_record_of_one_log_is_made_good_by_the_other(world, is_readable):
+    write_without_c(world, "first", "second")
+    world.lead("B")
+    write_without_c(world, "third")
+    whole = log_of(world)
+    world.crash(*"AB")
+    world["B"].disk.flip_bit(*offset_of(world, "B", b'"7"'), 0)
+    disk = world["A"].disk
+
+    for path, offset in [*records(world, "A")]:
+        disk.flip_bit(path, offset + 5, 0) if is_readable else disk.fail_reads(path, offset)
+        assert salvaged(world).entries == whole, (path, offset)
+        disk.mend()
+
+
+def test_entries_that_only_two_damaged_logs_have_are_all_there(world):
+    write_without_c(world, "first", "second", "third")
+    whole = log_of(world)
+    world.crash(*"AB")
+    world["A"].disk.flip_bit(*offset_of(world, "A", b"first"), 0)
+    world["B"].disk.flip_bit(*offset_of(world, "B", b"second"), 0)
+    world["B"].disk.flip_bit(f"{DATA}/identity", 40, 0)
+
+    assert salvaged(world, "AB").entries == whole
+
+
+@pytest.mark.parametrize(
+    ("value", "told"), [(b"first", "is damaged or gone in all"), (b"second", "was committed")]
+)
+def test_an_entry_that_is_damaged_everywhere_is_named(world, value, told):
+    write_without_c(world, "first", "second")
+    world.crash(*"AB")
+    for name in "AB":
+        world[name].disk.flip_bit(*offset_of(world, name, value), 0)
+
+    with pytest.raises(StorageError, match=rf"entry \d+ {told}"):
+        salvaged(world)
+
+
+def test_the_snapshot_of_one_node_and_the_log_of_another_fit_together(world):
+    for name in "AB":
+        world[name].post(world[name].ledger.snapshot)
+    world.run(0.2)
+    write_without_c(world, "first", "second")
+    whole = log_of(world)
+    world.crash(*"AB")
+    rot(world, "A", SNAPSHOTS)
+    world["B"].disk.flip_bit(*offset_of(world, "B", b"first"), 0)
+
+    found = salvaged(world, "AB")
+
+    assert found.snapshot.path.startswith("B/")
+    assert found.entries == whole
+
+
+def test_what_a_deposed_leader_has_alone_is_left_out(world):
+    world.cut_off("A")
+    for _ in range(5):
+        world.write("A", "never committed")
+    world.until(lambda: world.leader() != "A" and world.leads(world.leader()))
+    world.run(0.2)
+    whole = log_of(world, "B")
+    world.crash(*"ABC")
+
+    assert world["A"].log.last_index > whole[-1].log_index
+    assert salvaged(world).entries == whole
+
+
+def test_directories_of_different_clusters_are_refused(world):
+    world.crash(*"ABC")
+    directory = DataDirectory.open(world["C"].disk, DATA, "C", rejoin=False, new_disk_id=0)
+    directory.save_identity(replace(directory.identity, cluster_id=5))
+    directory.close()
+
+    with pytest.raises(StorageError, match="different clusters"):
+        salvaged(world)
+
+
+def test_a_copy_that_has_gone_on_by_itself_is_refused():
+    disk = SimulatedDisk()
+    for value in "one", "other":
+        with World() as world:
+            world.boot("A")
+            world.write("A", value)
+            world.run(0.2)
+            disk.mount(value, world["A"].disk.clone())
+
+    with pytest.raises(StorageError, match="has gone on by itself"):
+        salvage(disk, [f"one/{DATA}", f"other/{DATA}"])
