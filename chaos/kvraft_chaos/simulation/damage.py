@@ -12,7 +12,7 @@ from kvraft.consensus.log import FIRST_INDEX
 from kvraft.consensus.settings import Switches, Timing
 from kvraft.salvage import salvage
 from kvraft.storage.errors import StorageError
-from kvraft_chaos.simulation.campaign import HORIZON, Campaign
+from kvraft_chaos.simulation.campaign import Campaign
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.clients import Clients
 from kvraft_chaos.simulation.disk import SimulatedDisk
@@ -38,12 +38,12 @@ SMALL_FILES: Final = (
 )
 
 
-def draw_damage(seed: int, names: list[str]) -> list[Fault]:
+def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
     """Return the seed's usual faults, and damage to one disk or several at once."""
     chance = Chance(seed, "damage")
-    plan = [each for each in draw_plan(seed, names, HORIZON) if each.kind not in BY_HAND]
+    plan = [each for each in draw_plan(seed, names, horizon) if each.kind not in BY_HAND]
     time = chance.waiting_time(PAUSE)
-    while time < HORIZON:
+    while time < horizon:
         nodes = chance.sample(names, chance.pick((1, 1, 2, len(names))))
         plan.append(Fault(round(time, 3), chance.pick(KINDS), tuple(nodes), 0.0))
         time += chance.waiting_time(PAUSE)
@@ -134,7 +134,7 @@ class DamageCampaign(Campaign):
     ) -> None:
         super().__init__(seed, size, switches, plan, DAMAGE)
         if plan is None:
-            self._plan = draw_damage(seed, self._world.names)
+            self._plan = draw_damage(seed, self._world.names, self._horizon)
 
     def _settings(self, drawn: Settings) -> Settings:
         return replace(drawn, timing=TIMING)
