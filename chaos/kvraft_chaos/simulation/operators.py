@@ -549,7 +549,8 @@ class Operators:
             if what == "swapped" and other is not node:
                 disk = own[other.name].clone()
             elif what == "copied":
-                disk = chance.pick([one for one in self._nodes if one is not node]).disk.clone()
+                source = chance.pick([one for one in self._nodes if one is not node])
+                disk = own.get(source.name, source.disk).clone()
             elif what == "restored":
                 disk = backup(node.name)
             node.insert(disk)
