@@ -6,6 +6,7 @@ from typing import Any, Final
 from kvraft.consensus import messages as m
 from kvraft.consensus.configuration import Configuration
 from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact, Transfer
+from kvraft.consensus.laggards import Laggards
 from kvraft.consensus.links import Links
 from kvraft.consensus.log import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
 from kvraft.consensus.membership import Directory, Handshake, Identity, Membership
@@ -422,7 +423,15 @@ class RaftEngine:
         term = shared.journal.term_at(index)
         assert term is not None, "the log begins behind what is applied"
         sink = shared.disk.create(index, term)
-        return index, OwnSnapshot(shared, self._receiver, index, sink)
+        return index, OwnSnapshot(shared, self._receiver, self._laggards.trim, index, sink)
+
+    def keep_log(self, limit_bytes: int) -> None:
+        """Keep up to so much log on disk for a follower that is far behind."""
+        self._laggards.limit_bytes = limit_bytes
+
+    def laggards(self) -> Mapping[str, int]:
+        """Return the bytes that each follower lacks that is far behind, and can catch up."""
+        return self._laggards.lacking()
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; return False if the link did not take it."""
@@ -455,6 +464,7 @@ class RaftEngine:
                 *(f"{peer} refuses {shared.name}: {reason}" for peer, reason in refusals),
                 *self._handshake.outdated(),
                 *self._repair.problems(),
+                *self._laggards.problems(),
             ),
         )
 
@@ -634,6 +644,7 @@ class RaftEngine:
         self._replication = Replication(
             shared, self._links, self._membership, self._handshake, self._sender
         )
+        self._laggards = Laggards(shared, self._links, self._replication, self._sender)
         self._commit_notices = CommitNotices(shared, self._replication)
         self._proposals = Proposals(shared)
         self._reads = Reads(shared, self._links, self._leader_contact, identity.boot_id)
@@ -692,7 +703,7 @@ class RaftEngine:
     def _epoch_ended(self, peer: str) -> None:
         """Drop what waits for answers from a peer, after a connection to or from it has changed."""
         if self._shared.switches.link_epochs:
-            self._sender.stop(peer)
+            self._replication.stop_snapshot(peer)
             self._receiver.drop(peer)
             self._reads.restart()
         self._replication.restart(peer)
@@ -736,6 +747,8 @@ class RaftEngine:
     # -- in each turn
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
+        if now >= self._laggards.look_at:
+            self._laggards.look(now)
         if now >= self._repair.poll_at:
             self._repair.poll(now)
         if self._membership.committed_history.keep(now):
@@ -876,6 +889,7 @@ class RaftEngine:
         if new == LEADER:
             self._leader_contact.begin()
             self._replication.begin()
+            self._laggards.begin()
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
             shared.doors.event(f"leads term {shared.term}: {self._elections.reason}")
@@ -884,6 +898,7 @@ class RaftEngine:
         elif old == LEADER:
             self._sender.stop_all()
             self._replication.end()
+            self._laggards.end()
             self._proposals.fail()
             self._lost_leader()
 

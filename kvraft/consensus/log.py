@@ -606,6 +606,12 @@ class Journal:
         # Until the records of `detach` are durable, the old ones count.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
+    def bytes_behind(self, index: int) -> int:
+        """Return the size of the commands that the log has behind entry `index`."""
+        at = max(index + 1 - self.first_index, 0)
+        recent = self.entries[max(at, self._recent) :]
+        return sum(self._sizes[at:]) + sum([len(entry.command) for entry in recent])
+
     def _back_from(self, at: int, size: int) -> int:
         """Return the list position of the last entry before `size` bytes of commands."""
         while at > 0:

@@ -422,6 +422,14 @@ class Consensus(LinkListener, Protocol):
         """Start a snapshot of the state as applied right now; returns its index."""
         ...
 
+    def keep_log(self, limit_bytes: int) -> None:
+        """Keep up to so much log on disk for a follower that is far behind; at first, none."""
+        ...
+
+    def laggards(self) -> Mapping[str, int]:
+        """Leader only: the bytes that each follower lacks that is far behind, and can catch up."""
+        ...
+
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; False: not handed over.
 

@@ -341,6 +341,16 @@ class Replication:
         else:
             self.refresh(peer)
 
+    def stop_snapshot(self, peer: str) -> None:
+        """Stop sending a snapshot. If all of it has left, the next probe asks whether it arrived.
+
+        A follower that is short of memory restarts to load it, and needs no newer one then.
+        """
+        out = self._sender.sending(peer)
+        if out is not None and out.is_sent:
+            self.followers[peer].resume_at = out.snapshot.index + 1
+        self._sender.stop(peer)
+
     def forget_match(self, peer: str) -> None:
         """Discard the peer's acks: it has another disk now."""
         self.followers[peer].match = 0
@@ -387,8 +397,8 @@ class Replication:
                 entries = shared.journal.with_commands(entries)
             except StorageError as error:
                 self._pause(peer, Pause.SNAPSHOT)
-                last = min(entries[-1].log_index, shared.syncobj.applied)
-                self._sender.replace_entries(peer, last, error)
+                # An older snapshot is of no use: the log behind it is dropped with the damage.
+                self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
         now = shared.doors.now()
         for part in self._parts(entries):

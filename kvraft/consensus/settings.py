@@ -55,6 +55,9 @@ class Timing:
     """Time for members to take new identities. Until it is over, a process that comes without one
     may be the copy for which they do. The leader needs some milliseconds; a member that cannot hear
     it must not wait forever for one that never comes."""
+    laggard_ms: int = 30_000
+    """Time for which the log is kept for a follower that is far behind and gets no nearer. It
+    outlasts a burst of writes, a broken connection, or a restart."""
     keep_commit_ms: int = 50
     """Shortest pause between two records of the newest committed entry on disk."""
     handshake_ms: int = 1_000
@@ -113,6 +116,8 @@ class Flow:
     """Size of a snapshot chunk; each is acknowledged."""
     snapshot_window: int = 4
     """Most unanswered snapshot chunks to one follower."""
+    load_bytes: int = 2 << 20
+    """Bytes of a snapshot that a follower loads in a second at least; a quarter of the usual."""
     apply_batch: int = 256
     """Most log entries applied in one tick, so that a restart does not block the loop."""
     apply_bytes: int = 128 << 10

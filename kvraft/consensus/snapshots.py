@@ -21,13 +21,20 @@ from kvraft.storage.snapshot_file import SnapshotFile
 
 
 @dataclass(slots=True)
-class _Outgoing:
+class Outgoing:
+    """A snapshot on its way to a follower."""
+
     snapshot: SnapshotFile
     acked: int = 0
     sent: int = 0
     asked_at: float = 0.0
     patience_s: float = 0.0
     """Seconds to wait for an answer; doubles after each missing one."""
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether all of it has left: the follower may be loading it."""
+        return self.sent >= self.snapshot.state_bytes
 
 
 class Installed(Protocol):
@@ -44,7 +51,7 @@ class SnapshotSender:
         self._links = links
         self._repair = repair
         self._installed = installed
-        self._to: dict[str, _Outgoing] = {}
+        self._to: dict[str, Outgoing] = {}
         self._waiting: dict[str, int] = {}
         """Followers that need a new snapshot, and the first index at which it may end."""
 
@@ -61,7 +68,7 @@ class SnapshotSender:
         self._shared.counters["snapshots_sent"] += 1
         self._shared.doors.event(f"sends snapshot {snapshot.index} to {peer}")
         patience_s = self._shared.timing.election_min_ms / 1000
-        self._to[peer] = _Outgoing(snapshot, patience_s=patience_s)
+        self._to[peer] = Outgoing(snapshot, patience_s=patience_s)
         self.pump(peer)
 
     def replace_entries(self, peer: str, last: int, error: StorageError) -> None:
@@ -74,6 +81,10 @@ class SnapshotSender:
         out = self._to.pop(peer, None)
         if out is not None:
             self._shared.disk.unpin(out.snapshot)
+
+    def sending(self, peer: str) -> Outgoing | None:
+        """Return the snapshot that is on its way to a peer."""
+        return self._to.get(peer)
 
     def stop_all(self) -> None:
         for peer in [*self._to, *self._waiting]:
@@ -100,7 +111,7 @@ class SnapshotSender:
                 return
             out.sent += len(data)
 
-    def _send(self, peer: str, out: _Outgoing, data: bytes) -> bool:
+    def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
         out.asked_at = self._shared.doors.now()
         snapshot, shared = out.snapshot, self._shared
         return self._links.send_bulk(
@@ -383,6 +394,8 @@ class OwnSnapshot:
 
     shared: Shared
     receiver: SnapshotReceiver
+    trim: Callable[[int], None]
+    """Drops the log that a snapshot up to this index covers."""
     index: int
     sink: SnapshotSink
 
@@ -414,9 +427,7 @@ class OwnSnapshot:
         self.receiver.disk_busy = False
         shared = self.shared
         shared.counters["snapshots_taken"] += 1
-        needed = shared.journal.trim(self.index, shared.flow.log_tail_bytes)
-        shared.disk.keep_term_starts(shared.journal.older_starts)
-        shared.disk.drop_before(needed)
+        self.trim(self.index)
         done()
         self.receiver.tell_waiting()
         shared.doors.wake()

@@ -20,6 +20,7 @@ from kvraft.core.commands import (
 from kvraft.core.layouts import value
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Result
+from kvraft.replica.catch_up import Throttle, is_slowed
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
 from kvraft.replica.traits import EntryCosts, may_pass
@@ -155,6 +156,7 @@ class Batcher:
         costs: Callable[[], EntryCosts],
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
+        throttle: Throttle,
     ) -> None:
         """Set up an empty queue.
 
@@ -168,6 +170,7 @@ class Batcher:
         self._costs = costs
         self._may_still_gather = may_gather
         self._wake = wake
+        self._throttle = throttle
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
         """Commands that go before those in `_queue`."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
@@ -205,6 +208,11 @@ class Batcher:
                 done(self._refusal(ahead))
                 return
         encoded, command = encode_known(command)
+        if self._throttle.lacking and is_slowed(command):
+            slowed = self._throttle.admit(len(encoded), deadline, done)
+            if slowed is None:
+                return
+            done = slowed
         waiting = _Waiting(command, encoded, deadline, done)
         beyond = self._queue_bytes + waiting.size - self._limits.queue_bytes
         if beyond > 0 and (

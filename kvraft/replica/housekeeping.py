@@ -58,6 +58,7 @@ class Housekeeping:
         """Check disk and memory, and tell the other members; to be called once a second."""
         self._watch_disk()
         self._watch_memory()
+        self._replica.help_laggards(self.memory_limit)
 
     def _watch_disk(self) -> None:
         free = self._replica.admission.free_disk_bytes = self._host.free_disk_bytes()

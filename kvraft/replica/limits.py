@@ -43,6 +43,12 @@ class ReplicaLimits:
     """Additional commands, only for those that keep something alive or release it."""
     queue_spare_bytes: int = 4 << 20
     """Additional bytes for the same commands, which are small."""
+    laggard_bytes: int = 4 << 20
+    """Writers are slowed only for a follower that has come to lack this much: less can be on its
+    way over a long link."""
+    laggard_wait_ms: int = 1_000
+    """Longest wait of a write's answer for such a follower. Beyond it writes are refused (OVERLOAD,
+    NOT_APPLIED); callers that wait for their answers stay below twice `queue_wait_ms`."""
     retry_ms: int = 100
     """Pause that a caller is asked for without a quorum."""
     retry_soon_ms: int = 20

@@ -34,6 +34,7 @@ from kvraft.replica.batcher import (
     goes_first,
     will_queue,
 )
+from kvraft.replica.catch_up import Throttle, log_room
 from kvraft.replica.contention import Contention
 from kvraft.replica.forwarding import (
     Forward,
@@ -235,6 +236,7 @@ class Replica:
         self.consensus = consensus
         limits = self._limits
         first_id = int(self._environment.random() * (1 << 53)) << 10
+        self._throttle = Throttle(consensus, limits, self.now)
         self._batcher = Batcher(
             consensus,
             limits,
@@ -242,6 +244,7 @@ class Replica:
             costs=lambda: EntryCosts(self.machine, limits.wide_cost),
             may_gather=lambda command: will_queue(command, self.machine),
             wake=self._environment.wake,
+            throttle=self._throttle,
         )
         self._readers = Readers(consensus, limits, self.timings)
         self._forwarder = Forwarder(consensus, limits, first_id)
@@ -263,6 +266,7 @@ class Replica:
         self._naming = Naming(consensus, self._submit_own)
         self._expiring: tuple[Expiring, ...] = (
             self._batcher,
+            self._throttle,
             self._readers,
             self._forwarder,
             self.handover,
@@ -408,7 +412,8 @@ class Replica:
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
         )
-        found = (*self.consensus.status().problems, *short, *self.host_problems())
+        slowed = self._throttle.problems()
+        found = (*self.consensus.status().problems, *slowed, *short, *self.host_problems())
         return tuple(map(printable, found))  # a file's name may be no text that can be sent
 
     # -- for the driver
@@ -421,6 +426,12 @@ class Replica:
         self._heed_limits()
         if report.reaches_majority:
             self.majority_at = self.now()
+
+    def help_laggards(self, memory_limit: int) -> None:
+        """Set how much log is kept for followers that are far behind, and the writers' rate."""
+        state, free = self.machine.state_bytes, self.admission.free_disk_bytes
+        self.consensus.keep_log(log_room(self._limits, state, memory_limit, free))
+        self._throttle.look()
 
     def _heed_limits(self) -> None:
         self.admission.memory.update(self.reports.memory_limits())
@@ -473,6 +484,7 @@ class Replica:
     def stop_accepting(self) -> None:
         """Refuse new work, NOT_APPLIED, so that what is in flight can finish."""
         self._stopping, self._has_accepted = True, False
+        self._throttle.stop()
 
     @property
     def idle(self) -> bool:
@@ -487,6 +499,7 @@ class Replica:
             "commands": self._batcher.commands,
             "barriers": self._readers.barriers,
             "forwarded": self._forwarder.forwarded,
+            "writes_slowed": self._throttle.slowed,
             "snapshots": self._snapshotter.taken,
             "watches": len(self.watches),
             "watches_fallen_behind": self.watches.fell_behind,
@@ -562,6 +575,7 @@ class Replica:
         self._clock.stop()
         self._membership.stop()
         self.upgrades.stop()
+        self._throttle.stop()
         text = f"this node does not lead any more: {reason}"
         self._batcher.refuse_queued(
             Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader, retry_after_ms=50)

@@ -270,6 +270,13 @@ class PlainEngine:
         del to
         done(NotHandedOver("plain PySyncObj is not asked to"))
 
+    def keep_log(self, limit_bytes: int) -> None:
+        """Do nothing: SyncObj decides what it keeps."""
+
+    def laggards(self) -> Mapping[str, int]:
+        """Return nobody: SyncObj does not tell."""
+        return {}
+
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
         """Return a snapshot that writes nothing."""
         return 0, _NoSnapshot()

@@ -67,6 +67,8 @@ class FakeConsensus:
         self.applied_index = 1
         self.snapshot_index = 0
         self.backlog = 0
+        self.log_room = 0
+        self.lacking: dict[str, int] = {}
         self.known = {name: self.hello(name)}
         self.transfers: list[tuple[str | None, Callable]] = []
         self.application: Replica
@@ -114,6 +116,12 @@ class FakeConsensus:
 
     def known_peers(self):
         return self.known
+
+    def keep_log(self, limit_bytes: int) -> None:
+        self.log_room = limit_bytes
+
+    def laggards(self):
+        return self.lacking
 
     def begin_snapshot(self):
         self.sinks.append(FakeSink(self))

@@ -1,0 +1,179 @@
+"""Followers that are far behind: what they lack, and which part of the log is kept for them.
+
+A follower that gets a snapshot needs the log behind it afterwards. If the leader has dropped that
+meanwhile, it needs the next snapshot, and so on for as long as writes go on. So the log stays on
+disk for a follower that gets nearer, within a limit.
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from math import inf
+from typing import Final, NamedTuple
+
+from kvraft.consensus.links import Links
+from kvraft.consensus.replication import Replication
+from kvraft.consensus.shared import Shared
+from kvraft.consensus.snapshots import SnapshotSender
+
+LOOK_S: Final = 0.25
+"""Pause between two looks at the followers."""
+BEHIND_LOOKS: Final = 8
+"""A follower is a laggard once it lacks what was committed so many looks ago."""
+NEAR_LOOKS: Final = 2
+"""It is none any more once it has what was committed so many looks ago."""
+WARNED_LOOKS: Final = 4
+"""A laggard is warned of after so many looks: most are back by then."""
+ENTRY_BYTES: Final = 2 << 10
+"""What an entry counts towards the limit besides its command. Its index stays in memory, and takes
+less than a tenth of this."""
+
+
+class Position(NamedTuple):
+    """How far a follower is."""
+
+    log_index: int
+    """Its log equals ours up to here, or will once it has the snapshot that is on its way."""
+    snapshot_bytes: int = 0
+    """The size of that snapshot; 0: there is none."""
+    received_bytes: int = 0
+    may_be_loading: bool = False
+
+
+@dataclass(slots=True)
+class _Laggard:
+    position: Position
+    behind_looks: int = 0
+    """For how many looks in a row it has been a laggard."""
+    lacks_bytes: int = 0
+    least_bytes: float = inf
+    """The least that it has lacked since it connected, or began or finished a snapshot."""
+    awaited_until: float = -inf
+    """The log is kept for it until then."""
+
+
+class Laggards:
+    """Watches the followers while this node leads, and trims the log as they allow."""
+
+    def __init__(
+        self, shared: Shared, links: Links, replication: Replication, sender: SnapshotSender
+    ) -> None:
+        self._shared = shared
+        self._links = links
+        self._replication = replication
+        self._sender = sender
+        self._followers: dict[str, _Laggard] = {}
+        self._commits: deque[int] = deque(maxlen=BEHIND_LOOKS)  # the commit index at each look
+        self._untrimmed = 0  # index of the snapshot before which the log is kept for a follower
+        self.look_at = -inf
+        """When to call `look`."""
+        self.limit_bytes = 0
+        """Most log that is kept for a follower; the application knows how much room there is."""
+
+    def begin(self) -> None:
+        """Start a term as leader."""
+        self._followers = {peer: _Laggard(self._position(peer)) for peer in self._shared.peers}
+        self._commits.extend([0] * BEHIND_LOOKS)
+
+    def end(self) -> None:
+        """Keep the log for nobody; this node has lost leadership."""
+        self._followers = {}
+
+    def look(self, now: float) -> None:
+        """Note who is behind, and who gets nearer."""
+        self.look_at = now + LOOK_S
+        self._watch_all(now)
+        self._commits.append(self._shared.syncobj.commit)
+        self._trim_rest()
+
+    def _watch_all(self, now: float) -> None:
+        for peer, follower in self._followers.items():
+            self._watch(peer, now)
+            if follower.behind_looks == WARNED_LOOKS:
+                self._shared.doors.event(self._warning(peer))
+
+    def _watch(self, peer: str, now: float) -> None:
+        follower, position = self._followers[peer], self._position(peer)
+        before, follower.position = follower.position, position
+        follower.behind_looks = follower.behind_looks + 1 if self._is_behind(peer) else 0
+        if not follower.behind_looks or position.snapshot_bytes != before.snapshot_bytes:
+            follower.least_bytes = inf
+        if not follower.behind_looks:
+            return
+        follower.lacks_bytes = self._lacks(position)
+        if position == before:
+            return
+        patience_s = self._shared.timing.laggard_ms / 1000
+        if position.may_be_loading:  # it says nothing meanwhile, and may restart to do so
+            load_s = position.snapshot_bytes / self._shared.flow.load_bytes
+            follower.awaited_until = now + patience_s + load_s
+        elif follower.lacks_bytes < follower.least_bytes:
+            follower.least_bytes, follower.awaited_until = follower.lacks_bytes, now + patience_s
+
+    def trim(self, index: int) -> None:
+        """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
+        self._watch_all(self._shared.doors.now())
+        needed = self._needed(index)
+        self._untrimmed = index if needed < index else 0
+        self._drop(needed)
+
+    def _trim_rest(self) -> None:
+        """Drop what was kept once nobody needs it: there may be no next snapshot for long."""
+        index = self._untrimmed
+        if index and self._needed(index) == index:
+            self._untrimmed = 0
+            self._drop(index)
+
+    def _needed(self, index: int) -> int:
+        """Return from which entry on the log must stay; `index` at most."""
+        now, journal = self._shared.doors.now(), self._shared.journal
+        for follower in self._followers.values():
+            has = follower.position.log_index
+            if now < follower.awaited_until and journal.first_index <= has < index:
+                size = journal.bytes_behind(has) + ENTRY_BYTES * (journal.last_index - has)
+                if size < self.limit_bytes:
+                    index = has
+        return index
+
+    def _drop(self, index: int) -> None:
+        shared = self._shared
+        sequence = shared.journal.trim(index, shared.flow.log_tail_bytes)
+        shared.disk.keep_term_starts(shared.journal.older_starts)
+        shared.disk.drop_before(sequence)
+
+    def lacking(self) -> dict[str, int]:
+        """Return the bytes that each laggard lacks now, if the log still has what it needs."""
+        behind = [peer for peer, follower in self._followers.items() if follower.behind_looks]
+        first = self._shared.journal.first_index
+        positions = {peer: self._position(peer) for peer in behind}
+        return {peer: self._lacks(at) for peer, at in positions.items() if at.log_index >= first}
+
+    def problems(self) -> Iterator[str]:
+        """Yield a warning for each follower that has been a laggard for a while, and still is."""
+        for peer, follower in self._followers.items():
+            if follower.behind_looks >= WARNED_LOOKS and self._is_behind(peer):
+                yield self._warning(peer)
+
+    def _warning(self, peer: str) -> str:
+        follower = self._followers[peer]
+        lacks = f"{(follower.lacks_bytes >> 20) + 1} MiB"
+        how = f"is catching up, and lacks {lacks}"
+        if self._shared.doors.now() >= follower.awaited_until:
+            how = f"lacks {lacks}, and gets no nearer (check its link, disk and processor)"
+        return f"{peer} {how}: stop no other node, or writes may have to wait for it"
+
+    def _is_behind(self, peer: str) -> bool:
+        position = self._position(peer)
+        least_index = self._commits[-NEAR_LOOKS if self._followers[peer].behind_looks else 0]
+        lacks = bool(position.snapshot_bytes) or position.log_index < least_index
+        return lacks and self._links[peer].up
+
+    def _position(self, peer: str) -> Position:
+        out = self._sender.sending(peer)
+        if out is None:
+            return Position(self._replication.followers[peer].resume_at - 1)
+        return Position(out.snapshot.index, out.snapshot.state_bytes, out.acked, out.is_sent)
+
+    def _lacks(self, position: Position) -> int:
+        in_log = self._shared.journal.bytes_behind(position.log_index)
+        return in_log + position.snapshot_bytes - position.received_bytes
