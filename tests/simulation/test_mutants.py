@@ -40,7 +40,7 @@ def product():
     owners = {id(each): each for module in modules for each in (module, *vars(module).values())}
     classes = [each for each in owners.values() if isinstance(each, type | ModuleType)]
     return {
-        f"{each.__name__}.{name}": id(value)
+        f"{each!r}.{name}": id(value)  # two classes may have one name
         for each in classes
         for name, value in vars(each).items()
         if callable(value) or isinstance(value, staticmethod | property)
