@@ -1,9 +1,12 @@
-"""The stores that are compared, each driven by one client in this process.
+"""The stores that are compared, each with its client.
 
 Each caller does the same everywhere: it swaps the value of its own key, knowing the current one, or
 reads it linearizably. All data is on one file system, and all stores fsync.
 """
 
+import asyncio
+import os
+import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
@@ -12,12 +15,16 @@ from contextlib import (
     contextmanager,
 )
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
 
 import grpc.aio
 
 from benchmarks.peers import etcd, redis, zookeeper, zookeeper_pipeline
 from benchmarks.peers.servers import Servers
 from benchmarks.private_cluster import pid_of, private_cluster, start
+from benchmarks.releases import LAST_RELEASE, is_in_clone, unpack
 from benchmarks.swapping import Swaps, key
 from kvraft.cli.closed_loop import Operation
 from kvraft.cli.workloads import Workloads
@@ -26,10 +33,13 @@ from kvraft_client import AsyncClient
 
 TIMEOUT_S = 30.0
 OWN = "kvraft"
+RELEASED = f"{OWN} {LAST_RELEASE}"
 CAS, READ, UNARY = "CAS", "linearizable read", "CAS by unary calls"
-"""Workloads."""
+"""Workloads of callers that share one client."""
+PROCESSES = "CAS in separate processes"
+"""The workload of callers with a client process each."""
 RedisClient = type[redis.PipelinedRedis] | type[redis.RedisPy]
-EVERYTHING = frozenset({CAS, READ, UNARY})
+EVERYTHING = frozenset({CAS, READ, UNARY, PROCESSES})
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +49,8 @@ class Store:
     name: str
     leader: int
     """The index of the leader among its servers."""
-    prepare: Callable[[int], Awaitable[None]]
-    """Prepares the store for this many callers."""
+    prepare: Callable[[range], Awaitable[None]]
+    """Prepares the store for these callers."""
     operations: Mapping[str, Operation]
 
 
@@ -58,7 +68,10 @@ class Contender:
 
 def contenders() -> list[Contender]:
     """Return the installed stores, ours first."""
-    found = [Contender(OWN, _own_servers, _own_client, EVERYTHING)]
+    found = [Contender(OWN, _own_servers, partial(_own_client, OWN), EVERYTHING)]
+    if is_in_clone(LAST_RELEASE):  # only a process of its own can run that release's client
+        client = partial(_own_client, RELEASED)
+        found.append(Contender(RELEASED, _released_servers, client, frozenset({PROCESSES})))
     if binary := etcd.find_etcd():
         found.append(_etcd(binary))
     if script := zookeeper.find_zookeeper():
@@ -77,6 +90,7 @@ def missing() -> str:
         "ZooKeeper (its server script, and kazoo)": zookeeper.find_zookeeper() is None,
         "Redis": redis.find_redis() is None,
         "redis-py": not redis.has_redis_py(),
+        f"{RELEASED} (the repository's history)": not is_in_clone(LAST_RELEASE),
     }
     return ", ".join(name for name, lacking in lacks.items() if lacking)
 
@@ -89,16 +103,27 @@ def _own_servers() -> Iterator[Servers]:
         yield Servers([node.endpoint for node in nodes], [pid_of(node) for node in nodes])
 
 
+@contextmanager
+def _released_servers() -> Iterator[Servers]:
+    """Run the last release: in its servers, and in all processes that start while they run."""
+    with (
+        tempfile.TemporaryDirectory(prefix="kvraft-release-") as folder,
+        patch.dict(os.environ, unpack(Path(folder), LAST_RELEASE)),
+        _own_servers() as servers,
+    ):
+        yield servers
+
+
 @asynccontextmanager
-async def _own_client(servers: Servers) -> AsyncIterator[Store]:
+async def _own_client(name: str, servers: Servers) -> AsyncIterator[Store]:
     async with AsyncClient(servers.endpoints, timeout=TIMEOUT_S) as client:
         leader = [each.role for each in await client.status()].index("leader")
         workloads = Workloads(client, "bench/")
         async with grpc.aio.insecure_channel(servers.endpoints[leader]) as channel:
             unary = _unary(kv_pb2_grpc.KVServiceStub(channel))
 
-            async def prepare(callers: int) -> None:
-                await workloads.prepare(callers)
+            async def prepare(callers: range) -> None:
+                await asyncio.gather(*map(workloads.operations["put"], callers))
                 await unary.prepare(callers)
 
             operations = {
@@ -106,7 +131,7 @@ async def _own_client(servers: Servers) -> AsyncIterator[Store]:
                 READ: workloads.operations["read"],
                 UNARY: unary.swap,
             }
-            yield Store(OWN, leader, prepare, operations)
+            yield Store(name, leader, prepare, operations)
 
 
 def _unary(stub: kv_pb2_grpc.KVServiceStub) -> Swaps[int]:

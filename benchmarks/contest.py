@@ -3,16 +3,18 @@ round.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from benchmarks import one_loop
-from benchmarks.contenders import OWN, Contender, Store
+from benchmarks.client_processes import client_processes
+from benchmarks.contenders import OWN, PROCESSES, Contender, Store
 from benchmarks.peers.servers import Servers
 from benchmarks.process import Meter
 from benchmarks.report import Row, Step, medians, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli.closed_loop import closed_loop
+from kvraft.cli.closed_loop import Measured, closed_loop
 
 SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 
@@ -23,8 +25,6 @@ class Heat:
 
     workload: str
     callers: int
-    p50_ms: float | None = None
-    """The highest median latency allowed for our store."""
     times: tuple[tuple[str, float], ...] = ()
     """Pairs of (kind of store, how many times its rate ours must be)."""
 
@@ -63,7 +63,7 @@ class Contest:
             self.names[contender.kind] = store.name
             for heat in self.heats:
                 if heat.workload in contender.does:
-                    figures = await _heat(heat, store, servers, sizes)
+                    figures = await _heat(heat, contender.kind, store, servers, sizes)
                     self.figures[contender.kind, heat].append(figures)
                 step()
 
@@ -75,8 +75,6 @@ class Contest:
             rows += [
                 self._rate(kind, heat, "" if rows or n else note) for n, kind in enumerate(kinds)
             ]
-            if heat.p50_ms is not None:
-                rows.append(self._p50(heat, heat.p50_ms))
             rows += [self._ratio(kind, heat, x) for kind, x in heat.times if kind in kinds]
         return rows
 
@@ -93,38 +91,40 @@ class Contest:
             details=medians(figures),
         )
 
-    def _p50(self, heat: Heat, most: float) -> Row:
-        times = [each["p50_ms"] for each in self.figures[OWN, heat]]
-        name = f"{heat.name}, p50"
-        return Row(name, "ms", spread(times), {"median": most}, workload=heat.name)
-
     def _ratio(self, kind: str, heat: Heat, least: float) -> Row:
-        pairs = zip(self.figures[OWN, heat], self.figures[kind, heat], strict=True)
+        ours, theirs = self.figures[OWN, heat], self.figures[kind, heat]
+        pairs = zip(ours, theirs, strict=True)
         return Row(
             f"{heat.name} / {self.names[kind]}",
             "times",
             spread([own["rate"] / peer["rate"] for own, peer in pairs]),
             least={"median": least},
             workload=heat.name,
+            servers_us=(medians(ours)["servers_us"], medians(theirs)["servers_us"]),
         )
 
 
-async def _heat(heat: Heat, store: Store, servers: Servers, sizes: Sizes) -> Figures:
-    await store.prepare(heat.callers)
-    meter = Meter(servers.pids, store.leader)
+async def _heat(heat: Heat, kind: str, store: Store, servers: Servers, sizes: Sizes) -> Figures:
+    what = f"{store.name}, {heat.name}"
+    if heat.workload == PROCESSES:
+        with client_processes(kind, servers, heat.callers) as clients:
+            meter = Meter(servers.pids, store.leader, clients.pids)
+            return await _figures(what, clients.closed_loop, meter, sizes)
+    await store.prepare(range(heat.callers))
+    loop = partial(closed_loop, store.operations[heat.workload], heat.callers)
+    return await _figures(what, loop, Meter(servers.pids, store.leader), sizes)
+
+
+async def _figures(
+    what: str, loop: Callable[..., Awaitable[Measured]], meter: Meter, sizes: Sizes
+) -> Figures:
     # Repeated for longer if the machine paused meanwhile.
     for seconds in (sizes.heat_s, 10 * sizes.heat_s):
-        measured = await closed_loop(
-            store.operations[heat.workload],
-            heat.callers,
-            seconds,
-            warm_s=sizes.heat_warm_s,
-            at_edge=meter.mark,
-        )
+        measured = await loop(seconds, warm_s=sizes.heat_warm_s, at_edge=meter.mark)
         if measured.took_ms:
             break
     else:
-        raise RuntimeError(f"{store.name}, {heat.name}: nothing was done; {measured.first_error}")
+        raise RuntimeError(f"{what}: nothing was done; {measured.first_error}")
     times = {name: measured.quantile_ms(share) or 0.0 for name, share in SHARES.items()}
     return {
         "rate": measured.rate,

@@ -1,12 +1,14 @@
 """Compares the memory of a node with that of etcd, with 100,000 keys of 256 bytes."""
 
 from collections.abc import Awaitable, Sequence
+from statistics import median
+from typing import NamedTuple
 
 from benchmarks import one_loop
 from benchmarks.peers.etcd import EtcdClient, etcd_servers, find_etcd, version
 from benchmarks.private_cluster import pid_of, private_cluster, start
 from benchmarks.process import memory_mib
-from benchmarks.report import Progress, Row, Spread, Step, spread
+from benchmarks.report import Progress, Row, Step, spread
 from benchmarks.sizes import Sizes
 from benchmarks.writers import STEP, VALUE, key, write_all, write_keys
 
@@ -14,36 +16,59 @@ MOST_TIMES = 1.35
 """The highest ratio to etcd's memory allowed."""
 
 
+class Resident(NamedTuple):
+    """The memory of a store's median node, in MiB."""
+
+    whole: float
+    mapped: float
+    """The part that is mapped files, which the kernel could drop."""
+
+
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure the resident memory of each of the three nodes; the ratio uses the medians."""
+    """Fill fresh servers of both stores in each round; ratios are taken within a round."""
     keys, binary = sizes.keys, find_etcd()
-    step = progress(f"writing {keys} keys", (2 if binary else 1) * keys // STEP)
+    step = progress(f"writing {keys} keys", sizes.rounds * (2 if binary else 1) * keys // STEP)
     what = f"a node with {keys} keys of {len(VALUE)} B"
-    with private_cluster() as cluster:
-        start(cluster)
-        one_loop.run(write_keys(cluster.endpoints, range(keys), keys, step))
-        own, note = _resident([pid_of(node) for node in cluster.nodes])
+    ours, theirs = [], []
+    for _ in range(sizes.rounds):
+        ours.append(_own(keys, step))
+        if binary is not None:
+            theirs.append(_etcd(binary, keys, step))
     if binary is None:
-        return [Row(what, "MiB", own, note=f"{note}; no etcd here to compare")]
-    with etcd_servers(binary) as servers:
-        one_loop.run(_fill(servers.endpoints, keys, step))
-        peer, etcds_note = _resident(servers.pids)
+        return [_row(what, ours, "; no etcd here to compare")]
     name = version(binary)
-    ratio = spread([own.median / peer.median])
+    ratios = spread([own.whole / peer.whole for own, peer in zip(ours, theirs, strict=True)])
     return [
-        Row(what, "MiB", own, note=note),
-        Row(f"{name}: {what}", "MiB", peer, note=etcds_note),
-        Row(f"{what} / {name}", "times", ratio, {"median": MOST_TIMES}),
+        _row(what, ours),
+        _row(f"{name}: {what}", theirs),
+        Row(f"{what} / {name}", "times", ratios, {"median": MOST_TIMES}),
     ]
 
 
-def _resident(pids: Sequence[int]) -> tuple[Spread, str]:
-    """Return the resident memory, and how much of it is mapped files, which the kernel could
-    drop.
-    """
-    whole = spread([memory_mib(pid, "VmRSS") for pid in pids])
-    mapped = spread([memory_mib(pid, "RssFile") for pid in pids])
-    return whole, f"{mapped.median:.0f} MiB of it are files that are mapped"
+def _row(name: str, rounds: Sequence[Resident], more: str = "") -> Row:
+    mapped = median(each.mapped for each in rounds)
+    note = f"{mapped:.0f} MiB of it are files that are mapped{more}"
+    return Row(name, "MiB", spread([each.whole for each in rounds]), note=note)
+
+
+def _own(keys: int, step: Step) -> Resident:
+    with private_cluster() as cluster:
+        start(cluster)
+        one_loop.run(write_keys(cluster.endpoints, range(keys), keys, step))
+        return _resident([pid_of(node) for node in cluster.nodes])
+
+
+def _etcd(binary: str, keys: int, step: Step) -> Resident:
+    with etcd_servers(binary) as servers:
+        one_loop.run(_fill(servers.endpoints, keys, step))
+        return _resident(servers.pids)
+
+
+def _resident(pids: Sequence[int]) -> Resident:
+    return Resident(
+        whole=median(memory_mib(pid, "VmRSS") for pid in pids),
+        mapped=median(memory_mib(pid, "RssFile") for pid in pids),
+    )
 
 
 async def _fill(endpoints: list[str], keys: int, step: Step) -> None:

@@ -1,6 +1,6 @@
 """Processor time and memory of processes, as measured by the kernel."""
 
-import time
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -8,12 +8,11 @@ from benchmarks.processor_time import process_s
 
 
 class Meter:
-    """Measures the processor time of servers and of this process, their client, between two
-    moments.
-    """
+    """Measures the processor time of servers and of their clients between two moments."""
 
-    def __init__(self, pids: Sequence[int], leader: int) -> None:
-        """`leader` is the index of the leading server."""
+    def __init__(self, pids: Sequence[int], leader: int, clients: Sequence[int] = ()) -> None:
+        """`leader` is the index of the leading server. Without `clients`, this process is one."""
+        self._clients = clients or [os.getpid()]
         self._trees = [with_children(pid) for pid in pids]
         self._leader = leader
         self._marks: list[tuple[list[float], float]] = []
@@ -21,7 +20,7 @@ class Meter:
     def mark(self) -> None:
         """Store the current values."""
         used = [sum(map(process_s, each)) for each in self._trees]
-        self._marks.append((used, time.process_time()))
+        self._marks.append((used, sum(map(process_s, self._clients))))
 
     def of_each(self, operations: int) -> dict[str, float]:
         """Return the microseconds per operation between the last two marks."""

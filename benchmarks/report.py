@@ -66,6 +66,10 @@ class Row:
     """Medians over the rounds: `rate`, `p50_ms`, ..., `leader_us` of processor time per
     operation.
     """
+    servers_us: tuple[float, float] | None = None
+    """Beside a ratio of rates: the processor time per operation on our servers and on the other
+    store's, which depends less on what else the machine does.
+    """
 
     @property
     def met(self) -> bool | None:
@@ -105,13 +109,19 @@ def shown(value: float) -> str:
     return f"{value:.3g}" if value < 100 else f"{value:,.0f}"
 
 
+def against(servers_us: Sequence[float]) -> str:
+    """Return the processor times of two stores, e.g. "1,500 against 1,350 µs"."""
+    return f"{' against '.join(map(shown, servers_us))} µs"
+
+
 def show(rows: Sequence[Row]) -> None:
     """Print a table; missed goals are marked."""
     table = Table("figure", "unit", "median", "low", "p95", "high", "n", "goal", title=machine())
     for row in rows:
         values = (row.spread.median, row.spread.low, row.spread.p95, row.spread.high)
         cells = [shown(value) for value in values]
-        table.add_row(row.name, row.unit, *cells, str(row.spread.count), _goal(row))
+        name = f"{row.name} ({against(row.servers_us)})" if row.servers_us else row.name
+        table.add_row(name, row.unit, *cells, str(row.spread.count), _goal(row))
     console = Console(width=max(Console().width, WIDTH))
     console.print(table)
     if any(row.details for row in rows):

@@ -111,7 +111,7 @@ def _rounds(
                 cluster,
                 make(client),
                 callers=callers,
-                rounds=sizes.rounds,
+                rounds=sizes.scale_rounds,
                 seconds=sizes.scale_s,
                 weight=weight,
             )

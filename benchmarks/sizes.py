@@ -23,13 +23,15 @@ class Sizes:
     """
     callers: tuple[int, ...] = (1, 16, 64)
     writes_s: float = 5.0
-    rounds: int = 3
+    rounds: int = 5
     """Interleaved rounds of comparisons with other stores."""
     heat_s: float = 1.5
     """Seconds for each store, workload and number of callers in each round."""
     heat_warm_s: float = 0.3
     heat_callers: int = 256
     """Largest number of callers."""
+    heat_processes: int = 16
+    """Largest number of client processes."""
     hot_s: float = 3.0
     locks_s: float = 2.5
     lock_waiters: int = 64
@@ -45,6 +47,7 @@ class Sizes:
     """Histories of each kind."""
     checked_operations: int = 1_000
     checked_keys: int = 100
+    scale_rounds: int = 3
     scale_s: float = 2.0
     """Seconds of a round for one point of a curve."""
     scale_keys: tuple[int, ...] = (10_000, 100_000, 500_000, 2_000_000)
@@ -77,6 +80,7 @@ QUICK = Sizes(
     heat_s=0.1,
     heat_warm_s=0.05,
     heat_callers=64,
+    heat_processes=2,
     hot_s=0.1,
     locks_s=0.2,
     lock_waiters=8,
@@ -88,6 +92,7 @@ QUICK = Sizes(
     checks=1,
     checked_operations=100,
     checked_keys=2,
+    scale_rounds=1,
     scale_s=0.1,
     scale_keys=(1_000,),
     scale_values=(64 << 10,),

@@ -31,9 +31,9 @@ class Swaps(Generic[Known]):
         self._known: dict[int, Known] = {}
         self._written = 0
 
-    async def prepare(self, callers: int) -> None:
+    async def prepare(self, callers: range) -> None:
         """Write the keys that these callers need."""
-        new = [caller for caller in range(callers) if caller not in self._known]
+        new = [caller for caller in callers if caller not in self._known]
         written = await asyncio.gather(*(self._write(key(each), self._value()) for each in new))
         self._known.update(zip(new, written, strict=True))
 

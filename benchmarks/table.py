@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.report import DETAILS, shown
+from benchmarks.report import DETAILS, against, shown
 
 Row = Mapping[str, Any]
 UNITS = {"1/s": " a second", "times": " times"}
@@ -96,10 +96,9 @@ def _spread(row: Row, more: str = "") -> str:
 
 
 def _promise(row: Row) -> str:
-    """Return a result with its goal, e.g. "/ etcd 3.5.1: 3.1, at least 3: met"."""
+    """Return a ratio with its goal, e.g. "/ etcd 3: 2 (90 against 200 µs), at least 2: met"."""
     what = row["name"].removeprefix(row["workload"]).strip(", ")
-    unit = "" if row["unit"] == "times" else f" {row['unit']}"
-    told = f"{what}: {shown(row['spread']['median'])}{unit}"
+    told = f"{what}: {shown(row['spread']['median'])} ({against(row['servers_us'])})"
     return f"{', '.join([told, *_goals(row)])}: {VERDICTS[row['met']]}"
 
 

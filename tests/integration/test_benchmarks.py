@@ -1,6 +1,7 @@
 """The benchmarks: every part runs and reports its figures. How fast it is does not matter here."""
 
 import json
+import os
 import subprocess
 import sys
 from contextlib import suppress
@@ -10,7 +11,11 @@ import pytest
 
 from benchmarks import table
 from benchmarks.__main__ import PARTS, _together, main
+from benchmarks.client_processes import client_processes
+from benchmarks.contenders import RELEASED, contenders
+from benchmarks.releases import LAST_RELEASE, is_in_clone
 from benchmarks.report import Row, spread
+from kvraft.cli import local_cluster
 from kvraft_client import KvraftError
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,11 +32,11 @@ FIGURES = {
     },
     "cas": {
         "CAS, 1 caller",
-        "CAS, 1 caller, p50",
         "CAS, 16 callers",
         "CAS, 64 callers",
+        "CAS in separate processes, 2 callers",
     },
-    "reads": {"linearizable read, 1 caller", "linearizable read, 1 caller, p50"},
+    "reads": {"linearizable read, 1 caller"},
     "unary": {"CAS by unary calls, 64 callers"},
     "memory-peers": {"a node with 500 keys of 256 B"},
     "snapshots": {
@@ -103,7 +108,7 @@ def test_each_benchmark_reports_its_figures(part, tmp_path):
     assert written["quick"] is True
     assert list(written["load_before"]) == [part]
     rows = {row["name"]: row for row in written["rows"]}
-    peers = "etcd", "ZooKeeper", "Redis"  # are measured where they are found
+    peers = "etcd", "ZooKeeper", "Redis", RELEASED  # are measured where they are found
     own = {name for name in rows if not any(peer in name for peer in peers)}
     assert own == FIGURES[part]
     for row in rows.values():
@@ -156,6 +161,26 @@ def test_a_store_that_is_not_installed_is_named_and_left_out(tmp_path, monkeypat
     assert "| operations a second | kvraft | kvraft's goal |" in markdown
     assert "\n| CAS by unary calls, 64 callers | " in markdown
     assert "etcd" not in markdown
+
+
+@pytest.mark.skipif(not is_in_clone(LAST_RELEASE), reason="the release is not in this clone")
+def test_the_last_release_is_measured_with_its_own_servers_and_clients(monkeypatch):
+    def code_of(pid):
+        """Return where the process finds the server's package and the client's."""
+        variables = Path(f"/proc/{pid}/environ").read_text().split("\0")
+        environment = dict(each.split("=", 1) for each in variables if each)
+        program = "import kvraft, kvraft_client; print(kvraft.__file__, kvraft_client.__file__)"
+        command = [sys.executable, "-c", program]
+        return subprocess.check_output(command, env=environment, text=True).split()
+
+    monkeypatch.setattr(local_cluster, "subprocess", subprocess)  # a fork has the present code
+    (released,) = (each for each in contenders() if each.kind == RELEASED)
+    before = dict(os.environ)
+    with released.servers() as servers, client_processes(RELEASED, servers, 1) as clients:
+        files = code_of(servers.pids[0]) + code_of(clients.pids[0])
+
+    assert ["kvraft-release-" in file for file in files] == [True] * 4
+    assert dict(os.environ) == before
 
 
 def test_an_unknown_part_is_one_clear_line():

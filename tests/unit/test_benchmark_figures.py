@@ -10,20 +10,24 @@ from dataclasses import asdict
 import pytest
 
 from benchmarks import __main__ as command
-from benchmarks import machine, one_loop
+from benchmarks import machine, memory_peers, one_loop
+from benchmarks.client_processes import added
 from benchmarks.contest import Contest, Heat
 from benchmarks.machine import file_system
 from benchmarks.peers.redis import PipelinedRedis
 from benchmarks.process import Meter, memory_mib, with_children
-from benchmarks.report import Row, spread
+from benchmarks.report import Row, show, spread
+from benchmarks.sizes import Sizes
 from benchmarks.swapping import Swaps
 from benchmarks.table import markdown
+from kvraft.cli.closed_loop import Measured
 
-HEAT = Heat("CAS", 16, p50_ms=1.0, times=(("etcd", 2.0), ("Redis", 1.0)))
+HEAT = Heat("CAS", 16, times=(("etcd", 2.0), ("Redis", 1.0)))
 
 
-def figures(rate, p50_ms=0.5):
-    return {"rate": rate, "p50_ms": p50_ms, "leader_us": 100.0, "client_us": 40.0}
+def figures(rate):
+    costs = {"leader_us": 100.0, "servers_us": 600_000 / rate, "client_us": 40.0}
+    return {"rate": rate, "p50_ms": 0.5, **costs}
 
 
 def contest(own, etcd):
@@ -45,14 +49,14 @@ def test_ratios_are_taken_per_round_and_their_median_is_compared():
     ratio = by_name(rows)["CAS, 16 callers / etcd 3"]
     assert (ratio.spread.low, ratio.spread.median, ratio.spread.high) == (1.5, 2.4, 3.0)
     assert ratio.met is True
+    assert ratio.servers_us == (250.0, 600.0)
     assert "Redis" not in " ".join(by_name(rows))
 
 
 def test_a_missed_goal_is_reported():
-    rows = by_name(contest([figures(199.0, p50_ms=1.1)], [figures(100.0)]).rows("a word"))
+    rows = by_name(contest([figures(199.0)], [figures(100.0)]).rows("a word"))
 
     assert rows["CAS, 16 callers / etcd 3"].met is False
-    assert rows["CAS, 16 callers, p50"].met is False
     assert rows["CAS, 16 callers"].note == "a word"
     assert rows["etcd 3: CAS, 16 callers"].note == ""
 
@@ -60,6 +64,33 @@ def test_a_missed_goal_is_reported():
 def test_a_contender_that_failed_in_a_round_is_not_compared():
     with pytest.raises(ValueError, match="shorter"):
         contest([figures(1.0), figures(2.0)], [figures(1.0)]).rows()
+
+
+def test_processor_time_is_printed_beside_a_ratio(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    show(contest([figures(3_000.0)], [figures(1_000.0)]).rows())
+
+    assert "CAS, 16 callers / etcd 3 (200 against 600 µs)" in capsys.readouterr().out
+
+
+def test_client_processes_count_together():
+    both = added([Measured(1.5, [1.0, 4.0], unknown=1), Measured(2.5, [2.0], 0, 2, "refused")])
+
+    assert both == Measured(2.0, [1.0, 2.0, 4.0], unknown=1, failed=2, first_error="refused")
+
+
+def test_memory_is_compared_round_by_round(monkeypatch):
+    ours, theirs = iter([100, 150, 140]), iter([100, 100, 70])
+    monkeypatch.setattr(memory_peers, "find_etcd", lambda: "etcd")
+    monkeypatch.setattr(memory_peers, "version", lambda _: "etcd 3")
+    monkeypatch.setattr(memory_peers, "_own", lambda *_: memory_peers.Resident(next(ours), 0))
+    monkeypatch.setattr(memory_peers, "_etcd", lambda *_: memory_peers.Resident(next(theirs), 0))
+
+    own, etcd, ratio = memory_peers.run(lambda *_: lambda: None, Sizes(rounds=3))
+
+    assert (own.spread.median, etcd.spread.median) == (140, 100)
+    assert (ratio.spread.low, ratio.spread.median, ratio.spread.high) == (1.0, 1.5, 2.0)
+    assert ratio.met is False
 
 
 def content(rows):
@@ -76,7 +107,7 @@ def test_the_figures_as_markdown():
     rows = contest([figures(3_000.0)], [figures(1_000.0)]).rows()
     rows.append(Row("failover", "s", spread([0.1, 0.2, 0.4]), {"median": 0.1, "high": 1.0}))
 
-    promised = "p50: 0.5 ms, at most 1: met; / etcd 3: 3, at least 2: met"
+    promised = "/ etcd 3: 3 (200 against 600 µs), at least 2: met"
     costs = "leader µs | follower µs | all servers µs | client µs"
     assert markdown(content(rows)).splitlines() == [
         "Measured on processor: P; cores: 2; load before each part: 0.1 (cas). Beside etcd 3.",
@@ -91,8 +122,8 @@ def test_the_figures_as_markdown():
         "",
         f"| figure | p50 ms | p95 ms | p99 ms | {costs} | unknown | failed |",
         "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |",
-        "| CAS, 16 callers | 0.5 |  |  | 100 |  |  | 40 |  |  |",
-        "| etcd 3: CAS, 16 callers | 0.5 |  |  | 100 |  |  | 40 |  |  |",
+        "| CAS, 16 callers | 0.5 |  |  | 100 |  | 200 | 40 |  |  |",
+        "| etcd 3: CAS, 16 callers | 0.5 |  |  | 100 |  | 600 | 40 |  |  |",
     ]
 
 
@@ -123,15 +154,18 @@ def test_processor_time_is_counted_for_each_operation():
         for process in (leader, other):
             work(process, 0)  # its interpreter has started
         meter = Meter([other.pid, leader.pid], 1)
-        meter.mark()
-        work(leader, 0.3)
-        meter.mark()
+        of_client = Meter([other.pid], 0, clients=[leader.pid])
+        for seconds in (0, 0.3):
+            work(leader, seconds)
+            meter.mark()
+            of_client.mark()
 
     cost = meter.of_each(10)
     assert cost["leader_us"] == pytest.approx(30_000, abs=5_000)
     assert cost["follower_us"] < cost["leader_us"] / 3
     assert cost["servers_us"] == pytest.approx(cost["leader_us"] + cost["follower_us"])
     assert cost["client_us"] < 50_000
+    assert of_client.of_each(10)["client_us"] == pytest.approx(30_000, abs=5_000)
 
 
 def test_the_children_of_a_process_are_part_of_it():
@@ -229,8 +263,8 @@ def test_each_caller_changes_only_its_own_value():
 
     async def run():
         swaps = Swaps(write, swap)
-        await swaps.prepare(2)
-        await swaps.prepare(3)
+        await swaps.prepare(range(2))
+        await swaps.prepare(range(3))
         values = [dict(held)]
         for caller in (0, 1, 0):
             await swaps.swap(caller)

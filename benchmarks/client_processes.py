@@ -1,0 +1,97 @@
+"""Callers with a process and a connection each, as the workers of a web application have.
+
+Each runs `python -m benchmarks.client_processes`, and answers every line that it reads, the seconds
+to warm up and to measure, with a line of JSON.
+"""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
+from typing import Any
+
+from benchmarks.contenders import CAS, contenders
+from benchmarks.peers.servers import Servers
+from benchmarks.releases import ROOT
+from kvraft.cli.closed_loop import Measured, closed_loop
+
+FIRST_CALLER = 1_000_000
+"""Their numbers, and so their keys, are not those of callers in the benchmark's own process."""
+
+
+class ClientProcesses:
+    """Running processes that swap their own keys when they are told to."""
+
+    def __init__(self, processes: Sequence["subprocess.Popen[str]"]) -> None:
+        """Wait until each has connected and written its key."""
+        self._processes = processes
+        self.pids = [each.pid for each in processes]
+        self._answers()
+
+    async def closed_loop(
+        self, seconds: float, *, warm_s: float, at_edge: Callable[[], object]
+    ) -> Measured:
+        """Run `closed_loop` in all of them at once, and return the sum."""
+        for each in self._processes:
+            print(warm_s, seconds, file=each.stdin, flush=True)
+        for pause_s in (warm_s, seconds):
+            await asyncio.sleep(pause_s)
+            at_edge()
+        return added([Measured(**each) for each in self._answers()])
+
+    def _answers(self) -> list[Any]:
+        lines = [each.stdout.readline() if each.stdout else "" for each in self._processes]
+        if not all(lines):
+            raise RuntimeError("a client process has ended; its error is above")
+        return [json.loads(line) for line in lines]
+
+
+def added(parts: Sequence[Measured]) -> Measured:
+    """Return measurements of the same time as one."""
+    return Measured(
+        seconds=sum(each.seconds for each in parts) / len(parts),
+        took_ms=sorted(ms for each in parts for ms in each.took_ms),
+        unknown=sum(each.unknown for each in parts),
+        failed=sum(each.failed for each in parts),
+        first_error=next((each.first_error for each in parts if each.first_error), ""),
+    )
+
+
+@contextmanager
+def client_processes(kind: str, servers: Servers, count: int) -> Iterator[ClientProcesses]:
+    """Start clients of this kind of store; end them afterwards."""
+    paths = filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))  # a release's code comes first
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+    with ExitStack() as stack:
+        processes = []
+        for caller in range(FIRST_CALLER, FIRST_CALLER + count):
+            process = subprocess.Popen(
+                [sys.executable, "-m", __name__, kind, str(caller), *servers.endpoints],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+                env=environment,
+            )
+            processes.append(stack.enter_context(process))
+            stack.callback(process.kill)
+        yield ClientProcesses(processes)
+
+
+async def _call(kind: str, caller: int, endpoints: list[str]) -> None:
+    (contender,) = (each for each in contenders() if each.kind == kind)
+    async with contender.client(Servers(endpoints, [])) as store:
+        await store.prepare(range(caller, caller + 1))
+        swap = store.operations[CAS]
+        print(json.dumps("ready"), flush=True)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            warm_s, seconds = map(float, line.split())
+            measured = await closed_loop(lambda _: swap(caller), 1, seconds, warm_s=warm_s)
+            print(json.dumps(asdict(measured)), flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(_call(sys.argv[1], int(sys.argv[2]), sys.argv[3:]))
