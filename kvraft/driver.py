@@ -169,11 +169,11 @@ class Driver:
     def _turn(self) -> None:
         self._awake = False
         if not self._stopped:
-            self._or_end(self._work.take)
+            self._transport.corked(self._or_end, self._work.take)
 
     def _tick(self) -> None:
         if not self._stopped:
-            self._or_end(self._poll)
+            self._transport.corked(self._or_end, self._poll)
             self._loop.call_later(self._tick_s, self._tick)
 
     def _or_end(self, part: Callable[[], None]) -> None:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from ipaddress import ip_address
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
 from kvraft.consensus.port import (
@@ -327,11 +327,6 @@ class LinkSender:
         """Return whether anything waits to be sent."""
         return bool(self._control.queue or self._bulk.queue)
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether nothing waits to be sent, and nobody to hear that there is room again."""
-        return not (self._control.queue or self._bulk.queue or self._refused_cost)
-
     def push(self, message: bytes, *, bulk: bool) -> bool:
         """Queue one message; False if there is no room. ValueError if it is empty or too large."""
         size = len(message)
@@ -489,9 +484,10 @@ class LinkReceiver:
             self._sizes[lane] = 0
 
 
-# -- What all peer connections of one node share: settings, counters and log lines
+# -- What all peer connections of one node share: settings, counters, log lines and an outbox
 
 
+T = TypeVar("T")
 COUNTERS = (
     "dials",
     "dial_failures",
@@ -532,6 +528,35 @@ class EventLimiter:
         self._event(text + more, warning=warning)
 
 
+class Outbox:
+    """Has connections write once the work that queued their messages is done."""
+
+    def __init__(self) -> None:
+        self._flushes: list[Callable[[], None]] = []
+        self._is_corked = False
+
+    def add(self, flush: Callable[[], None]) -> None:
+        """Call `flush` at the end of `corked`, or else in the next turn of the loop."""
+        if not (self._is_corked or self._flushes):
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._flushes.append(flush)
+
+    def corked(self, work: Callable[[T], None], argument: T) -> None:
+        """Call `work`, then write what it has queued, which saves a turn of the loop."""
+        self._is_corked = True
+        try:
+            work(argument)
+        finally:
+            self._is_corked = False
+            if self._flushes:
+                self._flush()
+
+    def _flush(self) -> None:
+        flushes, self._flushes = self._flushes, []
+        for flush in flushes:
+            flush()
+
+
 class TlsContexts(Protocol):
     """The contexts for the next connection; they change when certificates are renewed."""
 
@@ -555,6 +580,7 @@ class Plane:
     timing: Timing
     flow: Flow
     events: EventLimiter
+    outbox: Outbox
     random: Callable[[], float]
     tls: "TlsContexts | None"
     tls_optional: bool

@@ -15,6 +15,7 @@ from kvraft.consensus.connection import (
     HelloReader,
     LinkReceiver,
     LinkSender,
+    Outbox,
     Plane,
     TlsContexts,
     UnknownHelloVersionError,
@@ -87,7 +88,7 @@ class InboundConnection(asyncio.Protocol):
             if self.hello is None:
                 self._greet(data)
             else:
-                self._deliver(data)
+                self._plane.outbox.corked(self._deliver, data)
         except UnknownHelloVersionError as error:
             self._refuse(HelloRefused(str(error)), "a peer")
         except ProtocolError as error:
@@ -193,7 +194,6 @@ class OutboundConnection(asyncio.Protocol):
 
     def __init__(self, plane: Plane, peer: str, boot_seen: Callable[[str, int], None]) -> None:
         loop = asyncio.get_running_loop()
-        self._loop = loop
         self._plane = plane
         self._peer = peer
         self._boot_seen = boot_seen
@@ -206,8 +206,7 @@ class OutboundConnection(asyncio.Protocol):
         self._reader = HelloReader(answer=True)
         self._sender = LinkSender(plane.flow)
         self._paused = False
-        self._flushing: asyncio.Handle | None = None
-        """Sends what was queued in this turn of the loop."""
+        self._is_in_outbox = False
 
     # -- asyncio's side
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -244,7 +243,7 @@ class OutboundConnection(asyncio.Protocol):
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Continue writing, in a later turn, as this may be called from inside `write`."""
+        """Continue writing, but later, as this may be called from inside `write`."""
         self._paused = False
         self._schedule_flush()
 
@@ -260,7 +259,7 @@ class OutboundConnection(asyncio.Protocol):
         return self._up and not self._dead
 
     def send(self, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message; it is sent with all others of this turn of the loop."""
+        """Queue a message; it leaves with the others in the outbox."""
         if not self._up or self._dead:
             return False
         if not self._sender.push(message, bulk=bulk):
@@ -269,7 +268,7 @@ class OutboundConnection(asyncio.Protocol):
                 self.abort("its control buffer is full: the peer does not read")
             return False
         self._plane.counters["messages_sent"] += 1
-        if self._flushing is None and not self._paused:
+        if not (self._is_in_outbox or self._paused):
             self._schedule_flush()
         return True
 
@@ -338,28 +337,20 @@ class OutboundConnection(asyncio.Protocol):
         self.abort(text)
 
     def _schedule_flush(self) -> None:
-        if self._flushing is None:
-            self._flushing = self._loop.call_soon(self._flush)
+        if not self._is_in_outbox:
+            self._is_in_outbox = True
+            self._plane.outbox.add(self._flush)
 
     def flush(self) -> None:
-        """Write what was queued in this turn of the loop, before its end."""
-        if self._flushing is not None:
-            self._write_queued()
-            if self._sender.is_idle:
-                self._flushing.cancel()
-                self._flushing = None
-
-    def _write_queued(self) -> None:
         """Write what is queued, as far as the transport takes it."""
-        if not self.up:
-            return
-        assert self._transport is not None
-        while self._sender and not self._paused and not self._transport.is_closing():
-            self._write()
+        transport = self._transport
+        if transport is not None:
+            while self._sender and self.up and not (self._paused or transport.is_closing()):
+                self._write()
 
     def _flush(self) -> None:
-        self._flushing = None
-        self._write_queued()
+        self._is_in_outbox = False
+        self.flush()
         if self.up and self._sender.take_writable():
             self._plane.consensus.on_writable(self._peer)
 
@@ -704,6 +695,9 @@ class PeerTransport:
         self._tls = tls
         self._tls_optional = tls_optional
         self._draw = draw
+        self._outbox = Outbox()
+        self.corked = self._outbox.corked
+        """Runs work that may send; not to be called from within consensus."""
         self._plane: Plane | None = None
         self._acceptor: Acceptor | None = None
         self._dialers: dict[str, Dialer] = {}
@@ -721,6 +715,7 @@ class PeerTransport:
             timing=self._timing,
             flow=self._flow,
             events=EventLimiter(self._event, now, self._timing.event_repeat_ms),
+            outbox=self._outbox,
             random=self._draw,
             tls=self._tls,
             tls_optional=self._tls_optional,
@@ -760,7 +755,7 @@ class PeerTransport:
         return connection is not None and connection.send(message, bulk=bulk)
 
     def flush(self) -> None:
-        """Send what is queued now, before the end of this turn of the loop."""
+        """Send what is queued now, before the work that queued it is done."""
         for dialer in self._dialers.values():
             connection = dialer.connection
             if connection is not None:

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvraft.consensus.connection import Outbox
 from kvraft.driver import GOES_ON, Driver
 
 STARTS_AGAIN = f"""
@@ -32,7 +33,7 @@ def test_a_nodes_clock_counts_the_time_in_which_the_machine_was_suspended(monkey
 def test_a_pause_ends_with_a_turn_not_with_a_request_for_one():
     loop = Mock()
     driver = Driver(loop, tick_ms=10)
-    driver._work = Mock()
+    driver._work, driver._transport = Mock(), Outbox()
 
     driver.wake_in(0.5)
     seconds, then = loop.call_later.call_args.args

@@ -345,6 +345,10 @@ class NoPeerPlane:
     def flush(self) -> None:
         """Do nothing."""
 
+    def corked(self, work: Callable[[object], None], argument: object) -> None:
+        """Call `work`; nothing is queued here."""
+        work(argument)
+
     def failures(self) -> list[str]:
         """Return nothing: PySyncObj does not say whom it cannot reach."""
         return []

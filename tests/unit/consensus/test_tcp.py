@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import socket
+from unittest.mock import Mock
 
 import pytest
 from peer_plane import Recorder, Relay, free_addresses, make, pair, running
@@ -34,12 +35,17 @@ async def test_three_nodes_exchange_messages_in_order():
             assert node.counters["messages_sent"] == node.counters["messages_received"] == 1_000
 
 
+def writes_of(node, peer):
+    """Return the sizes of the node's writes to the peer from now on."""
+    transport, writes = node.transport._dialers[peer].connection._transport, []
+    write = transport.write
+    transport.write = lambda data: (writes.append(len(data)), write(data))
+    return writes
+
+
 async def test_messages_of_one_turn_are_sent_in_one_write():
     async with pair() as (a, b):
-        connection = a.transport._dialers["b"].connection
-        writes = []
-        write = connection._transport.write
-        connection._transport.write = lambda data: (writes.append(len(data)), write(data))
+        writes = writes_of(a, "b")
         for _ in range(100):
             a.transport.send("b", b"x" * 100, bulk=False)
             a.transport.send("b", b"y" * 100, bulk=True)
@@ -48,19 +54,63 @@ async def test_messages_of_one_turn_are_sent_in_one_write():
         assert writes == [200 * 116]
 
 
-async def test_what_was_flushed_costs_nothing_in_the_next_turn():
+async def test_what_corked_work_sends_leaves_at_its_end_without_another_turn(monkeypatch):
     async with pair() as (a, b):
-        connection, turns = a.transport._dialers["b"].connection, []
-        later = connection._flush
-        connection._flush = lambda: (turns.append("later"), later())
-        a.transport.send("b", b"now", bulk=False)
+        writes, later = writes_of(a, "b"), Mock()
+
+        def work(count):
+            for _ in range(count):
+                a.transport.send("b", b"x" * 100, bulk=False)
+            assert writes == []
+
+        with monkeypatch.context() as patch:
+            patch.setattr(asyncio.get_running_loop(), "call_soon", later)
+            a.transport.corked(work, 3)
+
+        assert writes == [3 * 116]
+        later.assert_not_called()
+        a.transport.send("b", b"uncorked", bulk=False)
+        await b.saw.until(lambda: len(b.saw.messages) == 4)
+
+
+async def test_an_answer_leaves_in_the_turn_that_read_the_message():
+    async with pair() as (a, b):
+        writes, in_next_turn = writes_of(b, "a"), []
+
+        def answer(peer, message):
+            asyncio.get_running_loop().call_soon(lambda: in_next_turn.extend(writes))
+            b.transport.send(peer, message, bulk=False)
+
+        b.saw.react = answer
+        a.transport.send("b", b"x" * 100, bulk=False)
+        await a.saw.until(lambda: a.saw.messages)
+
+        assert in_next_turn == [116]
+
+
+async def test_what_was_queued_before_a_malformed_message_still_leaves():
+    async with pair() as (a, b):
+
+        def work(_):
+            a.transport.send("b", b"queued", bulk=False)
+            raise ProtocolError("malformed")
+
+        with pytest.raises(ProtocolError):
+            a.transport.corked(work, None)
+        a.transport.send("b", b"next", bulk=False)
+
+        await b.saw.until(lambda: b.saw.messages == [("a", b"queued"), ("a", b"next")])
+
+
+async def test_a_flush_writes_at_once():
+    async with pair() as (a, b):
+        writes = writes_of(a, "b")
+        a.transport.send("b", b"x" * 100, bulk=False)
         a.transport.flush()
-        await asyncio.sleep(0)
-        assert turns == []
-        a.transport.send("b", b"soon", bulk=False)
-        await asyncio.sleep(0)
-        assert turns == ["later"]
-        await b.saw.until(lambda: b.saw.messages == [("a", b"now"), ("a", b"soon")])
+
+        assert writes == [116]
+        await b.saw.until(lambda: b.saw.messages)
+        assert writes == [116]
 
 
 async def test_packets_fit_through_a_tunnel():
