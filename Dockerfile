@@ -12,9 +12,10 @@ RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
     && /opt/kvraft/bin/pip install --no-cache-dir --constraint constraints.txt \
         "kvraft[server,cli] @ file://$(ls /wheels/kvraft-*.whl)" \
     && cp -r /wheels /opt/kvraft/wheels
-COPY docker/healthcheck.sh docker/
+COPY docker/entrypoint.sh docker/healthcheck.sh docker/
 # Git on Windows adds carriage returns, which bash does not take.
-RUN tr -d '\r' <docker/healthcheck.sh >/opt/kvraft/healthcheck.sh
+RUN tr -d '\r' <docker/entrypoint.sh >/opt/kvraft/entrypoint.sh \
+    && tr -d '\r' <docker/healthcheck.sh >/opt/kvraft/healthcheck.sh
 
 # Run: no compiler, no sources, no root.
 FROM python:3.11-slim-bookworm
@@ -29,5 +30,4 @@ EXPOSE 4379 4380 4381
 STOPSIGNAL SIGTERM
 # The start period allows for loading a large store; it ends with the first success.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=10m CMD ["bash", "/opt/kvraft/healthcheck.sh"]
-ENTRYPOINT ["kvraft"]
-CMD ["--help"]
+ENTRYPOINT ["bash", "/opt/kvraft/entrypoint.sh"]

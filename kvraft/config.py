@@ -27,13 +27,16 @@ CLIENT_PORT = 4379
 PEER_PORT = 4380
 HTTP_PORT = 4381
 PORT_STEP = 10
-MEMBER_COUNTS = (3, 5)
-"""Supported cluster sizes, which survive the loss of one or two nodes. An even size survives no
-more than the next smaller one."""
+MEMBER_COUNTS = (1, 3, 5, 7)
+"""Supported cluster sizes. An even size survives the loss of no more nodes than the next smaller
+one."""
 EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - refused where it makes no sense
 """Hosts that a node can listen on, but cannot be reached at."""
 NAME_BYTES = 64
 """Longest node name, as it is in every HELLO and status."""
+NAME_BYTES_OF_SEVEN = 32
+"""The same in a cluster of seven, as a HELLO names all members."""
+SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 PATHS = ("data_dir", "restore", "config", *(
     f"{plane}_tls_{part}" for plane in ("client", "peer") for part in ("ca", "cert", "key")
@@ -107,6 +110,11 @@ class ServerConfig:
     http_hosts: frozenset[str] = frozenset()
     """Host names under which HTTP clients may reach this node."""
 
+    @property
+    def is_single(self) -> bool:
+        """Whether this node is the whole cluster; it opens no port for peers then."""
+        return len(self.peers) == 1
+
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of `kvraft serve`."""
@@ -167,7 +175,9 @@ def _add_addresses(result: argparse.ArgumentParser) -> None:
         help="further host names by which HTTP clients reach this node, such as a proxy's",
     )
     add("--peer-listen", metavar="HOST:PORT", help="for peers (default: the address in --peers)")
-    add("--peers", metavar="NAME=H:P,...", help="all members, including this one: 3 or 5")
+    add("--peers", metavar="NAME=H:P,...", help="all members, including this one: 3, 5 or 7")
+    alone = "a store of this node alone, in place of --peers: it is down or lost when the node is"
+    add("--single", action="store_const", const="true", help=alone)
     add(
         "--dial",
         metavar="NAME=H:P",
@@ -365,14 +375,26 @@ def _read_toml(path: Path, known: set[str]) -> dict[str, Any]:
 
 def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
     """Return the name of this node, and all members."""
-    name = _required(settings, "name")
+    is_single = _boolean(settings.get("single"), option="--single")
+    name = _required({"name": SINGLE_NAME, **settings} if is_single else settings, "name")
     if not name.isascii() or not name.isprintable() or len(name) > NAME_BYTES:
         raise ConfigError(f"--name: at most {NAME_BYTES} printable ASCII characters, got {name!r}")
+    if is_single:
+        for option in sorted(settings):
+            if option.startswith("peer") or option == "dial":
+                flag = f"--{option.replace('_', '-')}"
+                raise ConfigError(f"--single and {flag}: a store of one node has no peers")
+        return name, {name: Address("127.0.0.1", PEER_PORT)}
     peers = parse_peers(_required(settings, "peers"), option="--peers")
     if name not in peers:
         raise ConfigError(f"--name: {name!r} is not among --peers ({', '.join(sorted(peers))})")
-    if len(peers) not in MEMBER_COUNTS:
-        raise ConfigError(f"--peers: 3 or 5 members, got {len(peers)}")
+    if len(peers) not in MEMBER_COUNTS[1:]:
+        alone = "; a store of one node needs --single instead" if len(peers) == 1 else ""
+        raise ConfigError(f"--peers: 3, 5 or 7 members, got {len(peers)}{alone}")
+    longest = max(peers, key=lambda each: len(each.encode()))
+    if len(peers) == MEMBER_COUNTS[-1] and len(longest.encode()) > NAME_BYTES_OF_SEVEN:
+        most = f"at most {NAME_BYTES_OF_SEVEN} characters"
+        raise ConfigError(f"--peers: with 7 members a name has {most}, got {longest!r}")
     return name, peers
 
 
@@ -390,7 +412,7 @@ def _build(settings: Mapping[str, Any]) -> ServerConfig:
     _check_apart(
         {
             "--listen": listen,
-            "--peer-listen": peer_listen,
+            "--peer-listen": peer_listen if len(peers) > 1 else None,
             "--http-listen": http_listen,
             "--metrics-listen": metrics_listen,
         }

@@ -244,9 +244,17 @@ def check_members(disk: Disk, directory: DataDirectory, peers: Collection[str]) 
         members = _members_on_disk(open_contents(disk, directory))
         facts.save(dataclasses.replace(facts.standing, members=members))
     members = facts.standing.members
-    if members and directory.identity.cluster_id and set(members) != set(peers):
+    has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
+    if len(peers) == 1 and not members and has_log:
         raise WrongDirectory(
-            f"--peers names {', '.join(sorted(peers))}, but the members of this cluster are "
+            f"--single: the node in {directory.path} was rejoining a larger cluster"
+        )
+    # A store of one begins by itself, with whatever log it finds.
+    has_begun = directory.identity.cluster_id or 1 in (len(members), len(peers))
+    if members and has_begun and set(members) != set(peers):
+        option = "--peers" if len(peers) > 1 else "--single"
+        raise WrongDirectory(
+            f"{option} names {', '.join(sorted(peers))}, but the members of this cluster are "
             f"{', '.join(sorted(members))}: {NAMES_ADVICE}"
         )
 

@@ -92,6 +92,8 @@ UNREACHABLE_FOR_CLIENTS = (
     "no client on another machine can reach {}; set --listen to an address of this machine, or "
     "--advertise if a proxy leads here"
 )
+ALONE = "as a store of one node: it is down while this node is, and lost with its disk"
+ONLY_COPY = "no other node has this data: keep the directory, and --restore a backup into a new one"
 SLOW_GRPC = "with grpcio %s a node serves fewer calls a second than with 1.84 or 1.85"
 CANNOT_START = (
     StorageError,
@@ -170,10 +172,7 @@ class Server:
         self._replica.admission.memory.make_room = self._housekeeping.make_room
         gc.collect()  # frees garbage of the start; the driver excludes the rest from collections
         self._heed_signals(loop)
-        await self._transport.start(self._engine)
-        if is_loopback_by_name(config.peer_listen.host, self._transport.address.host):
-            host, address = config.peer_listen.host, self._transport.address.host
-            self._warn(UNREACHABLE.format(host, address))
+        peers = await self._meet_peers()
         if serves_only_here(config):
             self._warn(UNREACHABLE_FOR_CLIENTS.format(config.listen))
         if config.rejoin is None and config.restore is None:
@@ -181,7 +180,7 @@ class Server:
         self._driver.start()
         await service.start()
         http = await self._serve_http(service)
-        logger.info("serving clients on %s, peers on %s", service.address, self._transport.address)
+        logger.info("serving clients on %s, %s", service.address, peers)
         if is_slow(grpc_version := version("grpcio")):
             logger.info(SLOW_GRPC, grpc_version)
         watches = (self._renewal, self._settings, self._served)
@@ -190,6 +189,16 @@ class Server:
         for task in looking:
             task.cancel()
         await self._shut_down(service, http)
+
+    async def _meet_peers(self) -> str:
+        """Open the port for peers, and dial them; return what the log says of that."""
+        if self._config.is_single:
+            return ALONE
+        await self._transport.start(self._engine)
+        host, address = self._config.peer_listen.host, self._transport.address
+        if is_loopback_by_name(host, address.host):
+            self._warn(UNREACHABLE.format(host, address.host))
+        return f"peers on {address}"
 
     def _heed_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.serve`), as
@@ -483,6 +492,8 @@ def _open_or_rejoin(config: ServerConfig) -> OpenDisk:
     try:
         return open_disk(config)
     except DamagedFile as damage:
+        if config.is_single and calls_for_rejoining(damage):
+            raise StorageError(f"{damage.fact}; {ONLY_COPY}") from damage
         if not (config.rejoin and calls_for_rejoining(damage)):
             raise
         tls = None if config.peer_tls is None else Certificates(config.peer_tls)

@@ -206,7 +206,8 @@ def test_the_image_runs_the_command_as_an_unprivileged_user():
     (user,) = re.findall(r"^USER (\d+):\d+$", final, flags=re.MULTILINE)
     assert int(user) > 0
     assert final.index("USER ") > final.index("COPY ")
-    assert 'ENTRYPOINT ["kvraft"]' in final
+    assert 'ENTRYPOINT ["bash", "/opt/kvraft/entrypoint.sh"]' in final
+    assert "<docker/entrypoint.sh >/opt/kvraft/entrypoint.sh" in stages()[0]
     assert "VOLUME /var/lib/kvraft" in final
 
 

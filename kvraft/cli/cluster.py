@@ -54,7 +54,7 @@ def start(
     directory: Directory = DEFAULT_DIRECTORY,
     nodes: Annotated[
         int | None,
-        typer.Option(help="3 or 5; by default 3, or as it was started before.", metavar="N"),
+        typer.Option(help="1, 3, 5 or 7; by default 3, or as it was before.", metavar="N"),
     ] = None,
     base_port: Annotated[
         int | None,

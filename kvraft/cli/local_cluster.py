@@ -42,7 +42,9 @@ RESTORING = "restoring"
 """The file with the backup of a restore that has not finished."""
 OF_KERNEL = 0x200000
 """The flag of a kernel thread in `/proc/PID/stat`: PF_KTHREAD. It has no arguments either."""
-OF_ONE_NODE = tuple(f"{PREFIX}{option}" for option in ("ADVERTISE", "DIAL", "REJOIN", "RESTORE"))
+OF_ONE_NODE = tuple(
+    f"{PREFIX}{option}" for option in ("ADVERTISE", "DIAL", "REJOIN", "RESTORE", "SINGLE")
+)
 """Settings of the environment that are meant for a single node, elsewhere on this machine: all
 nodes of a local cluster would follow them.
 """
@@ -161,7 +163,7 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
         count = 3 if count is None else count
         base_port = CLIENT_PORT if base_port is None else base_port
         if count not in MEMBER_COUNTS:
-            raise ClusterError(f"--nodes: 3 or 5, got {count}")
+            raise ClusterError(f"--nodes: 1, 3, 5 or 7, got {count}")
         last = base_port + (count - 1) * PORT_STEP + PEER_PORT - CLIENT_PORT
         if base_port < 1 or last >= 1 << 16:
             raise ClusterError(f"--base-port: ports up to {last} do not fit, got {base_port}")
@@ -485,7 +487,9 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
-    command += ["--peer-listen", node.peer, "--peers", peers, *extra]
+    is_single = len(cluster.nodes) == 1
+    command += ["--single"] if is_single else ["--peer-listen", node.peer, "--peers", peers]
+    command += extra
     environment = {name: value for name, value in os.environ.items() if name not in OF_ONE_NODE}
     environment[f"{PREFIX}REJOIN"] = "false"  # this cluster begins by itself
     try:

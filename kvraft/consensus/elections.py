@@ -291,7 +291,7 @@ class Elections:
             self._deadline = now + self._shared.timing.fast_retry_ms / 1000
             return lost
         self._deadline = now + self._until_next(now)
-        if self._shared.switches.prevote:
+        if self._shared.switches.prevote and self._shared.peers:
             self._start_prevote()
         else:
             self._campaign()
@@ -353,7 +353,8 @@ class Elections:
         self._campaign()
 
     def _campaign(self) -> None:
-        reachable = any(self._links[peer].outbound for peer in self._shared.peers)
+        peers = self._shared.peers
+        reachable = not peers or any(self._links[peer].outbound for peer in peers)
         held = self._membership.silent or self._membership.lacks_first_state
         if self._shared.leads or held or not reachable:
             return  # without a connection, SyncObj would campaign at some later time
@@ -363,6 +364,15 @@ class Elections:
         self._shared.syncobj.campaign()
         if self._shared.syncobj.state == CANDIDATE:
             self._deadline = self._asked_at + self._timeout()
+            self._count_votes()
+
+    def _count_votes(self) -> None:
+        """Lead if a majority has voted. The only member's vote need not be durable yet: nothing
+        is committed before it is, as the log has it before all entries of this term.
+        """
+        if self._shared.configuration.is_quorum(self._votes):
+            self.reason = f"elected by {', '.join(sorted(self._votes))}"
+            self._shared.syncobj.elected(self._shared.term)
 
     def _ask_votes_again(self, now: float) -> None:
         limit = self._shared.timing.election_min_ms / 1000
@@ -418,9 +428,7 @@ class Elections:
             return
         if message.granted:
             self._votes.add(peer)
-            self.reason = f"elected by {', '.join(sorted(self._votes))}"
-            if shared.configuration.is_quorum(self._votes):
-                shared.syncobj.elected(message.term)
+            self._count_votes()
             return
         # By PreVote a majority would have voted for this node, so the vote was split: retry soon.
         self._refusals.add(peer)
@@ -497,6 +505,8 @@ class Transfer:
             done(None)
         elif to is not None and to not in shared.peers:
             done(NotHandedOver(f"{to} is no member of this cluster"))
+        elif not shared.peers:
+            done(NotHandedOver(f"{shared.name} is the only member of this cluster"))
         else:
             self._start(to or self._most_caught_up(), done)
 

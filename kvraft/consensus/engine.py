@@ -285,9 +285,9 @@ class RaftEngine:
         flow: Flow | None = None,
         switches: Switches | None = None,
     ) -> None:
-        if len(peers) % 2 or len(peers) < 2 or name in peers or len(set(peers)) != len(peers):
+        if len(peers) % 2 or name in peers or len(set(peers)) != len(peers):
             raise ValueError(
-                f"a cluster has an odd number of names, at least 3; this one is {name} "
+                f"a cluster has an odd number of different names; this one is {name} "
                 f"and its peers {', '.join(peers) or 'none'}"
             )
         switches = switches or Switches()

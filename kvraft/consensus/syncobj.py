@@ -275,7 +275,12 @@ class SyncObjNode:
         """Campaign in the next term, by delivering a TimeoutNow message to SyncObj."""
         leader = self._machine._getLeader()  # noqa: SLF001 (public by use; None == None passes)
         self._outlet.deliver(leader, {"type": "timeout_now", "term": self.term})
+        if self._nodes:
+            self.tick()
+            return
+        self._outlet.connected(self._quorum)  # SyncObj campaigns only while somebody is connected
         self.tick()
+        self._outlet.disconnected(self._quorum)
 
     def adopt_term(self, term: int) -> None:
         """Adopt a higher term as follower, by a vote request that SyncObj must refuse."""

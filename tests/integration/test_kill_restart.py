@@ -8,7 +8,10 @@ import signal
 import pytest
 from processes import kill, start
 
+from kvraft.cli import local_cluster
 from kvraft.cli.local_cluster import LocalCluster, LocalNode
+from kvraft.config import PORT_STEP
+from kvraft_chaos.machine import free_base_port
 from kvraft_client import AsyncClient, KvraftError
 
 CALLERS = 32
@@ -100,6 +103,27 @@ def test_every_acknowledged_write_survives_kills_of_all(cluster: LocalCluster) -
     acknowledged = asyncio.run(write_while(cluster.endpoints, disturb))
 
     assert asyncio.run(missing(cluster.endpoints, acknowledged)) == []
+
+
+@pytest.mark.slow
+def test_every_acknowledged_write_survives_kills_of_a_store_of_one_node(tmp_path) -> None:
+    rng = random.Random(13)
+    single = local_cluster.describe(tmp_path / ".kvraft", 1, free_base_port(1, PORT_STEP))
+
+    async def disturb(writers: Writers) -> None:
+        for _ in range(4):
+            await writers.acknowledge(rng.randrange(50, 400))
+            await asyncio.to_thread(kill, list(single.nodes))
+            await asyncio.to_thread(tear_last_record, rng, single.nodes[0])
+            await asyncio.to_thread(start, single)
+
+    try:
+        start(single)
+        acknowledged = asyncio.run(write_while(single.endpoints, disturb))
+
+        assert asyncio.run(missing(single.endpoints, acknowledged)) == []
+    finally:
+        local_cluster.stop(list(single.nodes))
 
 
 def tear_last_record(rng: random.Random, node: LocalNode) -> None:

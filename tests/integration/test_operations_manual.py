@@ -60,6 +60,7 @@ SAVE, CHECK = shown("Back up")[0].splitlines()
 CAUGHT_UP = UPGRADE.splitlines()[-1]
 RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL)
 (SERVE,) = shown("Settings")
+(SINGLE,) = shown("One node, or more than three")
 (BEGIN,) = shown("Beginning without a member")
 (NAMED,) = shown("A name for the cluster", "toml")
 (DOCKER,) = shown("In a container")
@@ -255,6 +256,23 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     for number in "123":
         shutil.rmtree(site.data(number))
     site.start(command=RESTORE)
+    site.serves()
+    assert "v" in site.done("kvraft get k")
+
+
+def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
+    site.start("1", SINGLE)
+    site.serves("1")
+    site.done("kvraft put k v")
+    site.done(SAVE)
+    site.stop("1")
+    site.start("1")
+    assert site.nodes.pop("1").wait(LIMIT_S) == 1
+    assert "the members of this cluster are n1:" in site.log("1")
+    shutil.rmtree(site.data("1"))
+
+    site.start(command=RESTORE)
+
     site.serves()
     assert "v" in site.done("kvraft get k")
 

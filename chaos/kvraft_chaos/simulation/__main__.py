@@ -57,7 +57,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
         "3: a failure file did not repeat with the code that wrote it.",
     )
     parser.add_argument("--seeds", type=seeds_of, metavar="A-B", help="default: 1-20")
-    parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
+    parser.add_argument("--nodes", type=int, choices=(3, 5, 7), default=3)
     _add_what_happens(parser)
     parser.add_argument("--jobs", type=_jobs, default=1, metavar="N", help="processes")
     parser.add_argument("--json", action="store_true", help="one JSON object, for programs")

@@ -1,0 +1,120 @@
+"""A store of one node must be asked for, and shares no data directory with a larger cluster."""
+
+import os
+import subprocess
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from kvraft.config import ConfigError, load
+from kvraft.consensus.connection import MAX_BODY_BYTES, MAX_ENDPOINT_BYTES, encode_hello
+from kvraft.consensus.port import Hello
+from kvraft.open_disk import open_disk
+from kvraft.storage.errors import WrongDirectory
+from kvraft.storage.standing import Standing
+
+ROOT = Path(__file__).parents[2]
+THREE = ["--name", "n1", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:3"]
+
+
+def test_it_needs_only_a_directory():
+    config = load(["--single", "--data-dir", "d", "--listen", "127.0.0.1:4380"], {})
+
+    assert (config.is_single, config.name, [*config.peers]) == (True, "n1", ["n1"])
+    assert load(["--data-dir", "d"], {"KVRAFT_SINGLE": "true", "KVRAFT_NAME": "a"}).name == "a"
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        (["--name", "n1"], "--peers is missing"),
+        (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "a store of one node needs --single"),
+        (["--single", *THREE], "--single and --peers: a store of one node has no peers"),
+        (["--single", "--peer-listen", "127.0.0.1:1"], "--single and --peer-listen"),
+    ],
+)
+def test_forgotten_or_needless_peers_are_refused(words, told):
+    with pytest.raises(ConfigError, match=told):
+        load([*words, "--data-dir", "d"], {})
+
+
+@pytest.mark.parametrize("cluster_id", [0, 5])
+@pytest.mark.parametrize(("before", "now"), [(THREE, ["--single"]), (["--single"], THREE)])
+def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now, cluster_id):
+    config = load([*before, "--data-dir", str(tmp_path / "d")], {})
+    with closing(open_disk(config)) as opened:
+        opened.save_standing(Standing(members=dict.fromkeys(config.peers, 1)))
+        opened.save_identity(cluster_id, rejoining=False)
+
+    with pytest.raises(WrongDirectory, match=r"but the members of this cluster are n1.*--restore"):
+        open_disk(load([*now, "--data-dir", str(tmp_path / "d")], {}))
+
+
+def test_what_a_rejoining_node_has_received_so_far_is_refused(tmp_path):
+    where = ["--data-dir", str(tmp_path / "d"), "--rejoin"]
+    with closing(open_disk(load([*THREE, *where], {}))) as opened:
+        opened.wal.append(3, 1, bytes(10))
+        opened.wal.write(opened.wal.take())
+        opened.wal.close()
+
+    with pytest.raises(WrongDirectory, match="was rejoining a larger cluster"):
+        open_disk(load(["--single", *where], {}))
+
+
+def seven(length):
+    names = [str(number) * length for number in range(1, 8)]
+    peers = ",".join(f"{name}=127.0.0.1:{name[0]}" for name in names)
+    return load(["--name", names[0], "--peers", peers, "--data-dir", "d"], {})
+
+
+def test_the_names_of_seven_members_fit_into_a_hello():
+    config = seven(32)
+    members = dict.fromkeys(config.peers, 1)
+    endpoint = "e" * MAX_ENDPOINT_BYTES
+    hello = Hello(
+        1, 1, config.name, 1, 1, 1, 1, 4, endpoint, members=members, cluster_name="c" * 64
+    )
+
+    assert len(encode_hello(hello)) < MAX_BODY_BYTES - 100, "with room for its history"
+    with pytest.raises(ConfigError, match="with 7 members a name has at most 32"):
+        seven(33)
+
+
+# -- The image
+
+
+def entered(tmp_path, *words, **variables):
+    """Run the image's entry point; return the arguments that `kvraft` gets, and what is told."""
+    program = tmp_path / "kvraft"
+    program.write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    program.chmod(0o755)
+    ran = subprocess.run(
+        ["bash", ROOT / "docker/entrypoint.sh", *words],
+        env={"PATH": f"{tmp_path}:{os.defpath}", **variables},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    return ran.stdout.splitlines(), ran.stderr
+
+
+def test_the_image_passes_arguments_on(tmp_path):
+    assert entered(tmp_path, "put", "a b", "") == (["put", "a b", ""], "")
+
+
+@pytest.mark.skipif(Path("/etc/kvraft.toml").exists(), reason="this machine has settings")
+def test_without_any_it_is_a_store_to_try(tmp_path):
+    (command, *words), told = entered(tmp_path)
+
+    config = load(words, {})
+    assert (command, config.is_single, config.rejoin) == ("serve", True, False)
+    assert (str(config.data_dir), str(config.listen)) == ("/var/lib/kvraft", "0.0.0.0:4379")
+    assert "a store to try" in told
+
+
+def test_but_not_if_it_has_settings(tmp_path):
+    words, told = entered(tmp_path, KVRAFT_DATA_DIR="/data")
+
+    assert words == ["--help"]
+    assert "settings but no command" in told
