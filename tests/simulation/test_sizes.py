@@ -15,7 +15,7 @@ def lost_by_a_single_node(seed, switches):
     settings = Settings(switches=switches, snapshot_every=7, segment_bytes=1_000)
     with World(1, seed, settings) as world:
         node = world["A"]
-        for _ in range(12):
+        for _ in range(20):
             if not node.start(crash_after_steps=chance.pick((None, None, chance.below(12)))):
                 continue
             world.run(chance.between(0.1, 0.8))
