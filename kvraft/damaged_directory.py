@@ -7,11 +7,13 @@ with a damaged directory never answers so, so two members never give up their da
 import asyncio
 import logging
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
 
 from kvraft.config import ServerConfig
+from kvraft.consensus.log import JournalError
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello, HelloRefused
 from kvraft.consensus.transport import PeerTransport
@@ -19,39 +21,45 @@ from kvraft.core.versions import NEWEST_VERSION
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError
+from kvraft.storage.set_aside import is_set_aside
 
 logger = logging.getLogger("kvraft")
 
 ROLL_CALL_S: Final = 5.0
 """Time for the other members to answer. Then the node ends, and its supervisor tries again."""
 LEFT_ADVICE: Final = (
-    "nothing was changed: start this node again once that is over. If a majority is damaged, save "
-    "what their directories have together (`kvraft snapshot save --data-dir A --data-dir B`)"
+    "nothing was changed, and the next start tries again. If a majority is damaged, save what "
+    "their directories have together: kvraft snapshot save --data-dir A --data-dir B FILE"
 )
 
 
-def calls_for_rejoining(damage: DamagedFile) -> bool:
-    """Return whether an empty directory helps; not, say, if the file is of a newer version."""
-    return damage.what_to_do == REJOIN_ADVICE
+def damage_in(error: Exception) -> str | None:
+    """Return what is damaged, if an empty directory helps; not, say, for a newer version's file."""
+    if isinstance(error, JournalError):  # whole files that do not fit together
+        return str(error).partition("; ")[0]
+    if isinstance(error, DamagedFile) and error.what_to_do == REJOIN_ADVICE:
+        return error.fact
+    return None
 
 
-def obstacle(
+def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
-) -> str | None:
-    """Return why the data must stay where it is, given the other members' HELLOs; or None."""
+) -> Iterator[str]:
+    """Yield why the data must stay where it is, given the other members' HELLOs."""
+    if is_set_aside(Path(directory.path).name):
+        yield "this folder has data that was set aside; check --data-dir"
     if directory.stopped:
-        return f"it had stopped because {directory.stopped}"
+        yield f"it had stopped because {directory.stopped}"
     if directory.lacks_bytes:
-        return f"its disk lacks {(directory.lacks_bytes >> 20) + 1} MiB for a second copy"
+        yield f"its disk lacks {(directory.lacks_bytes >> 20) + 1} MiB for a second copy"
     for name in others:
         if why := _no_voter(heard.get(name)):
-            return f"{name} {why}"
-    if len({directory.cluster_id, *(heard[name].cluster_id for name in others)} - {0}) > 1:
-        return "the members that answer are of another cluster"
+            yield f"{name} {why}"
+    if len({directory.cluster_id, *(each.cluster_id for each in heard.values())} - {0}) > 1:
+        yield "the members that answer are of another cluster"
     shown = [each.committed.log_index for each in heard.values() if each.committed]
     if max(shown, default=0) < directory.committed_index:
-        return f"no other member shows entry {directory.committed_index}, which was committed here"
-    return None
+        yield f"no other member shows entry {directory.committed_index}, which was committed here"
 
 
 def _no_voter(hello: Hello | None) -> str | None:
@@ -101,7 +109,7 @@ class _RollCall:
     on_message = on_piece = on_writable = _ignore
 
 
-async def give_up(config: ServerConfig, transport: PeerTransport, damage: DamagedFile) -> None:
+async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> None:
     """Set the data aside; a StorageError says why that must not be done now."""
     others = [name for name in config.peers if name != config.name]
     roll_call = _RollCall(config)
@@ -109,16 +117,15 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: Damage
         await transport.start(roll_call)
         with suppress(TimeoutError):
             async with asyncio.timeout(ROLL_CALL_S):
-                while obstacle(directory, others, roll_call.heard):
+                while any(obstacles(directory, others, roll_call.heard)):
                     await roll_call.news.wait()
                     roll_call.news.clear()
         await transport.close()
-        why = obstacle(directory, others, roll_call.heard)
-        if why is not None:
-            raise StorageError(f"{damage.fact}; it cannot rejoin now, as {why}; {LEFT_ADVICE}")
+        if why := next(obstacles(directory, others, roll_call.heard), None):
+            raise StorageError(f"{damage}; it cannot rejoin now, as {why}; {LEFT_ADVICE}")
         folder = directory.set_aside()
     logger.warning(
         "%s; its data is set aside in %s, and it gets that of the others; check its disk",
-        damage.fact,
+        damage,
         folder,
     )

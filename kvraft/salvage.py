@@ -5,17 +5,20 @@ of all logs fit together. The entry with the highest term and index ends the log
 among these nodes would choose, and that log has all that a majority of them had committed.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from posixpath import normpath
 from typing import NamedTuple
 
-from kvraft.consensus.log import ADD, FIRST_INDEX, RESET, Entry, replay
+from kvraft.consensus.log import ADD, FIRST_INDEX, MEMBERS, RESET, Entry, replay
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import StorageError, WrongDirectory
 from kvraft.storage.record import Record
 from kvraft.storage.remains import good_records, whole_snapshots
+from kvraft.storage.segment import MARK
+from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotFile
 
 
@@ -32,6 +35,19 @@ class Salvaged:
 
     snapshot: SnapshotFile | None
     entries: Sequence[Entry]
+    doubts: Sequence[str]
+    """Lines for people, about writes that may be missing at its end."""
+
+
+@dataclass(slots=True)
+class _Log:
+    """What the records of one directory say besides their entries."""
+
+    cluster_id: int = 0
+    committed_index: int = 0
+    last_index: int = FIRST_INDEX
+    lost_behind: int = 0
+    """Records behind the last good entry that were durable, and are damaged."""
 
 
 class _Pieces:
@@ -41,25 +57,34 @@ class _Pieces:
         self._entries: dict[_Id, Entry] = {}
         self._previous: dict[_Id, int] = {}
 
-    def add(self, records: Iterable[Record]) -> None:
+    def add(self, records: Iterable[Record]) -> _Log:
         """Take in the records of one log."""
         terms: dict[int, int] = {}  # of its entries since the last hole
-        sequence = 0
+        log, sequence = _Log(), None
         for record in records:
-            if record.sequence != sequence + 1:
+            before = record.sequence if record.kind == MARK else record.sequence - 1
+            if sequence is not None and before > sequence:
                 terms = {}
+                log.lost_behind += before - sequence
             sequence = record.sequence
-            if record.kind == RESET:
-                (start,) = replay([record]).entries
-                terms = {start.log_index: start.term}
-            elif record.kind == ADD:
+            if record.kind == MEMBERS:
+                log.cluster_id = replay([record]).members.cluster_id or log.cluster_id
+            elif record.kind in (ADD, RESET):
                 entry = replay([record]).entries[-1]
-                name = _Id(entry.term, entry.log_index)
-                if self._entries.setdefault(name, entry) != entry:
-                    raise _parted(entry.log_index)
-                if entry.log_index - 1 in terms:
-                    self._previous[name] = terms[entry.log_index - 1]
+                if record.kind == ADD:
+                    self._add(entry, terms.get(entry.log_index - 1))
+                else:
+                    terms, log.committed_index = {}, entry.log_index
                 terms[entry.log_index] = entry.term
+                log.last_index, log.lost_behind = entry.log_index, 0
+        return log
+
+    def _add(self, entry: Entry, previous_term: int | None) -> None:
+        name = _Id(entry.term, entry.log_index)
+        if self._entries.setdefault(name, entry) != entry:
+            raise _parted(entry.log_index)
+        if previous_term is not None:
+            self._previous[name] = previous_term
 
     def behind(self, base: _Id) -> list[Entry]:
         """Return the log from behind a committed entry to the newest one."""
@@ -88,23 +113,51 @@ def _parted(index: int) -> WrongDirectory:
 
 
 def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
-    """Read directories of stopped nodes; a StorageError says why they make no whole log."""
+    """Read directories of stopped nodes, and what was set aside in them.
+
+    A StorageError says why they make no whole log.
+    """
+    pieces, logs = _Pieces(), {}
+    snapshots: list[SnapshotFile] = []
+    inside = [
+        folder for path in paths if disk.exists(path) for folder in folders_set_aside(disk, path)
+    ]
     with ExitStack() as stack:
-        directories = [stack.enter_context(closing(DamagedDirectory(disk, each))) for each in paths]
-        if len({each.cluster_id for each in directories} - {0}) > 1:
-            raise WrongDirectory("these directories are of different clusters")
-        pieces = _Pieces()
-        snapshots: list[SnapshotFile] = []
-        for each in directories:
-            pieces.add(good_records(disk, each.wal_path, each.disk_id))
+        locked = [
+            stack.enter_context(closing(DamagedDirectory(disk, path)))
+            for path in dict.fromkeys(map(normpath, (*paths, *inside)))
+        ]
+        _require_one_cluster(each.cluster_id for each in locked)
+        for each in locked:
+            log = logs[each.path] = pieces.add(good_records(disk, each.wal_path, each.disk_id))
+            if not (each.disk_id or log.cluster_id):
+                raise WrongDirectory(f"{each.path} no longer says of which cluster it is")
+            log.cluster_id = log.cluster_id or each.cluster_id
+            log.committed_index = max(log.committed_index, each.committed_index)
             snapshots += whole_snapshots(disk, each.snapshot_path)
+    _require_one_cluster(log.cluster_id for log in logs.values())
     newest = max(snapshots, key=lambda each: each.index, default=None)
     base = _Id(0, FIRST_INDEX) if newest is None else _Id(newest.term, newest.index)
     entries = pieces.behind(base)
-    committed = max(each.committed_index for each in directories)
-    if base.log_index + len(entries) < committed:
+    return Salvaged(newest, entries, _doubts(logs, base.log_index + len(entries)))
+
+
+def _require_one_cluster(ids: Iterable[int]) -> None:
+    if len(set(ids) - {0}) > 1:
+        raise WrongDirectory("these directories are of different clusters")
+
+
+def _doubts(logs: Mapping[str, _Log], last_index: int) -> list[str]:
+    """Return what may have been behind the last entry; StorageError if something certainly was."""
+    committed = max(log.committed_index for log in logs.values())
+    if last_index < committed:
         raise StorageError(
             f"entry {committed} was committed, and none of these directories has it whole: add "
             "another node's, or restore a backup"
         )
-    return Salvaged(newest, entries)
+    return [
+        f"the end of the log in {path} is damaged: writes behind entry {last_index} may have been "
+        "acknowledged, and are missing"
+        for path, log in logs.items()
+        if log.last_index + log.lost_behind > last_index
+    ]

@@ -11,7 +11,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from importlib.metadata import version
 from ipaddress import ip_address
@@ -30,7 +30,7 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import calls_for_rejoining, give_up
+from kvraft.damaged_directory import damage_in, give_up
 from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
@@ -46,6 +46,7 @@ from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, ClientServer, build_server
 from kvraft.settings_watch import SettingsWatch
 from kvraft.storage.errors import DamagedFile, DiskFailed, StorageError
+from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
 from kvraft.tls import Certificates, TlsError
 
@@ -93,7 +94,14 @@ UNREACHABLE_FOR_CLIENTS = (
     "--advertise if a proxy leads here"
 )
 ALONE = "as a store of one node: it is down while this node is, and lost with its disk"
-ONLY_COPY = "no other node has this data: keep the directory, and --restore a backup into a new one"
+ONLY_COPY = (
+    "no other node has this data: --restore a backup into a new directory; `kvraft snapshot save "
+    "--data-dir` may still be able to make one"
+)
+SET_ASIDE = (
+    "damaged data was set aside in {}: check the disk, and delete that folder once this node is a "
+    "follower again"
+)
 SLOW_GRPC = "with grpcio %s a node serves fewer calls a second than with 1.84 or 1.85"
 CANNOT_START = (
     StorageError,
@@ -122,6 +130,7 @@ class Server:
         self._on_loaded = on_loaded
         self._config = config
         self._disk = disk
+        self._set_aside = folders_set_aside(disk.disk, disk.directory.path)
         self._stop = asyncio.Event()
         self._starts_again = False
         """Whether another process takes the place of this one once it has stopped."""
@@ -221,6 +230,7 @@ class Server:
     def _problems(self) -> Iterator[str]:
         """Yield what is wrong with the settings, the certificates and the way to other nodes."""
         yield from self._warnings
+        yield from (SET_ASIDE.format(each) for each in self._set_aside if Path(each).exists())
         yield from self._settings.problems()
         yield from self._renewal.problems()
         yield from self._served.problems()
@@ -487,18 +497,22 @@ def _does_not_fit(reason: str) -> NoReturn:
     os._exit(1)
 
 
-def _open_or_rejoin(config: ServerConfig) -> OpenDisk:
-    """Open the data directory; a node that may rejoin sets damaged data aside, if that is safe."""
-    try:
-        return open_disk(config)
-    except DamagedFile as damage:
-        if config.is_single and calls_for_rejoining(damage):
-            raise StorageError(f"{damage.fact}; {ONLY_COPY}") from damage
-        if not (config.rejoin and calls_for_rejoining(damage)):
-            raise
-        tls = None if config.peer_tls is None else Certificates(config.peer_tls)
-        asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
-    return open_disk(config)
+def _serve(
+    config: ServerConfig, read_again: Callable[[], object], loaded: Callable[[], None]
+) -> None:
+    with closing(open_disk(config)) as disk:
+        asyncio.run(Server(config, disk, read_again, loaded).run())
+
+
+def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> None:
+    """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
+    damage = damage_in(error)
+    if damage is not None and config.is_single:
+        raise StorageError(f"{damage}; {ONLY_COPY}") from error
+    if damage is None or not config.rejoin:
+        raise error
+    tls = None if config.peer_tls is None else Certificates(config.peer_tls)
+    asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
 
 
 def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
@@ -518,8 +532,13 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     ceiling = Ceiling(_does_not_fit)
     ceiling.start()
     try:
-        disk = _open_or_rejoin(config)
-        asyncio.run(Server(config, disk, read_again, ceiling.stop).run())
+        try:
+            _serve(config, read_again, ceiling.stop)
+        except (DamagedFile, JournalError) as error:
+            _set_aside(config, error)
+        else:
+            return 0
+        _serve(config, read_again, ceiling.stop)
     except CANNOT_START as error:
         logger.critical("cannot start: %s%s", error, owner_advice(error, config.data_dir))
         return 1

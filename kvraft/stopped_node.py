@@ -6,7 +6,7 @@ a write is done must find it, and whoever was told nothing must expect either.
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvraft.consensus.log import (
     FIRST_INDEX,
@@ -24,7 +24,8 @@ from kvraft.core.machine import StateMachine
 from kvraft.open_disk import load_state, open_contents, open_idle
 from kvraft.salvage import salvage
 from kvraft.storage.disk import Disk
-from kvraft.storage.errors import StorageError, WrongDirectory
+from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError, WrongDirectory
+from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
 
@@ -43,6 +44,8 @@ class StoredState:
     """Term of the last entry in it."""
     left_out: int
     """Number of entries in the log after that one."""
+    doubts: Sequence[str] = ()
+    """Lines for people, about writes that damage may have taken."""
 
 
 def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredState:
@@ -59,13 +62,29 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
     return stored
 
 
-def combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
+def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
     """Like `stored_state`, from what several directories have together, damaged or not."""
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, before)
     if not stored.machine.cluster_id:
         raise WrongDirectory("none of these nodes had joined its cluster yet")
-    return stored
+    return replace(stored, doubts=found.doubts)
+
+
+def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
+    """Return all that these directories have, whole or damaged."""
+    if len(paths) > 1 or (disk.exists(paths[0]) and folders_set_aside(disk, paths[0])):
+        return _combined_state(disk, paths, before)
+    try:
+        return stored_state(disk, paths[0], before)
+    except DamagedFile as damage:
+        if damage.what_to_do != REJOIN_ADVICE:
+            raise
+        try:
+            stored = _combined_state(disk, paths, before)
+        except StorageError:
+            raise damage from None
+        return replace(stored, doubts=(damage.fact, *stored.doubts))
 
 
 def _end_of(snapshot: SnapshotFile | None) -> tuple[int, int]:

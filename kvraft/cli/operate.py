@@ -66,7 +66,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 def _stored_hash(data_dir: Path) -> StateHash:
     from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - the server's
 
-    stored = read_directories([data_dir])
+    stored = read_directories([data_dir], only_whole=True)
     machine = stored.machine
     *_, digest = steps(machine.freeze())
     assert digest is not None, "the digest comes last"

@@ -18,8 +18,12 @@ if TYPE_CHECKING:
     from kvraft_client import Client
 
 SALVAGED = (
-    "this backup has what {} had stored: it can include last writes that were never "
+    "this backup has what one node had stored: it can include last writes that were never "
     "acknowledged, and lacks what only the other nodes had"
+)
+COMBINED = (
+    "this backup has what these nodes had stored: it can include last writes that were never "
+    "acknowledged, and lacks what only other members had"
 )
 CUT_OFF = (
     "this backup lacks the log's entries from {before} on ({count} in all), whose clients may have "
@@ -165,10 +169,11 @@ def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO")
         info = target.commit()
     finally:
         target.abort()
-    text = SALVAGED.format("one node" if len(data_dirs) == 1 else "these nodes")
+    text = SALVAGED if len(data_dirs) == 1 else COMBINED
     if before is not None:
         text = CUT_OFF.format(before=before, count=stored.left_out)
-    typer.echo(f"kvraft: {text}", err=True)
+    for line in (text, *stored.doubts):
+        typer.echo(f"kvraft: {printable(line)}", err=True)
     return info
 
 

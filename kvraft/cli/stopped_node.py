@@ -37,10 +37,15 @@ ANOTHER = (
 )
 
 
-def read_directories(data_dirs: Sequence[Path], before: int | None = None) -> "StoredState":
-    """Return what directories hold; BadParameter says why they cannot be read."""
+def read_directories(
+    data_dirs: Sequence[Path], before: int | None = None, *, only_whole: bool = False
+) -> "StoredState":
+    """Return what directories hold; BadParameter says why they cannot be read.
+
+    `only_whole`: read one directory as its node would, which refuses any damage.
+    """
     from kvraft.consensus.port import ApplyError  # noqa: PLC0415 - the server's
-    from kvraft.stopped_node import CANNOT_READ, combined_state, stored_state  # noqa: PLC0415
+    from kvraft.stopped_node import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import REJOIN_ADVICE  # noqa: PLC0415
 
@@ -48,9 +53,9 @@ def read_directories(data_dirs: Sequence[Path], before: int | None = None) -> "S
     if len({each.resolve() for each in data_dirs}) < len(paths):
         raise typer.BadParameter("a directory is named twice", param_hint="'--data-dir'")
     try:
-        if len(paths) > 1:
-            return combined_state(OsDisk(), paths, before)
-        return stored_state(OsDisk(), paths[0], before)
+        if only_whole:
+            return stored_state(OsDisk(), paths[0], before)
+        return salvaged_state(OsDisk(), paths, before)
     except ApplyError as error:
         save = "kvraft snapshot save" + "".join(
             f" --data-dir {shlex.quote(each)}" for each in paths

@@ -16,7 +16,7 @@ from kvraft.storage.scrub import Damage, Part, Progress
 from kvraft.storage.snapshot_file import SnapshotFile
 
 GOES_ON: Final = "this node goes on, and replaces the file by what it has in memory"
-WHOLE_AGAIN: Final = "the damaged files are replaced, and all files were read again and are whole"
+WHOLE_AGAIN: Final = "the damaged files are replaced, and a pass over all files has found no more"
 
 
 class Repair:

@@ -17,7 +17,7 @@ from kvraft.storage.errors import (
 from kvraft.storage.record import read_file, replace_file
 from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
-from kvraft.storage.standing import STANDING_FILES, MarkFile, StandingFiles, read_standing
+from kvraft.storage.standing import STANDING_FILES, StandingFiles, committed_index, read_standing
 
 BALLAST_BYTES = 16 << 20
 """Given up after ENOSPC: enough to recover, take a snapshot's first steps and drop old segments."""
@@ -146,7 +146,7 @@ class DamagedDirectory:
     def __init__(self, disk: Disk, path: str) -> None:
         """Raises WrongDirectory, AlreadyLocked. What cannot be read is 0, or empty."""
         self._disk = disk
-        self._path = path
+        self.path = path
         self.wal_path = f"{path}/{_WAL}"
         self.snapshot_path = f"{path}/{_SNAPSHOTS}"
         self.cluster_id = self.disk_id = self.committed_index = 0
@@ -159,7 +159,7 @@ class DamagedDirectory:
         with suppress(DamagedFile):
             self.stopped = read_standing(disk, path).stopped
         with suppress(DamagedFile):
-            self.committed_index = (MarkFile(disk, path, self.disk_id).newest or (0,))[0]
+            self.committed_index = committed_index(disk, path, self.disk_id or None)
 
     @property
     def lacks_bytes(self) -> int:
@@ -167,11 +167,11 @@ class DamagedDirectory:
         disk = self._disk
         folders = [each for each in (self.wal_path, self.snapshot_path) if disk.exists(each)]
         size = sum(disk.size(f"{each}/{name}") for each in folders for name in disk.listdir(each))
-        return max(size - disk.free_bytes(self._path), 0)
+        return max(size - disk.free_bytes(self.path), 0)
 
     def set_aside(self) -> str:
         """Leave an empty directory, which rejoins; return where the data is now."""
-        return _set_aside(self._disk, self._path)
+        return _set_aside(self._disk, self.path)
 
     def close(self) -> None:
         """Unlock."""

@@ -105,8 +105,8 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
             raise DamagedLog(
                 path,
                 segment.end,
-                f"the record of sequence {missing} is bad, yet the record of sequence "
-                f"{sequence} at offset {offset} proves that it was durable",
+                f"the record of sequence {missing} is bad, yet the record "
+                f"at offset {offset} proves that it was durable",
             )
 
 

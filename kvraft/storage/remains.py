@@ -1,7 +1,4 @@
-"""What is left of a damaged data directory: every record and snapshot that passes its check.
-
-It only reads.
-"""
+"""What is left of a damaged data directory: every record and snapshot that passes its check."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -10,7 +7,7 @@ from typing import Final
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedFile, UnreadableFile
 from kvraft.storage.record import FRAME_BYTES, Record, claimed, decode
-from kvraft.storage.segment import MARK, owner_of, salt_of, segment_names, segment_path
+from kvraft.storage.segment import owner_of, salt_of, segment_names, segment_path
 from kvraft.storage.snapshot_file import SnapshotFile, verify_backup
 
 _SECTOR_BYTES: Final = 512
@@ -27,7 +24,7 @@ def whole_snapshots(disk: Disk, directory: str) -> Iterator[SnapshotFile]:
 def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
     """Yield the undamaged records of a log in order; `disk_id` 0: only the segments know it.
 
-    A gap in their sequences is a hole.
+    A gap in their sequences is a hole. A mark has the sequence of the record before it.
     """
     for first in segment_names(disk.listdir(directory) if disk.exists(directory) else ()):
         data = memoryview(_readable(disk, segment_path(directory, first)))
@@ -45,9 +42,8 @@ def _records(data: memoryview, first: int, salt: int) -> Iterator[Record]:
         if frame is None:
             at += 1
             continue
-        if frame.kind != MARK:
-            payload = bytes(data[frame.start : frame.end])
-            yield Record(frame.sequence, frame.kind, frame.version, payload)
+        payload = bytes(data[frame.start : frame.end])
+        yield Record(frame.sequence, frame.kind, frame.version, payload)
         at, last = frame.end, frame.sequence
 
 

@@ -20,6 +20,11 @@ def is_set_aside(name: str) -> bool:
     return _FOLDER.fullmatch(name) is not None
 
 
+def folders_set_aside(disk: Disk, path: str) -> list[str]:
+    """The paths of all data that was set aside in a data directory."""
+    return [f"{path}/{name}" for name in disk.listdir(path) if is_set_aside(name)]
+
+
 def set_aside(disk: Disk, path: str, names: Iterable[str]) -> str:
     """Move those of `names` that are there, in this order; return the folder that has them."""
     filling = f"{path}/{_FILLING}"

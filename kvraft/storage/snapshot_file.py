@@ -181,14 +181,15 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     if len(head) < _HEADER.size or head[:4] != _MAGIC:
         raise DamagedSnapshot(path, 0, "it does not begin as a snapshot does")
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
-    if version != _VERSION:
+    end = _HEADER.size + meta_bytes
+    as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
+    if version != _VERSION and not _has_checksum(as_ours):  # else only that byte is damaged
         raise DamagedSnapshot(
             path,
             4,
             f"it is of version {version}, this version reads {_VERSION}",
             "use the version of kvraft that wrote it",
         )
-    end = _HEADER.size + meta_bytes
     if not _has_checksum(head[: end + _CHECKSUM.size]):
         raise DamagedSnapshot(path, 0, "its header fails its checksum")
     return index, term, head[_HEADER.size : end]

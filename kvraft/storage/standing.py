@@ -4,7 +4,7 @@ Three files beside the identity. Version 0.1 ignores them, so a node can go back
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from struct import Struct
 from typing import Final
@@ -112,14 +112,14 @@ class MarkFile:
         self._directory = directory
         self._path = f"{directory}/{_COMMITTED}"
         self._disk_id = disk_id
-        self._slot = 0
         self._content = bytearray(2 * _SLOT_BYTES)
         if disk.exists(self._path) and disk.size(self._path) == len(self._content):
             self._content[:] = disk.read(self._path)
         else:
             write_new(disk, self._path, bytes(self._content))
             disk.sync_dir(directory)
-        self.newest = self._newest()
+        newest, self._slot = max(_marks(bytes(self._content), disk_id), default=(None, 0))
+        self.newest: Mark | None = newest
         """What was noted last before the start."""
 
     def write(self, mark: Mark) -> None:
@@ -143,17 +143,19 @@ class MarkFile:
         self._disk.rename(self._path + TEMPORARY, self._path)
         self._disk.sync_dir(self._directory)
 
-    def _newest(self) -> Mark | None:
-        """A mark that a crash tore, or of another disk, is none."""
-        data = memoryview(bytes(self._content))
-        found: list[tuple[Mark, int]] = []
-        for slot in (0, 1):
-            frame = decode(data, slot * _SLOT_BYTES, 0)
-            if frame is not None and frame.kind == _COMMITTED_KIND:
-                disk_id, *mark = _MARK.unpack(data[frame.start : frame.end])
-                if disk_id == self._disk_id:
-                    found.append(((mark[0], mark[1], mark[2]), slot))
-        if not found:
-            return None
-        newest, self._slot = max(found)
-        return newest
+
+def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
+    """The newest entry that a data directory has noted as committed, or 0; only reads."""
+    file = f"{path}/{_COMMITTED}"
+    marks = _marks(disk.read(file), disk_id) if disk.exists(file) else ()
+    return max((mark[0] for mark, _ in marks), default=0)
+
+
+def _marks(content: bytes, disk_id: int | None) -> Iterator[tuple[Mark, int]]:
+    """Yield each mark of this disk (None: of any) with its slot; one that a crash tore is none."""
+    for slot in (0, 1):
+        frame = decode(memoryview(content), slot * _SLOT_BYTES, 0)
+        if frame is not None and frame.kind == _COMMITTED_KIND:
+            owner, index, term, known_in = _MARK.unpack(content[frame.start : frame.end])
+            if disk_id in (None, owner):
+                yield (index, term, known_in), slot

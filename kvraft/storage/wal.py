@@ -184,7 +184,9 @@ class WriteAheadLog:
         """
         dropped = 0
         while len(self._segments) > 1 and self._segments[1] <= sequence:
-            self._disk.remove(segment_path(self._directory, self._segments[0]))
+            path = segment_path(self._directory, self._segments[0])
+            if self._disk.exists(path):  # else its loss is what is being repaired
+                self._disk.remove(path)
             self._disk.sync_dir(self._directory)
             self._offsets.forget(self._segments.popleft())
             dropped += 1

@@ -309,6 +309,7 @@ def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
     site.serves()
     assert f"{stopped} is damaged" in site.log("2")
     assert b"?irst-value" in (site.data("2") / "damaged-1/wal" / stopped.name).read_bytes()
+    until(lambda: "damaged data was set aside" in site.run("kvraft status")[1], LIMIT_S)
     until(lambda: WHOLE_AGAIN in site.log("1"), LIMIT_S)
     assert f"{running} is damaged" in site.log("1")
     assert not running.exists()
@@ -338,6 +339,11 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
     site.stop()
     for number in "123":
         site.data(number).rename(site.folder / f"n{number}")
+    assert (
+        "read the directory of another node" in site.run("kvraft snapshot save --data-dir n1 f")[1]
+    )
+    (site.folder / "n3/standing").write_text("rot")
+    assert "standing is damaged" in site.done("kvraft snapshot save --data-dir n3 f")
     site.done(COMBINE)
     site.start(command=RESTORE)
     site.serves()

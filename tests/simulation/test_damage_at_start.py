@@ -12,7 +12,7 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.record import replace_file
 from kvraft.storage.segment import read_segment
 from kvraft_chaos.simulation.disk import Loss, SimulatedDisk
-from kvraft_chaos.simulation.nemesis import SNAPSHOTS, WAL
+from kvraft_chaos.simulation.nemesis import CURRENT, SNAPSHOTS, WAL
 from kvraft_chaos.simulation.node import DATA, Settings
 from kvraft_chaos.simulation.schedules.damage import rot
 from kvraft_chaos.simulation.world import World
@@ -62,6 +62,36 @@ def test_the_data_is_kept_whole_and_the_node_is_a_member_again(world, file, is_r
     world.until(lambda: world.converged() and not world["C"].disk_lost)
     world.crash("B")
     write(world)
+
+
+def cut_the_log_short(disk):
+    last = f"{WAL}/{disk.listdir(WAL)[-1]}"
+    disk.truncate(last, disk.size(last) - 100)
+
+
+def flip_the_version_of_the_snapshot(disk):
+    disk.flip_bit(f"{SNAPSHOTS}/{disk.listdir(SNAPSHOTS)[0]}", 4, 1)
+
+
+def remove_the_pointer(disk):
+    disk.remove(CURRENT)
+
+
+@pytest.mark.parametrize(
+    "harm", [cut_the_log_short, flip_the_version_of_the_snapshot, remove_the_pointer]
+)
+def test_damage_that_looks_like_something_else_is_set_aside_too(world, harm):
+    write(world, 30)
+    world["C"].post(world["C"].ledger.snapshot)
+    write(world, 5)
+    world.run(0.2)
+    world.crash("C")
+    harm(world["C"].disk)
+
+    assert world["C"].start()
+
+    assert world["C"].disk.exists(f"{DATA}/damaged-1")
+    world.until(world.converged)
 
 
 def test_it_can_happen_again(world):
@@ -262,6 +292,53 @@ def test_what_a_deposed_leader_has_alone_is_left_out(world):
 
     assert world["A"].log.last_index > whole[-1].log_index
     assert salvaged(world).entries == whole
+
+
+def test_what_a_node_has_set_aside_counts(world):
+    lagging = world["C"].disk.clone()
+    write(world, 5)
+    world.run(0.2)
+    whole = log_of(world)
+    world.crash("B")
+    world["B"].disk.flip_bit(f"{DATA}/standing", 40, 0)
+    world.restart("B")
+    world.crash(*"ABC")
+    current = world["C"].insert(lagging)
+
+    assert salvaged(world, "BC").entries == whole
+    world["C"].insert(current)
+
+
+def test_a_log_that_ends_in_a_hole_is_told(world):
+    write_without_c(world, "first", "last")
+    world["A"].process.wal.mark()
+    world.crash(*"AB")
+    disk = world["A"].disk
+    assert not salvaged(world, "AC").doubts
+    disk.flip_bit(*offset_of(world, "A", b"last"), 0)
+    disk.flip_bit(f"{DATA}/identity", 40, 0)
+    with pytest.raises(StorageError, match="was committed"):
+        salvaged(world, "AC")
+    disk.remove(f"{DATA}/committed")
+
+    assert "the end of the log in A/data is damaged" in salvaged(world, "AC").doubts[0]
+    assert not salvaged(world).doubts
+
+
+def test_a_directory_without_its_identity_is_known_by_its_log(world):
+    world.crash(*"ABC")
+    with World(seed=1) as other:
+        other.boot("A")
+        stranger = other["C"].disk.clone()
+    stranger.flip_bit(f"{DATA}/identity", 40, 0)
+    own = world["C"].insert(stranger)
+
+    with pytest.raises(StorageError, match=r"different clusters|of a copy"):
+        salvaged(world)
+    stranger.remove(FIRST_SEGMENT)
+    with pytest.raises(StorageError, match="no longer says of which cluster"):
+        salvaged(world)
+    world["C"].insert(own)
 
 
 def test_directories_of_different_clusters_are_refused(world):

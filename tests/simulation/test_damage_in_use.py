@@ -6,6 +6,7 @@ import pytest
 
 from kvraft.consensus.log import Entry
 from kvraft.consensus.messages import Append
+from kvraft.consensus.repair import WHOLE_AGAIN
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup
@@ -272,6 +273,18 @@ def test_the_log_of_an_idle_node_is_healed_and_status_says_so_meanwhile(
     scrubbed[name].crash(power=True, loss=Loss.EVERYTHING)
     assert scrubbed[name].start()
     scrubbed.until(scrubbed.converged)
+
+
+def test_a_segment_that_was_deleted_is_made_good(scrubbed):
+    write(scrubbed, 10)
+    disk = scrubbed["B"].disk
+    disk.damaged = True
+    disk.remove(*files(scrubbed, "B", WAL))
+
+    scrubbed.until(lambda: WHOLE_AGAIN in scrubbed["B"].process.events)
+
+    scrubbed.crash("B")
+    assert scrubbed["B"].start()
 
 
 def test_a_node_that_is_cut_off_heals_its_log_with_what_is_not_committed_yet(scrubbed):

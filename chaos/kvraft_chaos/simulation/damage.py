@@ -12,7 +12,8 @@ from kvraft.consensus.log import FIRST_INDEX
 from kvraft.consensus.settings import Switches, Timing
 from kvraft.salvage import salvage
 from kvraft.storage.errors import StorageError
-from kvraft_chaos.simulation.campaign import Campaign
+from kvraft.storage.set_aside import folders_set_aside
+from kvraft_chaos.simulation.campaign import PATIENCE, Campaign
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.clients import Clients
 from kvraft_chaos.simulation.disk import SimulatedDisk
@@ -31,6 +32,8 @@ BY_HAND: Final = ("bit_flip", "wipe_without_flag")
 """Faults of other runs that need an operator."""
 PAUSE: Final = 3.0
 """Average seconds between two faults of these kinds."""
+MARK_BYTES: Final = 58
+"""The first mark in the file `committed`. Bits between the marks mean nothing, and stay flipped."""
 COUNTED: Final = ("files_healed", "disks_set_aside", "salvages", "salvages_refused")
 SMALL_FILES: Final = (
     *(f"{DATA}/{name}" for name in ("identity", "standing", "terms", "committed", "cluster")),
@@ -60,6 +63,10 @@ def damaged_files(node: SimulatedNode) -> list[str]:
     ]
 
 
+def _has_set_aside(node: SimulatedNode) -> bool:
+    return node.disk.exists(f"{DATA}/identity") and bool(folders_set_aside(node.disk, DATA))
+
+
 class DamageNemesis(Nemesis):
     """Carries out the faults of `draw_damage`."""
 
@@ -85,7 +92,7 @@ class DamageNemesis(Nemesis):
             if not spots or chance.happens(0.2):
                 spots = [(path, disk.size(path)) for path in SMALL_FILES if disk.exists(path)]
             path, size = chance.pick(spots)
-            offset = chance.below(size)
+            offset = chance.below(MARK_BYTES if path.endswith("/committed") else size)
             if fault.kind == "bad_sector":
                 disk.fail_reads(path, offset)
             else:
@@ -100,7 +107,7 @@ class DamageNemesis(Nemesis):
         others = [each for each in self._world.nodes.values() if each is not node]
         is_second = any(e.wiped or (e.process is None and e.disk.rotten()) for e in others)
         if node.disk.rotten() and is_second:
-            if not any(each.wiped for each in others):
+            if not any(each.wiped and not _has_set_aside(each) for each in others):
                 self._check_salvage()
             node.disk.mend()
             node.insert(node.disk)
@@ -153,6 +160,9 @@ class DamageCampaign(Campaign):
     def _judge(self, clients: Clients | WorkloadClients) -> None:
         super()._judge(clients)
         world = self._world
+        end = world.now + PATIENCE  # a step of the scrubber waits behind all work of a slow disk
+        while world.now < end and any(map(damaged_files, world.nodes.values())):
+            world.run(0.5)
         for node in world.nodes.values():
             if left := damaged_files(node):
                 world.invariants.report("damage-left", f"{node.name}: {left}")

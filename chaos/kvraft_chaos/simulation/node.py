@@ -10,14 +10,14 @@ from pysyncobj import syncobj
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.log import Entry, Journal, NodeDisk, QueuedSnapshot
+from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedSnapshot
 from kvraft.consensus.membership import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import calls_for_rejoining, obstacle
+from kvraft.damaged_directory import damage_in, obstacles
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
@@ -745,15 +745,16 @@ class SimulatedNode:
         """Make a process; as in `kvraft.server`, damaged data is set aside where that is safe."""
         try:
             return Process(self, self.shared.settings)
-        except DamagedFile as damage:
-            if not (self.rejoin and calls_for_rejoining(damage)):
+        except (DamagedFile, JournalError) as error:
+            damage = damage_in(error)
+            if damage is None or not self.rejoin:
                 raise
             self.disk.kill()
             others = [name for name in self.peers if name != self.name]
             with closing(DamagedDirectory(self.disk, DATA)) as directory:
-                if why := obstacle(directory, others, self._roll_call()):
-                    raise StorageError(f"{damage.fact}; {why}") from damage
-                self.note(f"sets its data aside: {damage.fact}")
+                if why := next(obstacles(directory, others, self._roll_call()), None):
+                    raise StorageError(f"{damage}; {why}") from error
+                self.note(f"sets its data aside: {damage}")
                 self.shared.count("disks_set_aside")
                 self.wiped = True
                 directory.set_aside()

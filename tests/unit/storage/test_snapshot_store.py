@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import zlib
 from pathlib import Path
 
 import pytest
@@ -258,6 +259,11 @@ def test_a_newer_version_names_itself(path):
     file = Path(save(opened(path)).path)
     changed = bytearray(file.read_bytes())
     changed[4] = 2
+    file.write_bytes(changed)
+    with pytest.raises(DamagedSnapshot, match="its header fails its checksum"):
+        opened(path)
+    end = 25 + int.from_bytes(changed[21:25])
+    changed[end : end + 4] = zlib.crc32(changed[:end]).to_bytes(4)
     file.write_bytes(changed)
 
     with pytest.raises(DamagedSnapshot, match="version 2, this version reads 1; use the version"):

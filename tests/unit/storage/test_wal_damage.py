@@ -102,7 +102,9 @@ def test_a_mark_proves_that_the_last_batch_was_durable(directory):
     damaged[-FRAME_BYTES - 1] ^= 1
     path.write_bytes(damaged)
 
-    with pytest.raises(DamagedLog, match=r"the record of sequence 2 is bad, yet .* sequence 2 at"):
+    with pytest.raises(
+        DamagedLog, match=r"the record of sequence 2 is bad, yet .* offset 74 proves"
+    ):
         opened(directory)
 
 
