@@ -177,7 +177,7 @@ def _add_addresses(result: argparse.ArgumentParser) -> None:
     add("--peer-listen", metavar="HOST:PORT", help="for peers (default: the address in --peers)")
     add("--peers", metavar="NAME=H:P,...", help="all members, including this one: 3, 5 or 7")
     alone = "a store of this node alone, in place of --peers: it is down or lost when the node is"
-    add("--single", action="store_const", const="true", help=alone)
+    add("--single", nargs="?", const="true", metavar="true|false", help=alone)
     add(
         "--dial",
         metavar="NAME=H:P",
@@ -570,7 +570,9 @@ def parse_peers(given: object, *, option: str) -> dict[str, Address]:
 def _required(settings: Mapping[str, Any], option: str) -> str:
     value = settings.get(option)
     if not value:
-        raise ConfigError(f"--{option.replace('_', '-')} is missing")
+        is_alone = option in ("name", "peers") and not {"peers", "single"} & settings.keys()
+        hint = " (a store of one node needs only --single)" if is_alone else ""
+        raise ConfigError(f"--{option.replace('_', '-')} is missing{hint}")
     return value if option == "peers" else str(value)
 
 

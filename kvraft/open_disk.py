@@ -60,7 +60,7 @@ COMPRESSED = {
 """How compressed files begin. A backup that only has to be unpacked must not be thrown away."""
 GONE = (
     "the data in %s is gone: it was deleted or moved, or its volume was unmounted, while the node "
-    "ran; put it back, or start the node with --rejoin"
+    "ran; put it back, or start the node with --rejoin if other members have the data"
 )
 """Explanation for a node that ends because a file is missing."""
 NAMES_ADVICE = (
@@ -249,13 +249,19 @@ def check_members(disk: Disk, directory: DataDirectory, peers: Collection[str]) 
         raise WrongDirectory(
             f"--single: the node in {directory.path} was rejoining a larger cluster"
         )
-    # A store of one begins by itself, with whatever log it finds.
-    has_begun = directory.identity.cluster_id or 1 in (len(members), len(peers))
-    if members and has_begun and set(members) != set(peers):
-        option = "--peers" if len(peers) > 1 else "--single"
+    if not members or set(members) == set(peers):
+        return
+    names = ", ".join(sorted(members))
+    if 1 in (len(members), len(peers)):  # also without a cluster ID, as one node is a majority
+        option = "--single" if len(members) == 1 else "--peers"
         raise WrongDirectory(
-            f"{option} names {', '.join(sorted(peers))}, but the members of this cluster are "
-            f"{', '.join(sorted(members))}: {NAMES_ADVICE}"
+            f"{directory.path} has data of a cluster of {names}: start it as before, with "
+            f"{option}; or save a backup of it, and --restore that into a new directory"
+        )
+    if directory.identity.cluster_id:
+        raise WrongDirectory(
+            f"--peers names {', '.join(sorted(peers))}, but the members of this cluster are "
+            f"{names}: {NAMES_ADVICE}"
         )
 
 

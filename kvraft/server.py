@@ -202,6 +202,9 @@ class Server:
     async def _meet_peers(self) -> str:
         """Open the port for peers, and dial them; return what the log says of that."""
         if self._config.is_single:
+            identity = self._disk.directory.identity
+            if not (identity.cluster_id or identity.origin or identity.rejoining):
+                logger.warning("a new, empty store begins in %s", self._config.data_dir.absolute())
             return ALONE
         await self._transport.start(self._engine)
         host, address = self._config.peer_listen.host, self._transport.address
@@ -507,9 +510,7 @@ def _serve(
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> None:
     """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
     damage = damage_in(error)
-    if damage is not None and config.is_single:
-        raise StorageError(f"{damage}; {ONLY_COPY}") from error
-    if damage is None or not config.rejoin:
+    if damage is None or not config.rejoin or config.is_single:
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)
     asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
@@ -540,6 +541,9 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
             return 0
         _serve(config, read_again, ceiling.stop)
     except CANNOT_START as error:
-        logger.critical("cannot start: %s%s", error, owner_advice(error, config.data_dir))
+        reason = str(error)
+        if config.is_single and "--rejoin" in reason:
+            reason = f"{reason.partition('; ')[0]}; {ONLY_COPY}"
+        logger.critical("cannot start: %s%s", reason, owner_advice(error, config.data_dir))
         return 1
     return 0

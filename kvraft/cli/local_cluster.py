@@ -261,6 +261,8 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
             raise ClusterError(f"--rejoin: one of {', '.join(known)}, got {name}")
         if known[name].pid() is not None:
             raise ClusterError(f"--rejoin: {name} is running")
+    if names and len(known) == 1:
+        raise ClusterError("--rejoin: a store of one node has nobody to rejoin; use --restore")
     if 2 * len(set(names)) > len(known):
         raise ClusterError(
             f"--rejoin: a majority of the nodes must still have their data, got {len(set(names))} "

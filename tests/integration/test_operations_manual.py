@@ -261,14 +261,20 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
 
 
 def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
-    site.start("1", SINGLE)
+    single = f"{SINGLE.replace('kvraft-data', '/var/lib/kvraft')} --listen 10.0.0.1:4379"
+    site.start("1", single)
     site.serves("1")
+    assert "a new, empty store begins in" in site.log("1")
     site.done("kvraft put k v")
     site.done(SAVE)
     site.stop("1")
     site.start("1")
     assert site.nodes.pop("1").wait(LIMIT_S) == 1
-    assert "the members of this cluster are n1:" in site.log("1")
+    assert "start it as before, with --single" in site.log("1")
+    (site.data("1") / "identity").unlink()
+    site.start("1", single)
+    assert site.nodes.pop("1").wait(LIMIT_S) == 1
+    assert "no other node has this data" in site.log("1")
     shutil.rmtree(site.data("1"))
 
     site.start(command=RESTORE)

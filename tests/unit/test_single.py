@@ -28,7 +28,7 @@ def test_it_needs_only_a_directory():
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (["--name", "n1"], "--peers is missing"),
+        (["--name", "n1"], "--peers is missing .* only --single"),
         (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "a store of one node needs --single"),
         (["--single", *THREE], "--single and --peers: a store of one node has no peers"),
         (["--single", "--peer-listen", "127.0.0.1:1"], "--single and --peer-listen"),
@@ -47,7 +47,7 @@ def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now
         opened.save_standing(Standing(members=dict.fromkeys(config.peers, 1)))
         opened.save_identity(cluster_id, rejoining=False)
 
-    with pytest.raises(WrongDirectory, match=r"but the members of this cluster are n1.*--restore"):
+    with pytest.raises(WrongDirectory, match=r"a cluster of n1.*as before, with --.*--restore"):
         open_disk(load([*now, "--data-dir", str(tmp_path / "d")], {}))
 
 
