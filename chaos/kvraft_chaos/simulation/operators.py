@@ -512,11 +512,28 @@ class Operators:
         """Cause some other faults at the same time."""
         world, chance = self._world, self._chance
         if chance.happens(0.3):
-            world.cut(*chance.sample(world.names, 2))
+            pair = chance.sample(world.names, 2)
+            world.cut(*pair)
+            if self._copied and world.now - self._names.met_at < RENEWAL_S:
+                self._watch_places([world.nodes[name] for name in pair])
         if chance.happens(0.3):
             node = chance.pick(self._nodes)
             world.scheduler.after(chance.between(0.0, 2.0), partial(self._stop, node))
             world.scheduler.after(chance.between(2.0, 4.0), partial(self._start, node))
+
+    def _watch_places(self, cut: Sequence[SimulatedNode]) -> None:
+        """Give up on a member whose place a copy takes, as it was cut off from the leader before it
+        could tell its next identity.
+        """
+        if not self._copied:
+            return
+        copies = [each.hello() for each in self._spares.values() if each.node.process is not None]
+        for node, other in permutations(cut):
+            disk = other.ledger.state.disks.get(node.name) if other.leads else None
+            is_new = disk != self._copied.get(node.name) and node.name not in self._astray
+            if is_new and any(copy.is_disk(disk) for copy in copies):
+                self._lose(node)
+        self._world.scheduler.after(0.005, partial(self._watch_places, cut))
 
     def _look_for_another_cluster(self) -> None:
         for node in self._world.running():
