@@ -158,7 +158,8 @@ class Laggards:
         follower = self._followers[peer]
         lacks = f"{(follower.lacks_bytes >> 20) + 1} MiB"
         how = f"is catching up, and lacks {lacks}"
-        if self._shared.doors.now() >= follower.awaited_until:
+        is_new = follower.behind_looks * LOOK_S < self._shared.timing.laggard_ms / 1000
+        if self._shared.doors.now() >= follower.awaited_until and not is_new:
             how = f"lacks {lacks}, and gets no nearer (check its link, disk and processor)"
         return f"{peer} {how}: stop no other node, or writes may have to wait for it"
 

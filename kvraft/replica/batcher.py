@@ -208,11 +208,6 @@ class Batcher:
                 done(self._refusal(ahead))
                 return
         encoded, command = encode_known(command)
-        if self._throttle.lacking and is_slowed(command):
-            slowed = self._throttle.admit(len(encoded), deadline, done)
-            if slowed is None:
-                return
-            done = slowed
         waiting = _Waiting(command, encoded, deadline, done)
         beyond = self._queue_bytes + waiting.size - self._limits.queue_bytes
         if beyond > 0 and (
@@ -220,6 +215,11 @@ class Batcher:
         ):
             done(self._refusal(ahead))
             return
+        if self._throttle.lacking and is_slowed(command):
+            slowed = self._throttle.admit(len(encoded), deadline, done)
+            if slowed is None:
+                return
+            waiting = _Waiting(command, encoded, deadline, slowed)
         (self._first if first else self._queue)[waiting] = None
         if gather_from is None:
             self._may_gather = False

@@ -47,6 +47,8 @@ SLOWED_LOOKS = 9
 """After so many looks in a row, writers go free until the next: that shows what half is now."""
 BURST_S = 0.1
 """Time for which an unused rate is kept: answers leave only every few milliseconds."""
+HELD_CALLS, HELD_BYTES = 2_048, 8 << 20
+"""Most writes whose answers wait: half of a pipeline's window, which its renewals need too."""
 
 
 def is_slowed(command: Command) -> bool:
@@ -119,13 +121,19 @@ class Throttle:
             self._written += size
             return done
         now = self._now()
-        if self._paid_at - now > self._limits.laggard_wait_ms / 1000:
+        wait_s = self._limits.laggard_wait_ms / 1000
+        is_full = (
+            len(self.deadlines) >= HELD_CALLS or (self._paid_at - now) * self._rate > HELD_BYTES
+        )
+        if is_full or self._paid_at - now > wait_s:
             retry_ms = self._limits.retry_ms
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, self._why, retry_after_ms=retry_ms))
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
-        self._paid_at = paid_at + size / self._rate
+        self._paid_at = paid_at + min(
+            size / self._rate, wait_s / 2
+        )  # one large write refuses nobody
         due = min(paid_at, (now + deadline) / 2)  # the answer must not come too late
 
         def answer(outcome: Answer | Denied) -> None:

@@ -6,6 +6,7 @@ from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.replica.catch_up import LOG_BYTES, log_room
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
+from kvraft.service.limits import ServiceLimits
 
 MIB = 1 << 20
 PUT = Put(b"k", b"v" * 10_000)
@@ -95,6 +96,27 @@ def test_writers_that_do_not_wait_are_refused_in_the_end(rig, waiting) -> None:
 
     assert (refusal.reason, refusal.outcome) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
     assert "until n3 has caught up" in refusal.message
+
+
+def test_one_large_write_gets_no_other_refused(rig) -> None:
+    writers = Writers(rig, callers=1)
+    for _ in range(3):
+        writers.second(POLLS_PER_S)
+    assert "writes are slowed" in rig.replica.problems()[0]
+
+    rig.submit(Put(b"large", bytes(MIB)))
+
+    assert rig.submit(PUT) == []
+
+
+def test_waiting_answers_leave_room_in_a_pipeline(rig, waiting) -> None:
+    tiny = []
+    while not (tiny and tiny[-1]) and len(tiny) < ServiceLimits().pipeline_calls:
+        tiny += [rig.submit(Put(b"k", b"")) for _ in range(100)]
+        rig.tick()
+        rig.consensus.commit()
+
+    assert len(waiting) + len(tiny) < 0.6 * ServiceLimits().pipeline_calls
 
 
 def test_an_answer_does_not_wait_beyond_its_deadline(rig, waiting) -> None:
