@@ -125,6 +125,26 @@ def test_a_nested_write_is_possible_before_grpc_threads_have_started_working(sta
     assert len(node.named("Delete")) == len(begun) > 2
 
 
+def test_a_nested_write_is_possible_before_a_stream_is_asked_for_its_first_message(start):
+    """That message opens the session, for which the nested write must not wait."""
+    node = start()
+    begun = []
+
+    def profile(frame, event, argument):
+        is_asked = frame.f_code.co_qualname == "_Stream.__next__" and event == "call"
+        if is_asked and not begun:
+            begun.append(threading.get_ident())
+            kv.delete("inner", timeout=5.0)
+
+    with Client(node.endpoint, timeout=10.0) as kv:
+        threading.setprofile(profile)
+        try:
+            kv.put("outer", "v")
+        finally:
+            threading.setprofile(None)
+    assert len(node.named("Delete")) == len(begun) == 1
+
+
 COLLECTED = """
 import gc, sys
 from kvraft_client import Client
