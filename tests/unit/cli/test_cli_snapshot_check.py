@@ -87,7 +87,8 @@ def test_a_compressed_backup_is_not_called_damaged(kvraft, backup, program, comp
         (lambda data: b"", "does not begin as a snapshot does"),
         (lambda data: b"\xef\xbb\xbf" + data, "does not begin as a snapshot does"),
         (lambda data: file_of(b"of another program"), "holds no state of kvraft"),
-        (lambda data: data[:4] + b"\x09" + data[5:], "use the version of kvraft that wrote it"),
+        (lambda data: data[:4] + b"\x09" + data[5:], "its header fails its checksum"),
+        (lambda data: data[:4] + b"\x09" + bytes(40), "use the version of kvraft that wrote it"),
     ],
 )
 def test_an_incomplete_backup_is_refused_by_name(kvraft, backup, changed, why):

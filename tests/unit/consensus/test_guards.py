@@ -70,7 +70,7 @@ def test_an_exception_in_apply_stops_the_node(world, monkeypatch):
 
 
 def test_an_even_cluster_is_refused():
-    with World(2) as world, pytest.raises(ValueError, match="odd number of names"):
+    with World(2) as world, pytest.raises(ValueError, match="odd number of different names"):
         world.boot()
 
 
