@@ -21,8 +21,9 @@ from kvraft.replica.watches import WatchHub
 from kvraft.service.limits import ServiceLimits
 
 CLUSTER_ID = 0x1234
-LIGHT = ServiceLimits(accepts=1)
-"""For servers of one test: as many tasks as a node starts cost more than most tests."""
+LIGHT = ServiceLimits(accepts=1, pipeline_slice_ms=float("inf"))
+"""For servers of one test: as many tasks as a node starts cost more than most tests, and a busy
+machine must not cut a message into slices."""
 
 
 class BytesBackup:

@@ -265,7 +265,8 @@ def test_an_interrupted_caller_sends_nothing_later(start, event, monkeypatch):
     with Client(node.endpoint, exactly_once=False) as kv:
         kv.put("warm", "1")
         node.script["Put"] = [hold(event)]
-        out = threading.Thread(target=kv.put, args=("a", "1"))
+        # The signal may reach another thread, and then acts only at the end of the second call.
+        out = threading.Thread(target=kv.put, args=("a", "1"), kwargs={"timeout": 60.0})
         out.start()
         until(lambda: len(node.named("Put")) == 2)
 

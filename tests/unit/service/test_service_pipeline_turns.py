@@ -11,11 +11,13 @@ import pytest
 from service_node import ScriptedNode
 from service_wire import Wire
 
+from kvraft.service.limits import ServiceLimits
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio
 
 
+@pytest.mark.parametrize("limits", [ServiceLimits(accepts=1)])
 async def test_costly_calls_of_one_message_begin_over_several_turns(
     node: ScriptedNode, wire: Wire
 ) -> None:

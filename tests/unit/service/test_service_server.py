@@ -21,6 +21,7 @@ from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, build_server, is_possible, server_options
 from kvraft.tls import Certificates, TlsError, TlsFiles
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
+from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Exhausted
 from kvraft_client.config import CHANNEL_OPTIONS
 from kvraft_client.policy.retry import Effect, RetrySettings
@@ -192,10 +193,15 @@ def client_credentials(
     )
 
 
+def free_localhost() -> str:
+    """Port 0 would do for only one of this name's addresses: at the other it may be in use."""
+    return f"localhost:{free_ports(1)[0]}"
+
+
 async def put_over_tls(
     node: ScriptedNode, files: TlsFiles, credentials: grpc.ChannelCredentials | None
 ) -> kv_pb2.PutResponse:
-    server = build_server(node, "localhost:0", tls=Certificates(files))
+    server = build_server(node, free_localhost(), tls=Certificates(files))
     await server.start()
     try:
         async with (
@@ -217,7 +223,7 @@ async def test_tls_with_a_client_certificate(node, authority, files) -> None:
 @pytest.mark.asyncio
 async def test_a_renewed_certificate_is_served_to_the_next_client(node, authority, files) -> None:
     used = Certificates(files)
-    server = build_server(node, "localhost:0", tls=used)
+    server = build_server(node, free_localhost(), tls=used)
     await server.start()
     port = int(server.address.rpartition(":")[2])
 
@@ -266,14 +272,14 @@ def harmed(files: TlsFiles, request) -> str:
 @pytest.mark.asyncio
 async def test_invalid_certificates_are_reported_before_the_port_opens(node, files, harmed) -> None:
     with pytest.raises(TlsError, match=harmed):
-        build_server(node, "localhost:0", tls=Certificates(files))
+        build_server(node, free_localhost(), tls=Certificates(files))
 
 
 @pytest.mark.asyncio
 async def test_a_key_of_another_certificate_is_reported(node, authority, files) -> None:
     authority.issue_cert("localhost").private_key_pem.write_to_path(files.key)
     with pytest.raises(TlsError, match=r"cert.pem.*key.pem"):
-        build_server(node, "localhost:0", tls=Certificates(files))
+        build_server(node, free_localhost(), tls=Certificates(files))
 
 
 def test_every_option_is_known_to_grpc() -> None:
