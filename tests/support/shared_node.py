@@ -6,9 +6,9 @@ from named_node import NamedNodes
 from kvraft_client import Client, shared
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def nodes():
-    """The loop on which nodes run."""
+    """The nodes' loop. While it runs, an old gRPC logs errors in the loops of other tests."""
     every = NamedNodes()
     yield every
     every.stop()
