@@ -58,10 +58,10 @@ import os
 from kvraft_client.settings import Settings
 
 settings = Settings("shop/")
-print(settings["colour"], flush=True)
+os.write(1, f"{settings['colour']}\\n".encode())
 child = os.fork()
 settings.refresh()
-print(settings["colour"], flush=True)
+os.write(1, f"{settings['colour']}\\n".encode())
 if child:
     os._exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 os._exit(0)
