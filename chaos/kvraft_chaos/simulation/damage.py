@@ -158,11 +158,11 @@ class DamageCampaign(Campaign):
             node.rejoin = True
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
-        super()._judge(clients)
         world = self._world
         end = world.now + PATIENCE  # a step of the scrubber waits behind all work of a slow disk
         while world.now < end and any(map(damaged_files, world.nodes.values())):
             world.run(0.5)
+        super()._judge(clients)
         for node in world.nodes.values():
             if left := damaged_files(node):
                 world.invariants.report("damage-left", f"{node.name}: {left}")

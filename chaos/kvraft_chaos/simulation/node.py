@@ -109,8 +109,10 @@ DATA = "data"
 class LiveLog:
     """The log of a running process."""
 
-    def __init__(self, journal: Journal) -> None:
+    def __init__(self, journal: Journal, stored_index: Callable[[], int] = lambda: 0) -> None:
+        """`stored_index` looks at the disk itself."""
         self._journal = journal
+        self._stored_index = stored_index
 
     @property
     def first_index(self) -> int:
@@ -125,7 +127,10 @@ class LiveLog:
     @property
     def durable_index(self) -> int:
         """Index up to which the log would survive a power loss."""
-        return self._journal.durable_index
+        journal = self._journal
+        # While a repair writes entries again, the journal does not count their first records.
+        is_rewritten = journal._sequences[0] > journal.durable_sequence  # noqa: SLF001 - a check
+        return max(journal.durable_index, self._stored_index() if is_rewritten else 0)
 
     def entry(self, index: int) -> tuple[int, bytes] | None:
         """Return (term, command) of an entry; None: it is not in the log, or damaged."""
@@ -278,9 +283,17 @@ class Process:
         self.ledger.connect(self.engine)
         self._inside = self.engine._shared  # noqa: SLF001 - the checks look inside on every step
         self._journal = self._inside.journal
-        self.log = LiveLog(self._journal)
+        self.log = LiveLog(self._journal, self._stored_index)
         self.engine.start()
         self.turn = Turn(self.ledger, self.engine, self.now, self._housekeeping())
+
+    def _stored_index(self) -> int:
+        """Return where the log of a disk that was damaged would end after a power loss."""
+        if not self._node.disk.damaged:
+            return 0
+        twin = self._node.disk.clone()
+        twin.power_loss(self._node.disk_chance, Loss.EVERYTHING)
+        return stored_log(twin, self._node.name).last_index
 
     def _housekeeping(self) -> Callable[[], None]:
         """Return what to do once a second; called once the first state is loaded."""
