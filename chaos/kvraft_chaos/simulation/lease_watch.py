@@ -6,6 +6,7 @@ the nodes' clocks did.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 
 from kvraft.core.commands import Command
 from kvraft.core.results import CasResult, LeaseResult, PutResult, Refused, Result, Standing
@@ -103,7 +104,7 @@ class Timed:
 
 @dataclass(slots=True)
 class Ended:
-    """A lease that expired."""
+    """A lease that expired; its time is infinite if it was revoked."""
 
     index: int
     time: float
@@ -153,6 +154,9 @@ class LeaseWatch:
             self.expired += 1
             self._check_end(lease_id, applied)
         before, self.live = self.live, {}
+        for lease_id in before.keys() - self.model.leases.keys() - set(self.model.expired):
+            # It was revoked, which is never early; a later lease may get its ID.
+            self.ended.setdefault(lease_id, []).append(Ended(applied.index, inf))
         for lease_id, lease in self.model.leases.items():
             known = before.get(lease_id)
             is_same = known is not None and known[0] is lease
