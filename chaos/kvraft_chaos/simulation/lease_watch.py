@@ -6,7 +6,6 @@ the nodes' clocks did.
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from math import inf
 
 from kvraft.core.commands import Command
 from kvraft.core.results import CasResult, LeaseResult, PutResult, Refused, Result, Standing
@@ -104,10 +103,11 @@ class Timed:
 
 @dataclass(slots=True)
 class Ended:
-    """A lease that expired; its time is infinite if it was revoked."""
+    """A lease that expired."""
 
     index: int
     time: float
+    ttl_ms: int
 
 
 @dataclass(slots=True)
@@ -154,9 +154,6 @@ class LeaseWatch:
             self.expired += 1
             self._check_end(lease_id, applied)
         before, self.live = self.live, {}
-        for lease_id in before.keys() - self.model.leases.keys() - set(self.model.expired):
-            # It was revoked, which is never early; a later lease may get its ID.
-            self.ended.setdefault(lease_id, []).append(Ended(applied.index, inf))
         for lease_id, lease in self.model.leases.items():
             known = before.get(lease_id)
             is_same = known is not None and known[0] is lease
@@ -175,8 +172,9 @@ class LeaseWatch:
         return Timed(limit_ms, self.applied_log.now(), self.availability.excused)
 
     def _check_end(self, lease_id: int, applied: AppliedEntry) -> None:
-        self._check_late("lease-late", lease_id, self.live[lease_id][1])
-        self.ended.setdefault(lease_id, []).append(Ended(applied.index, applied.time))
+        lease, timed = self.live[lease_id]
+        self._check_late("lease-late", lease_id, timed)
+        self.ended.setdefault(lease_id, []).append(Ended(applied.index, applied.time, lease.ttl_ms))
         holder = self.holders.pop(lease_id, None)
         if holder is not None and holder.clock.state(holder.now()) is not LeaseState.LOST:
             detail = f"lease {lease_id} expired while its client counted on it"
@@ -203,7 +201,8 @@ class LeaseWatch:
             for acked in self.acked.get(lease_id, ()):
                 end = next((each for each in endings if each.index > acked.index), None)
                 earliest = acked.sent_true + acked.ttl_ms / 1000.0 * (1.0 - RATE_ERROR) - ROUNDING
-                if end is not None and end.time < earliest:
+                # With another TTL it is a later lease, which got the ID of a revoked one.
+                if end is not None and end.ttl_ms == acked.ttl_ms and end.time < earliest:
                     detail = f"lease {lease_id} ended {end.time - acked.sent_true:.3f} s after the"
                     detail += f" sending of an acknowledged renewal of {acked.ttl_ms} ms"
                     self.applied_log.report("lease-early", detail)
