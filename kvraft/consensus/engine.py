@@ -456,6 +456,8 @@ class RaftEngine:
             peers=tuple(self._peer_status(peer, now) for peer in shared.peers),
             disk_id=self._membership.identity.disk_id,
             counters=dict(shared.counters),
+            voters=tuple(sorted(shared.configuration.voters)),
+            learners=tuple(sorted(shared.configuration.learners)),
             problems=(
                 *self._membership.problems(leader),
                 *self._membership.cluster.lacking(

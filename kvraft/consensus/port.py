@@ -85,6 +85,9 @@ class ConsensusStatus:
     counters: Mapping[str, int] = field(default_factory=dict)
     problems: tuple[str, ...] = ()
     """Why this node does not take part, who refuses it, and who is too old: lines for people."""
+    voters: tuple[str, ...] = ()
+    """By this node's log, and by name. Empty, as the learners, while it does not know them."""
+    learners: tuple[str, ...] = ()
 
 
 class Committed(NamedTuple):

@@ -183,6 +183,8 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             command_version=node.machine.version,
             upgrade_waits_for=status.upgrade_waits_for,
             cluster_name=node.cluster_name,
+            voters=seen.voters,
+            learners=seen.learners,
         )
         self._fill_host_status(response)
         self.calls.fill_header(response.header, status.revision)

@@ -26,7 +26,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name")
+    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name", "voters", "learners")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +59,8 @@ class StatusResponse(_message.Message):
     COMMAND_VERSION_FIELD_NUMBER: _ClassVar[int]
     UPGRADE_WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    LEARNERS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     role: Role
     leader: str
@@ -84,7 +86,9 @@ class StatusResponse(_message.Message):
     command_version: int
     upgrade_waits_for: _containers.RepeatedScalarFieldContainer[str]
     cluster_name: str
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ...) -> None: ...
+    voters: _containers.RepeatedScalarFieldContainer[str]
+    learners: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
     __slots__ = ("name", "connected", "match_index", "contact_age_ms", "problems")
@@ -172,8 +176,10 @@ class HoldUpgradeResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class MembersRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("linearizable",)
+    LINEARIZABLE_FIELD_NUMBER: _ClassVar[int]
+    linearizable: bool
+    def __init__(self, linearizable: bool = ...) -> None: ...
 
 class MembersResponse(_message.Message):
     __slots__ = ("header", "members")
@@ -184,16 +190,55 @@ class MembersResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("name", "disk_id", "endpoint", "command_version")
+    __slots__ = ("name", "disk_id", "endpoint", "command_version", "peer_address", "is_learner", "waits_for")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DISK_ID_FIELD_NUMBER: _ClassVar[int]
     ENDPOINT_FIELD_NUMBER: _ClassVar[int]
     COMMAND_VERSION_FIELD_NUMBER: _ClassVar[int]
+    PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    IS_LEARNER_FIELD_NUMBER: _ClassVar[int]
+    WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     name: str
     disk_id: str
     endpoint: str
     command_version: int
-    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ...) -> None: ...
+    peer_address: str
+    is_learner: bool
+    waits_for: str
+    def __init__(self, name: _Optional[str] = ..., disk_id: _Optional[str] = ..., endpoint: _Optional[str] = ..., command_version: _Optional[int] = ..., peer_address: _Optional[str] = ..., is_learner: bool = ..., waits_for: _Optional[str] = ...) -> None: ...
+
+class AddMembersRequest(_message.Message):
+    __slots__ = ("peer_addresses",)
+    class PeerAddressesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    PEER_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    peer_addresses: _containers.ScalarMap[str, str]
+    def __init__(self, peer_addresses: _Optional[_Mapping[str, str]] = ...) -> None: ...
+
+class AddMembersResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+
+class RemoveMemberRequest(_message.Message):
+    __slots__ = ("name", "allow_single")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SINGLE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    allow_single: bool
+    def __init__(self, name: _Optional[str] = ..., allow_single: bool = ...) -> None: ...
+
+class RemoveMemberResponse(_message.Message):
+    __slots__ = ("header",)
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    header: _kv_messages_pb2.ResponseHeader
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("to",)

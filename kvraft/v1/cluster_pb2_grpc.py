@@ -45,6 +45,16 @@ class ClusterServiceStub(object):
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.MembersRequest.SerializeToString,
                 response_deserializer=kvraft_dot_v1_dot_cluster__pb2.MembersResponse.FromString,
                 _registered_method=True)
+        self.AddMembers = channel.unary_unary(
+                '/kvraft.v1.ClusterService/AddMembers',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersResponse.FromString,
+                _registered_method=True)
+        self.RemoveMember = channel.unary_unary(
+                '/kvraft.v1.ClusterService/RemoveMember',
+                request_serializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
+                response_deserializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
+                _registered_method=True)
         self.TransferLeadership = channel.unary_unary(
                 '/kvraft.v1.ClusterService/TransferLeadership',
                 request_serializer=kvraft_dot_v1_dot_cluster__pb2.TransferLeadershipRequest.SerializeToString,
@@ -120,6 +130,21 @@ class ClusterServiceServicer(object):
 
     def Members(self, request, context):
         """The member table with client endpoints; serializable.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AddMembers(self, request, context):
+        """Add learners. The leader makes each a voter once it has caught up. A member that has this name and
+        address already is left as it is. Needs version 4 (`StatusResponse.command_version`).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveMember(self, request, context):
+        """Remove a voter or a learner; a leader hands over first. Needs version 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -220,6 +245,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.Members,
                     request_deserializer=kvraft_dot_v1_dot_cluster__pb2.MembersRequest.FromString,
                     response_serializer=kvraft_dot_v1_dot_cluster__pb2.MembersResponse.SerializeToString,
+            ),
+            'AddMembers': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddMembers,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.AddMembersResponse.SerializeToString,
+            ),
+            'RemoveMember': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveMember,
+                    request_deserializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.FromString,
+                    response_serializer=kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.SerializeToString,
             ),
             'TransferLeadership': grpc.unary_unary_rpc_method_handler(
                     servicer.TransferLeadership,
@@ -337,6 +372,60 @@ class ClusterService(object):
             '/kvraft.v1.ClusterService/Members',
             kvraft_dot_v1_dot_cluster__pb2.MembersRequest.SerializeToString,
             kvraft_dot_v1_dot_cluster__pb2.MembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddMembers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/AddMembers',
+            kvraft_dot_v1_dot_cluster__pb2.AddMembersRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.AddMembersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveMember(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvraft.v1.ClusterService/RemoveMember',
+            kvraft_dot_v1_dot_cluster__pb2.RemoveMemberRequest.SerializeToString,
+            kvraft_dot_v1_dot_cluster__pb2.RemoveMemberResponse.FromString,
             options,
             channel_credentials,
             insecure,
