@@ -5,18 +5,25 @@ All are checked at once. Every error names the option, what is allowed, and what
 
 import argparse
 import difflib
-import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from pathlib import Path
 from typing import Any, NoReturn
 
 from kvraft.cluster_name import RULE, is_name
-from kvraft.consensus.connection import MAX_ENDPOINT_BYTES, Address
+from kvraft.consensus.addresses import Addresses
+from kvraft.consensus.connection import (
+    EVERY_ADDRESS,
+    MAX_ADDRESS_BYTES,
+    MAX_ENDPOINT_BYTES,
+    Address,
+    read_address,
+)
+from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name
 from kvraft.pem import without_keys
 from kvraft.printable import printable
 from kvraft.text_file import text_of
@@ -28,14 +35,10 @@ PEER_PORT = 4380
 HTTP_PORT = 4381
 PORT_STEP = 10
 MEMBER_COUNTS = (1, 3, 5, 7)
-"""Supported cluster sizes. An even size survives the loss of no more nodes than the next smaller
-one."""
-EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - refused where it makes no sense
-"""Hosts that a node can listen on, but cannot be reached at."""
-NAME_BYTES = 64
-"""Longest node name, as it is in every HELLO and status."""
+"""Sizes that a cluster can begin with. An even size survives the loss of no more nodes than the
+next smaller one."""
 NAME_BYTES_OF_SEVEN = 32
-"""The same in a cluster of seven, as a HELLO names all members."""
+"""Longest name in a cluster that begins with seven, as a HELLO names all members."""
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 PATHS = ("data_dir", "restore", "config", *(
@@ -87,9 +90,10 @@ class ServerConfig:
     name: str
     data_dir: Path
     listen: Address
-    peer_listen: Address
+    peer_listen: Address | None
+    """None: a store of one node that opens no port for peers."""
     peers: Mapping[str, Address]
-    """Every member by name, this one included."""
+    """The members to start from, this one included; empty with `--single`, or `--join` alone."""
     dial: Mapping[str, Address]
     """Address to dial for a peer instead of its own, such as a proxy's."""
     advertise: str
@@ -109,11 +113,25 @@ class ServerConfig:
     """For monitoring and probes only, which need no certificate there."""
     http_hosts: frozenset[str] = frozenset()
     """Host names under which HTTP clients may reach this node."""
+    join: Address | None = None
+    """The peer port of a member of the cluster that this node joins."""
+    peer_advertise: Address | None = None
+    """Where other nodes reach this one; None: unknown."""
 
     @property
     def is_single(self) -> bool:
-        """Whether this node is the whole cluster; it opens no port for peers then."""
-        return len(self.peers) == 1
+        """Whether this node begins as the whole cluster."""
+        return not self.peers and self.join is None
+
+    @property
+    def addresses(self) -> Addresses:
+        """The addresses of the peer plane."""
+        return Addresses(
+            own=str(self.peer_advertise or ""),
+            peers={name: str(at) for name, at in self.peers.items() if name != self.name},
+            dial={name: str(at) for name, at in self.dial.items()},
+            join=str(self.join or ""),
+        )
 
 
 def parser() -> argparse.ArgumentParser:
@@ -127,6 +145,7 @@ def parser() -> argparse.ArgumentParser:
         "--peers n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400",
     )
     _add_addresses(result)
+    _add_members(result)
     add = result.add_argument
     add("--config", metavar="FILE.toml", help="settings; flags and environment override them")
     add(
@@ -155,7 +174,7 @@ def parser() -> argparse.ArgumentParser:
 def _add_addresses(result: argparse.ArgumentParser) -> None:
     """Add the options that say who and where this node is."""
     add = result.add_argument
-    add("--name", help="this node's name, one of --peers")
+    add("--name", help="this node's name in the cluster")
     add("--cluster", metavar="NAME", help="the cluster's name; nodes of another one are refused")
     add("--data-dir", metavar="DIR", help="directory for the log and the snapshots")
     add("--listen", metavar="HOST:PORT", help="for clients (default 127.0.0.1:4379)")
@@ -174,21 +193,34 @@ def _add_addresses(result: argparse.ArgumentParser) -> None:
         metavar="NAME,...",
         help="further host names by which HTTP clients reach this node, such as a proxy's",
     )
-    add("--peer-listen", metavar="HOST:PORT", help="for peers (default: the address in --peers)")
-    add("--peers", metavar="NAME=H:P,...", help="all members, including this one: 3, 5 or 7")
-    alone = "a store of this node alone, in place of --peers: it is down or lost when the node is"
-    add("--single", nargs="?", const="true", metavar="true|false", help=alone)
-    add(
-        "--dial",
-        metavar="NAME=H:P",
-        action="append",
-        help="connect to this peer at another address (a proxy)",
-    )
     add(
         "--advertise",
         metavar="HOST:PORT",
         help="address at which clients reach this node (default: --listen; for 0.0.0.0 the host in "
         "--peers)",
+    )
+
+
+def _add_members(result: argparse.ArgumentParser) -> None:
+    """Add the options that say who and where the other nodes are."""
+    add = result.add_argument
+    first = "the members that the cluster begins with, including this one: 3, 5 or 7"
+    add("--peers", metavar="NAME=H:P,...", help=first)
+    alone = "a store of this node alone, in place of --peers: it is down or lost when the node is"
+    add("--single", nargs="?", const="true", metavar="true|false", help=alone)
+    joins = "the peer port of any member, in place of --peers; then run `kvraft member add`"
+    add("--join", metavar="HOST:PORT", help=joins)
+    add("--peer-listen", metavar="HOST:PORT", help="for peers (default: the address in --peers)")
+    add(
+        "--peer-advertise",
+        metavar="HOST:PORT",
+        help="address at which peers reach this node (default: that in --peers, or --peer-listen)",
+    )
+    add(
+        "--dial",
+        metavar="NAME=H:P",
+        action="append",
+        help="connect to this peer at another address (a proxy), and at no other",
     )
 
 
@@ -374,17 +406,15 @@ def _read_toml(path: Path, known: set[str]) -> dict[str, Any]:
 
 
 def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
-    """Return the name of this node, and all members."""
+    """Return the name of this node, and the members in `--peers`."""
     is_single = _boolean(settings.get("single"), option="--single")
     name = _required({"name": SINGLE_NAME, **settings} if is_single else settings, "name")
-    if not name.isascii() or not name.isprintable() or len(name) > NAME_BYTES:
-        raise ConfigError(f"--name: at most {NAME_BYTES} printable ASCII characters, got {name!r}")
+    if not is_node_name(name):
+        raise ConfigError(f"--name: {NODE_NAME_RULE}, got {name!r}")
     if is_single:
-        for option in sorted(settings):
-            if option.startswith("peer") or option == "dial":
-                flag = f"--{option.replace('_', '-')}"
-                raise ConfigError(f"--single and {flag}: a store of one node has no peers")
-        return name, {name: Address("127.0.0.1", PEER_PORT)}
+        _check_single(settings)
+    if is_single or (settings.get("join") and not settings.get("peers")):
+        return name, {}
     peers = parse_peers(_required(settings, "peers"), option="--peers")
     if name not in peers:
         raise ConfigError(f"--name: {name!r} is not among --peers ({', '.join(sorted(peers))})")
@@ -398,35 +428,88 @@ def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
     return name, peers
 
 
-def _build(settings: Mapping[str, Any]) -> ServerConfig:
-    name, peers = _members(settings)
-    dial = parse_peers(settings.get("dial") or {}, option="--dial")
-    for peer in dial:
-        if peer not in peers or peer == name:
-            raise ConfigError(f"--dial: {peer!r} is not another member of --peers")
-    listen, advertise = _for_clients(settings, peers[name].host)
-    given = settings.get("peer_listen")
-    peer_listen = parse_address(str(given), option="--peer-listen") if given else peers[name]
-    http_listen = _optional_listen(settings, "http_listen")
-    metrics_listen = _optional_listen(settings, "metrics_listen")
-    _check_apart(
-        {
-            "--listen": listen,
-            "--peer-listen": peer_listen if len(peers) > 1 else None,
-            "--http-listen": http_listen,
-            "--metrics-listen": metrics_listen,
-        }
-    )
-    restore = settings.get("restore")
+def _check_single(settings: Mapping[str, Any]) -> None:
+    for option in sorted(option for option, value in settings.items() if value):
+        flag = f"--{option.replace('_', '-')}"
+        if option in ("peers", "join"):
+            raise ConfigError(f"--single and {flag}: a store of one node begins without peers")
+        if (option.startswith("peer") or option == "dial") and not settings.get("peer_listen"):
+            raise ConfigError(f"--single and {flag}: without --peer-listen, it has no peers")
+
+
+def _for_peers(
+    settings: Mapping[str, Any], listed: Address | None
+) -> tuple[Address | None, Address | None]:
+    """Return where this node listens for peers, and where they reach it.
+
+    `listed`: its address in `--peers`.
+    """
+    listen = _optional_address(settings, "peer_listen") or listed
+    if listen is None and settings.get("join"):
+        raise ConfigError("--peer-listen is missing: where do the members reach this node?")
+    given = _optional_address(settings, "peer_advertise")
+    own = given or listed or listen
+    if own is None or own.host not in EVERY_ADDRESS:
+        if len(str(own).encode()) > MAX_ADDRESS_BYTES:
+            raise ConfigError(f"--peer-advertise: at most {MAX_ADDRESS_BYTES} bytes, got {own}")
+        return listen, own
+    if given or not (listed or settings.get("join")):
+        raise ConfigError(
+            f"--peer-advertise: {own} leads a node to its own machine; give the address at which "
+            "other nodes reach this one"
+        )
+    return listen, None
+
+
+def _beginning(
+    settings: Mapping[str, Any], own: Address | None
+) -> tuple[bool | None, Address | None]:
+    """Return `--rejoin`, which `--join` implies, and `--join`."""
     rejoin = _boolean(settings["rejoin"], option="--rejoin") if "rejoin" in settings else None
-    tls_optional = _boolean(settings.get("peer_tls_optional"), option="--peer-tls-optional")
-    if tls_optional and not settings.get("peer_tls_ca"):
-        raise ConfigError("--peer-tls-optional: there is no TLS without --peer-tls-ca, -cert, -key")
+    join, restore = _optional_address(settings, "join"), settings.get("restore")
+    if join is not None and (restore or rejoin is False):
+        other = "--restore" if restore else "--rejoin false"
+        raise ConfigError(f"--join and {other}: a node joins a cluster or begins one")
+    if join is not None and (join == own or join.host in EVERY_ADDRESS):
+        raise ConfigError(f"--join: {join} is this node; give the peer port of a member")
     if rejoin and restore:
         raise ConfigError(
             "--rejoin and --restore: a node comes back to a cluster or begins one; only the flag "
             "--restore overrides `rejoin` in the settings"
         )
+    return join is not None or rejoin, join
+
+
+def _dial(settings: Mapping[str, Any], name: str, peers: Collection[str]) -> dict[str, Address]:
+    dial = parse_peers(settings.get("dial") or {}, option="--dial")
+    for peer in dial:
+        if (peers and peer not in peers) or peer == name:
+            raise ConfigError(f"--dial: {peer!r} is not another member of --peers")
+    return dial
+
+
+def _build(settings: Mapping[str, Any]) -> ServerConfig:
+    name, peers = _members(settings)
+    dial = _dial(settings, name, peers)
+    peer_listen, own = _for_peers(settings, peers.get(name))
+    # A store of one node in a container is reached through a published port.
+    host = own or peers.get(name) or peer_listen or Address("127.0.0.1", PEER_PORT)
+    listen, advertise = _for_clients(settings, host.host)
+    http_listen = _optional_listen(settings, "http_listen")
+    metrics_listen = _optional_listen(settings, "metrics_listen")
+    _check_apart(
+        {
+            "--listen": listen,
+            "--peer-listen": peer_listen,
+            "--http-listen": http_listen,
+            "--metrics-listen": metrics_listen,
+        }
+    )
+    restore = settings.get("restore")
+    rejoin, join = _beginning(settings, own)
+    tls_optional = _boolean(settings.get("peer_tls_optional"), option="--peer-tls-optional")
+    if tls_optional and not settings.get("peer_tls_ca"):
+        raise ConfigError("--peer-tls-optional: there is no TLS without --peer-tls-ca, -cert, -key")
     return ServerConfig(
         name=name,
         data_dir=Path(_required(settings, "data_dir")),
@@ -445,7 +528,9 @@ def _build(settings: Mapping[str, Any]) -> ServerConfig:
         http_listen=http_listen,
         metrics_listen=metrics_listen,
         http_hosts=_host_names(settings)
-        | {each.host for each in (listen, advertise, *peers.values())},
+        | {each.host for each in (listen, advertise, host, *peers.values())},
+        join=join,
+        peer_advertise=own,
     )
 
 
@@ -480,6 +565,11 @@ def _for_clients(settings: Mapping[str, Any], own_host: str) -> tuple[Address, A
     if len(str(advertise).encode()) > MAX_ENDPOINT_BYTES:
         raise ConfigError(f"--advertise: at most {MAX_ENDPOINT_BYTES} bytes, got {advertise}")
     return listen, advertise
+
+
+def _optional_address(settings: Mapping[str, Any], name: str) -> Address | None:
+    given = settings.get(name)
+    return parse_address(str(given), option=f"--{name.replace('_', '-')}") if given else None
 
 
 def _optional_listen(settings: Mapping[str, Any], name: str) -> Address | None:
@@ -520,27 +610,10 @@ def _host_names(settings: Mapping[str, Any]) -> frozenset[str]:
 
 def parse_address(text: str, *, option: str) -> Address:
     """Read HOST:PORT (an IPv6 host in brackets); the error names `option`."""
-    host, colon, port = text.strip().rpartition(":")
-    if not colon or not host or not port.isascii() or not port.isdigit():
-        raise ConfigError(f"{option}: expected HOST:PORT, got {text!r}")
-    if not 0 < int(port) < 1 << 16:
-        raise ConfigError(f"{option}: a port is 1 to 65535, got {port}")
-    host = host.removeprefix("[").removesuffix("]")
-    if re.search(r"[\s/=;,@'\"]", host) or (":" in host and not _is_ip(host)):
-        raise ConfigError(f"{option}: expected HOST:PORT, got {text!r}")
     try:
-        host.encode("idna")  # raises what a look-up would raise
-    except UnicodeError:
-        raise ConfigError(f"{option}: {host!r} is no name that a host can have") from None
-    return Address(host, int(port))
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+        return read_address(text)
+    except ValueError as error:
+        raise ConfigError(f"{option}: {error}") from None
 
 
 def parse_peers(given: object, *, option: str) -> dict[str, Address]:
@@ -570,7 +643,7 @@ def parse_peers(given: object, *, option: str) -> dict[str, Address]:
 def _required(settings: Mapping[str, Any], option: str) -> str:
     value = settings.get(option)
     if not value:
-        is_alone = option in ("name", "peers") and not {"peers", "single"} & settings.keys()
+        is_alone = option in ("name", "peers") and not {"peers", "single", "join"} & settings.keys()
         hint = " (a store of one node needs only --single)" if is_alone else ""
         raise ConfigError(f"--{option.replace('_', '-')} is missing{hint}")
     return value if option == "peers" else str(value)

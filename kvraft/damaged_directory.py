@@ -1,6 +1,6 @@
 """A node that finds its data damaged at the start: it sets the data aside, and rejoins.
 
-It does so only if every other member answers as a voter, and has what was committed here. A node
+It does so only if every other voter answers as one, and has what was committed here. A node
 with a damaged directory never answers so, so two members never give up their data at once.
 """
 
@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvraft.config import ServerConfig
+from kvraft.consensus.addresses import AddressBook
 from kvraft.consensus.log import JournalError
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello, HelloRefused
@@ -22,6 +23,7 @@ from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError
 from kvraft.storage.set_aside import is_set_aside
+from kvraft.storage.standing import read_standing
 
 logger = logging.getLogger("kvraft")
 
@@ -42,6 +44,21 @@ def damage_in(error: Exception) -> str | None:
     return None
 
 
+def recorded_members(config: ServerConfig) -> Mapping[str, str]:
+    """Return the members and addresses that a directory has noted; none if it cannot be read."""
+    try:
+        return read_standing(OsDisk(), str(config.data_dir)).addresses
+    except StorageError:
+        return {}
+
+
+def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
+    """Return who must answer: by the newest member table that was heard, else those `known`."""
+    configured = [each for each in heard.values() if each.is_configured]
+    newest = max(configured, key=lambda each: each.members_index, default=None)
+    return sorted({*(known if newest is None else newest.members)} - {name})
+
+
 def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
 ) -> Iterator[str]:
@@ -52,9 +69,12 @@ def obstacles(
         yield f"it had stopped because {directory.stopped}"
     if directory.lacks_bytes:
         yield f"its disk lacks {(directory.lacks_bytes >> 20) + 1} MiB for a second copy"
-    for name in others:
+    voters = [name for name in others if name not in heard or not heard[name].is_learner]
+    for name in voters:
         if why := _no_voter(heard.get(name)):
             yield f"{name} {why}"
+    if len(voters) < 2:
+        yield "the other members are no majority without it"
     if len({directory.cluster_id, *(each.cluster_id for each in heard.values())} - {0}) > 1:
         yield "the members that answer are of another cluster"
     shown = [each.committed.log_index for each in heard.values() if each.committed]
@@ -73,7 +93,11 @@ def _no_voter(hello: Hello | None) -> str | None:
 class _RollCall:
     """A `LinkListener` that only collects HELLOs, as a node with an empty disk."""
 
-    def __init__(self, config: ServerConfig) -> None:
+    def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
+        self._transport = transport
+        self._book = AddressBook(config.name, config.addresses)
+        self._book.recorded = recorded_members(config)
+        self._known = self._book.recorded or config.peers
         self._hello = Hello(
             cluster_id=0,
             origin=0,
@@ -85,11 +109,20 @@ class _RollCall:
             command_version=NEWEST_VERSION,
             endpoint=config.advertise,
             rejoining=True,
-            members=dict.fromkeys(config.peers, 0),
+            members=dict.fromkeys((config.name, *self._known), 0),
             cluster_name=config.cluster,
         )
         self.heard: dict[str, Hello] = {}
         self.news = asyncio.Event()
+        for peer in self.others():
+            self._dial(peer)
+
+    def others(self) -> list[str]:
+        return other_members(self._hello.name, self._known, self.heard)
+
+    def _dial(self, peer: str) -> None:
+        if address := self._book.address(peer):
+            self._transport.dial_at(peer, address)
 
     def hello(self) -> Hello:
         return self._hello
@@ -102,26 +135,38 @@ class _RollCall:
         self.heard[peer] = ack
         self.news.set()
 
+    def on_inbound_up(self, peer: str, hello: Hello) -> None:
+        """Dial back a member of the cluster that has answered."""
+        if hello.cluster_id and any(
+            hello.cluster_id == it.cluster_id for it in self.heard.values()
+        ):
+            self._book.hear(peer, hello.address)
+            self._dial(peer)
+
+    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+        del refusal
+        self._book.failed(peer)
+        self._dial(peer)
+
     def _ignore(self, *_: object, **__: object) -> None:
         """Nothing but the answer to a dial matters."""
 
-    on_outbound_down = on_inbound_up = on_inbound_down = on_dial_failed = _ignore
+    on_outbound_down = on_inbound_down = on_introduced = _ignore
     on_message = on_piece = on_writable = _ignore
 
 
 async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> None:
     """Set the data aside; a StorageError says why that must not be done now."""
-    others = [name for name in config.peers if name != config.name]
-    roll_call = _RollCall(config)
+    roll_call = _RollCall(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:
         await transport.start(roll_call)
         with suppress(TimeoutError):
             async with asyncio.timeout(ROLL_CALL_S):
-                while any(obstacles(directory, others, roll_call.heard)):
+                while any(obstacles(directory, roll_call.others(), roll_call.heard)):
                     await roll_call.news.wait()
                     roll_call.news.clear()
         await transport.close()
-        if why := next(obstacles(directory, others, roll_call.heard), None):
+        if why := next(obstacles(directory, roll_call.others(), roll_call.heard), None):
             raise StorageError(f"{damage}; it cannot rejoin now, as {why}; {LEFT_ADVICE}")
         folder = directory.set_aside()
     logger.warning(

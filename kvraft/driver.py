@@ -75,6 +75,7 @@ class Driver:
         self._load = LoopLoad()
         self._snapshot_index = self._snapshot_at = 0
         self.on_fatal: Callable[[], None] = lambda: None
+        self.leave: Callable[[], None] = lambda: None
         self.free_disk_bytes: Callable[[], int | None] = lambda: None
         self.memory_limit, self.memory_used = allowed_bytes, resident_bytes
         self.open_current: Callable[[], BackupReader]
@@ -108,6 +109,14 @@ class Driver:
         self._stopped = True
 
     # -- for consensus and replica
+
+    def dial_at(self, peer: str, address: str) -> None:
+        """See `consensus.port.Doors`."""
+        self._transport.dial_at(peer, address)
+
+    def forget(self, peer: str) -> None:
+        """See `consensus.port.Doors`."""
+        self._transport.forget(peer)
 
     def dial_now(self, peer: str) -> None:
         """See `consensus.port.Doors`."""

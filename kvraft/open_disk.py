@@ -19,7 +19,7 @@ from kvraft.consensus.log import (
     Journal,
     payload_of,
 )
-from kvraft.consensus.membership import STOPPED_ADVICE
+from kvraft.consensus.membership import REMOVED_ADVICE, STOPPED_ADVICE
 from kvraft.consensus.naming import COPY_ADVICE
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.core.commands import Bootstrap, Command, decode_entry
@@ -33,6 +33,7 @@ from kvraft.storage.errors import (
     AlreadyLocked,
     DamagedFile,
     DiskFull,
+    Removed,
     StorageError,
     WrongDirectory,
 )
@@ -65,9 +66,9 @@ GONE = (
 """Explanation for a node that ends because a file is missing."""
 NAMES_ADVICE = (
     "put these names back (a name can have a new address, and a machine that is gone is replaced "
-    "under its name, with --rejoin); for other names, or another number of them, save a backup and "
-    "start a new cluster with --restore"
+    "under its name, with --rejoin); once all nodes run this version, `kvraft member` changes them"
 )
+GROWING = "--single; to let it grow, add --peer-listen and run `kvraft member add`"
 
 
 class Backup:
@@ -165,7 +166,9 @@ def open_disk(config: ServerConfig) -> OpenDisk:
     with _closed_on_failure(directory):
         refuse_stopped(directory)
         check_name(directory, config.cluster)
-        check_members(disk, directory, config.peers)
+        if config.join is None:
+            names = config.peers or {config.name}
+            check_members(disk, directory, names, has_port=config.peer_listen is not None)
         if config.rejoin:
             prepare_rejoin(disk, directory)
         try:
@@ -194,7 +197,12 @@ def _closed_on_failure(directory: DataDirectory) -> Iterator[None]:
 
 
 def refuse_stopped(directory: DataDirectory) -> None:
-    """Refuse a directory whose node has stopped to protect its data, until `resume`."""
+    """Refuse a directory whose node has stopped to protect its data, until `resume`.
+
+    That of a removed node is refused for good.
+    """
+    if directory.facts.standing.is_removed:
+        raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
     reason = directory.facts.standing.stopped
     if reason:
         raise StorageError(
@@ -236,14 +244,23 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
         )
 
 
-def check_members(disk: Disk, directory: DataDirectory, peers: Collection[str]) -> None:
-    """Refuse other names in --peers than the cluster began with, as majorities would differ."""
+def check_members(
+    disk: Disk, directory: DataDirectory, peers: Collection[str], *, has_port: bool = True
+) -> None:
+    """Refuse other names in --peers than the cluster began with, as majorities would differ.
+
+    Once the log has the members, it wins; only a store of one node must still be asked for.
+    `has_port`: whether the node listens for peers.
+    """
     facts = directory.facts
     if directory.identity.cluster_id and not facts.standing.members:
         # A disk of version 0.1 has no list of its own.
-        members = _members_on_disk(open_contents(disk, directory))
-        facts.save(dataclasses.replace(facts.standing, members=members))
-    members = facts.standing.members
+        found = _members_on_disk(open_contents(disk, directory))
+        facts.save(dataclasses.replace(facts.standing, members=found))
+    recorded, rejoins = facts.standing.addresses, directory.identity.rejoining
+    if has_port and (len(recorded) > 1 or (rejoins and (recorded or len(peers) > 1))):
+        return  # who rejoins may have got as far as any earlier list
+    members = recorded or facts.standing.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
         raise WrongDirectory(
@@ -253,7 +270,7 @@ def check_members(disk: Disk, directory: DataDirectory, peers: Collection[str]) 
         return
     names = ", ".join(sorted(members))
     if 1 in (len(members), len(peers)):  # also without a cluster ID, as one node is a majority
-        option = "--single" if len(members) == 1 else "--peers"
+        option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster of {names}: start it as before, with "
             f"{option}; or save a backup of it, and --restore that into a new directory"

@@ -30,7 +30,7 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import damage_in, give_up
+from kvraft.damaged_directory import damage_in, give_up, recorded_members
 from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
@@ -45,7 +45,7 @@ from kvraft.service.cluster import HostStatus
 from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, ClientServer, build_server
 from kvraft.settings_watch import SettingsWatch
-from kvraft.storage.errors import DamagedFile, DiskFailed, StorageError
+from kvraft.storage.errors import DamagedFile, DiskFailed, Removed, StorageError
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
 from kvraft.tls import Certificates, TlsError
@@ -72,6 +72,12 @@ one."""
 OWN_FILES = 128
 """Files that are not for clients: half for new connections on the peer port (`Flow.handshakes`),
 the others for the log, snapshots, peers and gRPC itself."""
+REMOVED_STATUS = 4
+"""Exit status of a node that was removed from its cluster: starting it again is of no use."""
+GROWN = (
+    "this store has grown beyond one node, and its settings do not have rejoin = true: if this "
+    "node's directory were missing one day, it would begin an empty store beside the others"
+)
 CLIENTS_ARE_PEERS = (
     "--peer-tls-ca and --client-tls-ca share a CA: anybody with a client certificate can pose as a "
     "node, and change or destroy everything; use a separate CA for peers"
@@ -201,16 +207,17 @@ class Server:
 
     async def _meet_peers(self) -> str:
         """Open the port for peers, and dial them; return what the log says of that."""
-        if self._config.is_single:
-            identity = self._disk.directory.identity
-            if not (identity.cluster_id or identity.origin or identity.rejoining):
-                logger.warning("a new, empty store begins in %s", self._config.data_dir.absolute())
+        config, identity = self._config, self._disk.directory.identity
+        if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
+            logger.warning("a new, empty store begins in %s", config.data_dir.absolute())
+        if config.peer_listen is None:
             return ALONE
         await self._transport.start(self._engine)
-        host, address = self._config.peer_listen.host, self._transport.address
+        host, address = config.peer_listen.host, self._transport.address
         if is_loopback_by_name(host, address.host):
             self._warn(UNREACHABLE.format(host, address.host))
-        return f"peers on {address}"
+        is_alone = config.is_single and not self._engine.status().peers
+        return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
     def _heed_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.serve`), as
@@ -234,6 +241,8 @@ class Server:
         """Yield what is wrong with the settings, the certificates and the way to other nodes."""
         yield from self._warnings
         yield from (SET_ASIDE.format(each) for each in self._set_aside if Path(each).exists())
+        if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
+            yield GROWN
         yield from self._settings.problems()
         yield from self._renewal.problems()
         yield from self._served.problems()
@@ -264,6 +273,7 @@ class Server:
         config, disk = self._config, self._disk
         self._driver = driver = Driver(loop, self._timing.tick_ms)
         driver.on_fatal = disk.prepare_for_the_next_start
+        driver.leave = self._stop.set
         driver.free_disk_bytes = disk.free_bytes
         allowed = allowed_bytes()
         driver.open_current = disk.open_current
@@ -307,6 +317,7 @@ class Server:
             committed=disk.committed,
             term_starts=disk.term_starts,
             memory_limit=self._housekeeping.memory_limit,
+            addresses=config.addresses,
         )
         return RaftEngine(
             config.name,
@@ -370,6 +381,8 @@ class Server:
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
         self._disk.close()
         logger.info("stopped")
+        if self._disk.directory.facts.standing.is_removed:
+            os._exit(REMOVED_STATUS)
         if self._starts_again:
             start_again(has_data=bool(self._replica.machine.cluster_id))
         os._exit(0)  # otherwise Python waits for name look-ups, which may take minutes
@@ -382,12 +395,11 @@ class Server:
 
 
 def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timing) -> PeerTransport:
-    """Return the connections to the other members, not yet opened."""
+    """Return the connections to the other members, not yet opened; without a port, never."""
     return PeerTransport(
-        without_ipv6(config.peer_listen),
-        {name: address for name, address in config.peers.items() if name != config.name},
+        without_ipv6(config.peer_listen or config.listen),
+        {},
         event=log_event,
-        dial=config.dial,
         timing=timing,
         tls=tls,
         tls_optional=config.peer_tls_optional,
@@ -436,7 +448,8 @@ def serves_only_here(config: ServerConfig) -> bool:
     """Return whether only this machine's clients reach the node, though members are elsewhere."""
     if config.advertise != str(config.listen):
         return False
-    if all(each.host == "localhost" or _is_loopback(each.host) for each in config.peers.values()):
+    others = [*config.peers.values(), *filter(None, [config.join])]
+    if all(each.host == "localhost" or _is_loopback(each.host) for each in others):
         return False
     found = socket.getaddrinfo(*config.listen, type=socket.SOCK_STREAM)
     return all(_is_loopback(str(where[0])) for *_, where in found)
@@ -507,10 +520,16 @@ def _serve(
         asyncio.run(Server(config, disk, read_again, loaded).run())
 
 
+def _is_alone(config: ServerConfig) -> bool:
+    """Return whether this node is the whole cluster, as far as its directory tells."""
+    has_grown = config.peer_listen is not None and len(recorded_members(config)) > 1
+    return config.is_single and not has_grown
+
+
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> None:
     """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
     damage = damage_in(error)
-    if damage is None or not config.rejoin or config.is_single:
+    if damage is None or not config.rejoin or _is_alone(config):
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)
     asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
@@ -527,9 +546,9 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     quiet_about_clients()
     allow_open_files()
     return_what_is_free()
-    # A restarted process has data, with which these options are refused.
+    # A restarted process has data, with which this option is refused.
     if os.environ.pop(GOES_ON, None):
-        config = replace(config, rejoin=None if config.rejoin is None else False, restore=None)
+        config = replace(config, restore=None)
     ceiling = Ceiling(_does_not_fit)
     ceiling.start()
     try:
@@ -542,8 +561,8 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
         _serve(config, read_again, ceiling.stop)
     except CANNOT_START as error:
         reason = str(error)
-        if config.is_single and "--rejoin" in reason:
+        if "--rejoin" in reason and _is_alone(config):
             reason = f"{reason.partition('; ')[0]}; {ONLY_COPY}"
         logger.critical("cannot start: %s%s", reason, owner_advice(error, config.data_dir))
-        return 1
+        return REMOVED_STATUS if isinstance(error, Removed) else 1
     return 0

@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import os
+import re
 import socket
 import ssl
 import struct
 import sys
 from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import NamedTuple, Protocol, TypeVar
 from zlib import crc32
@@ -47,8 +48,12 @@ _ADDED = struct.Struct(">IQQQBB")  # since 0.2: MiB of memory, committed entry, 
 _START = struct.Struct(">QQI")  # start of a term: index, term, digest; the newest that fit
 _MEMBER = struct.Struct(">QB")  # disk id, bytes of the name that follows
 _TAG = struct.Struct(">BB")  # since 0.3, behind all else: which field, bytes that follow; or none
-_CLUSTER_NAME, _NEXT_DISK_ID = 1, 2
-MAX_BODY_BYTES = 1_024
+_CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
+_CONFIGURED, _LEARNER = 1, 2
+MAX_BODY_BYTES = 2_048
+OLD_BODY_BYTES = 1_024
+"""What versions before 0.3 read; no cluster with a configuration in its log has one of them."""
+MAX_ADDRESS_BYTES = 255
 MAX_NAME_BYTES = 64
 MAX_ENDPOINT_BYTES = 400
 """More than a host name and a port can have; what is left is for other fields."""
@@ -140,7 +145,11 @@ def _hello_body(hello: Hello) -> bytes:
     except struct.error as error:
         raise ValueError(f"{hello} does not fit a handshake: {error}") from None
     begin = fixed + name + endpoint
-    return begin + _added(hello, room=MAX_BODY_BYTES - len(begin))
+    limit = MAX_BODY_BYTES if hello.is_configured else OLD_BODY_BYTES
+    body = begin + _added(hello, room=limit - len(begin))
+    if len(body) > limit and (hello.address or hello.meant_for):
+        return _hello_body(replace(hello, address="", meant_for=""))
+    return body
 
 
 def _added(hello: Hello, room: int) -> bytes:
@@ -159,9 +168,13 @@ def _added(hello: Hello, room: int) -> bytes:
 
 def _tagged(hello: Hello) -> bytes:
     """Encode the fields that are sent only where they say something."""
+    flags = _CONFIGURED * hello.is_configured | _LEARNER * hello.is_learner
     fields = {
         _CLUSTER_NAME: _bounded("cluster name", hello.cluster_name, MAX_NAME_BYTES),
         _NEXT_DISK_ID: hello.next_disk_id.to_bytes(8) if hello.next_disk_id else b"",
+        _FLAGS_OF_NODE: flags.to_bytes() if flags else b"",
+        _ADDRESS: _bounded("address", hello.address, MAX_ADDRESS_BYTES),
+        _MEANT_FOR: _bounded("node name", hello.meant_for, MAX_NAME_BYTES),
     }
     return b"".join(_TAG.pack(tag, len(data)) + data for tag, data in fields.items() if data)
 
@@ -186,7 +199,7 @@ def _hello(body: bytes) -> Hello:
         raise ProtocolError(f"a node name of {name_size} bytes; must be 1 to {MAX_NAME_BYTES}")
     endpoint = _text(body[endpoint_at : endpoint_at + endpoint_size])
     added = _read_added(body[endpoint_at + endpoint_size :])
-    texts = (name, endpoint, added.cluster_name, *added.members)
+    texts = (name, endpoint, added.cluster_name, added.address, added.meant_for, *added.members)
     if not "".join(texts).isprintable():  # they are logged
         raise ProtocolError("a HELLO with unprintable text")
     return Hello(
@@ -207,6 +220,10 @@ def _hello(body: bytes) -> Hello:
         members=added.members,
         next_disk_id=added.next_disk_id,
         cluster_name=added.cluster_name,
+        is_configured=bool(added.flags & _CONFIGURED),
+        is_learner=bool(added.flags & _LEARNER),
+        address=added.address,
+        meant_for=added.meant_for,
     )
 
 
@@ -219,6 +236,9 @@ class _Added(NamedTuple):
     members: dict[str, int]
     next_disk_id: int = 0
     cluster_name: str = ""
+    flags: int = 0
+    address: str = ""
+    meant_for: str = ""
 
 
 def _read_added(data: bytes) -> _Added:
@@ -246,6 +266,9 @@ def _read_added(data: bytes) -> _Added:
         members,
         int.from_bytes(fields.get(_NEXT_DISK_ID, b"")),
         _text(fields.get(_CLUSTER_NAME, b"")),
+        int.from_bytes(fields.get(_FLAGS_OF_NODE, b"")),
+        _text(fields.get(_ADDRESS, b"")),
+        _text(fields.get(_MEANT_FOR, b"")),
     )
 
 
@@ -576,7 +599,8 @@ class Plane:
     """Settings, counters and log of a node's peer connections."""
 
     consensus: LinkListener
-    peers: frozenset[str]
+    peers: Collection[str]
+    """Those that are dialled now."""
     timing: Timing
     flow: Flow
     events: EventLimiter
@@ -600,6 +624,8 @@ class Plane:
 # -- Addresses and socket options of the peer plane
 
 
+EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - refused where it makes no sense
+"""Hosts that a node can listen on, but cannot be reached at."""
 _KEEPALIVES = 3  # unanswered keepalives that end an idle connection
 _UNNAMED = {"TCP_RTO_MIN_US": 45} if sys.platform == "linux" else {}
 """Socket options for which Python has no name."""
@@ -627,6 +653,24 @@ class Address(NamedTuple):
         except ValueError:
             return True
         return False
+
+
+def read_address(text: str) -> Address:
+    """Read HOST:PORT (an IPv6 host in brackets); ValueError says what is wrong."""
+    host, colon, port = text.strip().rpartition(":")
+    if not colon or not host or not port.isascii() or not port.isdigit():
+        raise ValueError(f"expected HOST:PORT, got {text!r}")
+    if not 0 < int(port) < 1 << 16:
+        raise ValueError(f"a port is 1 to 65535, got {port}")
+    address = Address(host.removeprefix("[").removesuffix("]"), int(port))
+    host = address.host
+    if re.search(r"[\s/=;,@'\"]", host) or (":" in host and address.is_named):
+        raise ValueError(f"expected HOST:PORT, got {text!r}")
+    try:
+        host.encode("idna")  # raises what a look-up would raise
+    except UnicodeError:
+        raise ValueError(f"{host!r} is no name that a host can have") from None
+    return address
 
 
 class PeerListenError(Exception):

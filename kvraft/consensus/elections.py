@@ -65,6 +65,12 @@ class LeaderContact:
         self._contact.pop(peer, None)
         self._count()
 
+    def reconfigure(self) -> None:
+        """Count by who is a member now."""
+        for peer in self._contact.keys() - {self._shared.name, *self._shared.peers}:
+            self.forget(peer)
+        self._count()
+
     def beat_if_due(self, now: float) -> None:
         if now >= self._due:
             self.beat(now)
@@ -254,8 +260,8 @@ class Elections:
             return False
         self._suspected_until, self._fast = None, True
         self.reason = f"{self.leader} {why}"
-        followers = self._shared.configuration.others(self.leader or "")
-        rank = followers.index(self._shared.name)
+        followers = self._shared.configuration.voters - {self.leader}
+        rank = sum(each < self._shared.name for each in followers)
         step = self._shared.timing.rank_delay_ms
         self._fast_end = self._deadline
         self._deadline = self._shared.doors.now() + self._shared.random_seconds(
@@ -277,6 +283,7 @@ class Elections:
         if now < self._deadline:
             if self._shared.syncobj.state == CANDIDATE:
                 self._ask_votes_again(now)
+                self._count_votes()
             return False
         lost, self.leader = self.leader is not None, None
         if lost:
@@ -291,11 +298,15 @@ class Elections:
             self._deadline = now + self._shared.timing.fast_retry_ms / 1000
             return lost
         self._deadline = now + self._until_next(now)
-        if self._shared.switches.prevote and self._shared.peers:
+        if self._shared.switches.prevote and not self._is_only_voter:
             self._start_prevote()
         else:
             self._campaign()
         return lost
+
+    @property
+    def _is_only_voter(self) -> bool:
+        return self._shared.configuration.voters == {self._shared.name}
 
     def _until_next(self, now: float) -> float:
         timing = self._shared.timing
@@ -354,10 +365,9 @@ class Elections:
 
     def _campaign(self) -> None:
         peers = self._shared.peers
-        reachable = not peers or any(self._links[peer].outbound for peer in peers)
-        held = self._membership.silent or self._membership.lacks_first_state
-        if self._shared.leads or held or not reachable:
-            return  # without a connection, SyncObj would campaign at some later time
+        reachable = self._is_only_voter or any(self._links[peer].outbound for peer in peers)
+        if self._shared.leads or not self._membership.may_campaign or not reachable:
+            return
         self._shared.counters["elections"] += 1
         self._votes, self._refusals = {self._shared.name}, set()
         self._asked_at = self._shared.doors.now()
@@ -367,10 +377,15 @@ class Elections:
             self._count_votes()
 
     def _count_votes(self) -> None:
-        """Lead if a majority has voted. The only member's vote need not be durable yet: nothing
-        is committed before it is, as the log has it before all entries of this term.
+        """Lead if a majority has voted.
+
+        Others are asked only once this node's own vote is on disk. The only voter has to wait for
+        that here: it could otherwise lead one term twice, and send a learner two logs of that term.
         """
-        if self._shared.configuration.is_quorum(self._votes):
+        shared = self._shared
+        if self._is_only_voter and not shared.journal.durable and shared.switches.lone_vote_durable:
+            return
+        if shared.configuration.is_quorum(self._votes):
             self.reason = f"elected by {', '.join(sorted(self._votes))}"
             self._shared.syncobj.elected(self._shared.term)
 
@@ -458,7 +473,7 @@ class Elections:
         membership = self._membership
         if membership.lacks_first_state and request.last_index == FIRST_INDEX:
             return False  # it lacks the backup too, though it may not know that there is one
-        return not membership.silent and membership.counts(peer)
+        return not membership.silent and membership.may_stand(peer)
 
     def _is_up_to_date(self, index: int, term: int) -> bool:
         journal = self._shared.journal
@@ -505,6 +520,8 @@ class Transfer:
             done(None)
         elif to is not None and to not in shared.peers:
             done(NotHandedOver(f"{to} is no member of this cluster"))
+        elif to in shared.configuration.learners:
+            done(NotHandedOver(f"{to} is a learner, and cannot lead yet", silent=True))
         elif not shared.peers:
             done(NotHandedOver(f"{shared.name} is the only member of this cluster"))
         else:
@@ -532,7 +549,7 @@ class Transfer:
         now = self._shared.doors.now()
         candidates = [
             (self._replication.followers[peer].match, peer)
-            for peer in self._shared.peers
+            for peer in self._shared.configuration.voters - {self._shared.name}
             if self._links[peer].up and self._in_contact(peer, now)
         ]
         return max(candidates)[1] if candidates else None
@@ -548,11 +565,11 @@ class Transfer:
             self._proposals.release()
         elif not transfer.told and shared.leads and self._proposals.in_log:
             last = shared.journal.last_index
-            match = self._replication.followers[transfer.to].match
+            follower = self._replication.followers.get(transfer.to)  # it may have been removed
             # Let pending proposals finish first, unless they wait for this node's hanging disk.
             half = shared.timing.election_max_ms / 2000
             answered = shared.syncobj.applied == last or now > transfer.deadline - half
-            if match == last and answered:
+            if follower is not None and follower.match == last and answered:
                 transfer.told = self._links.send(transfer.to, TimeoutNow(shared.term))
 
     def following(self, leader: str) -> None:

@@ -1,15 +1,18 @@
-"""The consensus engine: routes peer messages, drives PySyncObj, and implements `port.Consensus`."""
+"""The consensus engine: connects its parts, drives PySyncObj, and implements `port.Consensus`."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from kvraft.consensus import messages as m
 from kvraft.consensus.configuration import Configuration
+from kvraft.consensus.contacts import Contacts
 from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact, Transfer
+from kvraft.consensus.handshake import REMOVED, Handshake
+from kvraft.consensus.inbox import Inbox
 from kvraft.consensus.laggards import Laggards
 from kvraft.consensus.links import Links
 from kvraft.consensus.log import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
-from kvraft.consensus.membership import Directory, Handshake, Identity, Membership
+from kvraft.consensus.membership import Directory, Identity, Membership
 from kvraft.consensus.port import (
     Application,
     ApplyError,
@@ -19,9 +22,9 @@ from kvraft.consensus.port import (
     Failure,
     Hello,
     HelloRefused,
+    Listed,
     PeerStatus,
     ProposeDone,
-    ProtocolError,
     Role,
     SnapshotSink,
     TransferDone,
@@ -35,227 +38,6 @@ from kvraft.consensus.shared import Shared, entry_point
 from kvraft.consensus.snapshots import OwnSnapshot, SnapshotReceiver, SnapshotSender
 from kvraft.consensus.syncobj import CANDIDATE, LEADER, SyncObjNode
 
-# -- Messages from peers
-
-
-TERM_JUMP_MAX: Final = 1 << 20
-"""Largest accepted jump to a higher term. No election causes a larger one, and adopting it could
-use up the terms that are left."""
-
-_QUIET: Final = frozenset(
-    {
-        m.Append,
-        m.AppendAck,
-        m.Heartbeat,
-        m.HeartbeatAck,
-        m.PreVoteRequest,
-        m.HigherTerm,
-        m.Ping,
-        m.Pong,
-    }
-)
-"""Messages whose handlers ask for a turn themselves if one is needed, which is rare."""
-
-
-class Inbox:
-    """Decodes messages from peers, compares terms, and passes each on to its handler."""
-
-    def __init__(
-        self,
-        shared: Shared,
-        links: Links,
-        membership: Membership,
-        *,
-        elections: Elections,
-        leader_contact: LeaderContact,
-        follower_contact: FollowerContact,
-        append_receiver: AppendReceiver,
-        replication: Replication,
-        receiver: SnapshotReceiver,
-        sender: SnapshotSender,
-        reads: Reads,
-        renewal: Renewal,
-        follows: Callable[[str], None],
-    ) -> None:
-        self._shared = shared
-        self._links = links
-        self._membership = membership
-        self._elections = elections
-        self._leader_contact = leader_contact
-        self._follower_contact = follower_contact
-        self._append_receiver = append_receiver
-        self._replication = replication
-        self._receiver = receiver
-        self._sender = sender
-        self._reads = reads
-        self._follows = follows
-        self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
-            m.Append: self._append,
-            m.Heartbeat: self._heartbeat,
-            m.SnapshotChunk: self._chunk,
-            **dict.fromkeys((m.AppendAck, m.Progress), self._append_answer),
-            m.HeartbeatAck: self._heartbeat_ack,
-            m.SnapshotAck: self._snapshot_ack,
-            m.VoteRequest: self._vote_request,
-            m.VoteAnswer: elections.on_vote_answer,
-            m.PreVoteRequest: self._prevote_request,
-            m.PreVoteAnswer: self._prevote_answer,
-            m.HigherTerm: self._higher_term,
-            m.TimeoutNow: self._timeout_now,
-            m.ReadAsk: self._read_ask,
-            m.ReadAnswer: reads.on_answer,
-            m.Join: self._join,
-            m.ApplicationMessage: self._application,
-            m.Ping: links.on_ping,
-            m.Pong: links.on_pong,
-            m.NextDisk: renewal.on_next_disk,
-        }
-
-    def on_message(self, peer: str, data: bytes) -> None:
-        """Handle one message; ProtocolError if it is malformed or no correct node would send it."""
-        if not self._links.may_read(peer, data):
-            return
-        message = m.decode(data)
-        term = self._shared.term
-        if message.term > term + TERM_JUMP_MAX and term > 0:
-            raise ProtocolError(f"{peer} speaks in term {message.term}, this node is in {term}")
-        kind = type(message)
-        self._routes[kind](peer, message)
-        if kind not in _QUIET:
-            self._shared.doors.wake()
-
-    # -- from a leader
-    def _from_leader(self, peer: str, message: m.Message) -> bool:
-        """Follow the sender as the leader of its term; False if the message must be ignored."""
-        shared, elections = self._shared, self._elections
-        term = shared.term
-        if message.term < term:
-            elections.notify_higher_term(peer)
-            return False
-        if self._membership.may_lead_no_more:
-            return False  # and its log must not change any more
-        if not self._membership.may_lead(peer):
-            shared.counters["frames_of_other_disks"] += 1
-            return False
-        if shared.leads and message.term == term:
-            shared.fatal(f"{peer} and {shared.name} both lead term {term}")
-        if message.term > term or shared.syncobj.is_candidate:
-            elections.reason = f"{peer} leads term {message.term}"
-            self._append_receiver.follow(peer, message.term)
-            elections.changed_role()
-        if elections.hear(peer, shared.doors.now()):
-            self._follows(peer)
-            shared.doors.wake()
-        return True
-
-    def _append(self, peer: str, message: m.Append) -> None:
-        if self._from_leader(peer, message):
-            self._append_receiver.on_append(peer, message)
-
-    def _heartbeat(self, peer: str, message: m.Heartbeat) -> None:
-        if self._from_leader(peer, message):
-            self._follower_contact.on_heartbeat(peer, message)
-            self._append_receiver.note_commit(peer, message.term, message.commit)
-
-    def _chunk(self, peer: str, message: m.SnapshotChunk) -> None:
-        if self._from_leader(peer, message):
-            self._receiver.on_chunk(peer, message)
-
-    def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
-        """Campaign, as the leader asks.
-
-        A request that was delayed is ignored: if the leader does not hear this node any more, it
-        has given the transfer up.
-        """
-        if not self._follower_contact.is_heard(self._shared.doors.now()):
-            return
-        if message.term == self._shared.term and peer == self._elections.leader:
-            self._elections.campaign_for_transfer()
-
-    # -- to a leader
-    def _answers(self, peer: str, message: m.Message, request_term: int) -> bool:
-        """Return whether a message answers a request of this term.
-
-        An older ack proves nothing: entries may have been replaced since.
-        """
-        shared = self._shared
-        if message.term > shared.term:
-            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
-            return False
-        if not shared.leads or (shared.switches.term_on_acks and request_term != shared.term):
-            shared.counters["stale_acks"] += 1
-            return False
-        return True
-
-    def _append_answer(self, peer: str, message: m.AppendAck | m.Progress) -> None:
-        if self._answers(peer, message, message.request_term):
-            if isinstance(message, m.Progress) and message.success:
-                self._sender.done(peer, message.index, counts=False)
-            self._replication.on_answer(peer, message)
-
-    def _heartbeat_ack(self, peer: str, message: m.HeartbeatAck) -> None:
-        if self._answers(peer, message, message.term):
-            counts = self._leader_contact.on_ack(peer, message)
-            if counts and self._reads.waiting:
-                self._reads.finish()
-
-    def _snapshot_ack(self, peer: str, message: m.SnapshotAck) -> None:
-        if self._answers(peer, message, message.request_term):
-            self._sender.on_ack(peer, message)
-
-    def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
-        """Answer a follower's read request, unless this leader's disk hangs.
-
-        The heartbeats that each read causes would keep a silenced leader in power.
-        """
-        leads = self._shared.leads and not self._replication.muted
-        if leads and message.term == self._shared.term:
-            self._reads.on_ask(peer, message)
-
-    def _join(self, peer: str, message: m.Join) -> None:
-        """Pass on a request to register a new disk, and forget what the old one acknowledged."""
-        hello, shared = self._links[peer].hello, self._shared
-        if not shared.leads or hello is None or not hello.is_disk(message.disk_id):
-            return
-        if shared.journal.members.disks.get(peer) == message.disk_id:
-            return  # it is registered already, and will learn that from the log
-        if not self._membership.members.disks:
-            return  # there is no cluster to join yet
-        shared.counters["joins_asked"] += 1
-        self._leader_contact.forget(peer)
-        self._replication.forget_match(peer)
-        shared.application.on_join_request(peer, message.disk_id, message.command_version)
-
-    # -- elections
-    @property
-    def _leader_alive(self) -> bool:
-        if self._shared.leads:
-            now, limit = self._shared.doors.now(), self._shared.timing.election_min_ms
-            return self._leader_contact.has_quorum(now, limit)
-        return self._elections.leader_alive
-
-    def _vote_request(self, peer: str, message: m.VoteRequest) -> None:
-        self._elections.on_vote_request(peer, message, leader_alive=self._leader_alive)
-
-    def _prevote_request(self, peer: str, message: m.PreVoteRequest) -> None:
-        self._elections.on_prevote_request(peer, message, leader_alive=self._leader_alive)
-
-    def _prevote_answer(self, peer: str, message: m.PreVoteAnswer) -> None:
-        if message.term > self._shared.term:
-            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
-        else:
-            self._elections.on_prevote_answer(peer, message)
-
-    def _higher_term(self, peer: str, message: m.HigherTerm) -> None:
-        self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
-
-    # -- the application
-    def _application(self, peer: str, message: m.ApplicationMessage) -> None:
-        self._shared.application.on_peer_message(peer, message.payload)
-
-
-# -- The engine
-#
 # PySyncObj elects leaders, counts acks and applies entries. Each part around it corrects something
 # that it gets wrong (gap table in ARCHITECTURE.md). Everything runs on one thread, driven by
 # `tick`, the callbacks of the links and `on_durable`. Nothing here blocks, except that
@@ -285,17 +67,16 @@ class RaftEngine:
         flow: Flow | None = None,
         switches: Switches | None = None,
     ) -> None:
-        if len(peers) % 2 or name in peers or len(set(peers)) != len(peers):
-            raise ValueError(
-                f"a cluster has an odd number of different names; this one is {name} "
-                f"and its peers {', '.join(peers) or 'none'}"
-            )
+        """`peers`: the other members to begin with, until the log names them."""
+        if name in peers or len(set(peers)) != len(peers):
+            raise ValueError(f"members have different names; these are {name}, {', '.join(peers)}")
+        by_the_log = identity.addresses.join or identity.standing.addresses
         switches = switches or Switches()
         journal = Journal(log, flow, distrust_stored_commit=switches.distrust_stored_commit)
         journal.older_starts = identity.term_starts
         self._shared = Shared(
             name,
-            Configuration(frozenset({name, *peers})),
+            Configuration(frozenset(() if by_the_log else {name, *peers})),
             timing or Timing(),
             flow or Flow(),
             switches,
@@ -341,6 +122,7 @@ class RaftEngine:
         while shared.syncobj.behind:
             shared.syncobj.tick()
         self._was_silent = self._membership.silent
+        self._contacts.start()
         shared.disk.kick()
 
     @entry_point
@@ -376,6 +158,19 @@ class RaftEngine:
         self._transfer.start(to, done)
 
     @entry_point
+    def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
+        """Take over the members of the state, after a change or after loading a snapshot."""
+        self._membership.set_configuration(members, self._applied_index, is_recorded=is_recorded)
+
+    @property
+    def _applied_index(self) -> int:
+        return max(self._state_index, self._shared.syncobj.applied)
+
+    def addresses(self) -> Mapping[str, str]:
+        """Return the address that the log should have for each member."""
+        return self._contacts.to_record()
+
+    @entry_point
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
@@ -384,7 +179,7 @@ class RaftEngine:
         if refusal is not None:
             self._shared.fatal(refusal)
         self._handshake.version = version
-        index = max(self._state_index, self._shared.syncobj.applied)
+        index = self._applied_index
         self._renewal.table_changes(disks, index)
         self._membership.set_members(cluster_id, disks, index)
         self._links.note_disks(disks)
@@ -397,7 +192,7 @@ class RaftEngine:
         return self._membership.begin(without)
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """Return the newest HELLO of every peer heard since the start, and this node's own."""
+        """Return the newest HELLO of every member heard since the start, this node included."""
         return {**self._links.hellos(), self._shared.name: self._membership.hello()}
 
     def quorum_reachable(self) -> bool:
@@ -471,12 +266,13 @@ class RaftEngine:
         )
 
     def _peer_status(self, peer: str, now: float) -> PeerStatus:
+        is_learner = peer in self._shared.configuration.learners
         if not self._shared.leads:
-            return PeerStatus(peer, self._links[peer].up, 0, None)
+            return PeerStatus(peer, self._links[peer].up, 0, None, is_learner)
         age = self._leader_contact.age(peer, now)
         match = self._replication.followers[peer].match
         age_ms = None if age is None else round(age * 1000)
-        return PeerStatus(peer, self._links[peer].up, match, age_ms)
+        return PeerStatus(peer, self._links[peer].up, match, age_ms, is_learner)
 
     @property
     def term(self) -> int:
@@ -508,6 +304,7 @@ class RaftEngine:
         restarted = self._greet(peer, ack)
         waiting = self._links.outbound_up(peer, ack)
         self._handshake.accepted_by(peer)
+        self._handshake.reached(ack)
         if restarted:
             self._leader_restarted(peer)
         elif peer == self._elections.leader:
@@ -516,6 +313,11 @@ class RaftEngine:
         for message in waiting:
             self._inbox.on_message(peer, message)
         self._after_messages()
+
+    @entry_point
+    def on_introduced(self, hello: Hello) -> None:
+        """Handle the answer of the node that `--join` leads to."""
+        self._contacts.on_introduced(hello)
 
     @entry_point
     def on_outbound_down(self, peer: str) -> None:
@@ -531,6 +333,7 @@ class RaftEngine:
         if link.inbound:
             self._shared.application.on_peer_lost(peer)  # the new connection replaces an old one
         self._links.inbound_up(peer, hello)
+        self._contacts.on_dialled_by(hello)
         if not link.is_reached:
             self._shared.doors.dial_now(peer)
         self._compare_history(peer)
@@ -546,6 +349,10 @@ class RaftEngine:
     def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
         """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
+        self._contacts.on_dial_failed(peer)
+        # No leader sends to a removed node. Who says so while one does is late, or of a copy.
+        if refusal == REMOVED.format(self._shared.name) and not self._inbox.leader_alive:
+            self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
 
     @entry_point
@@ -631,6 +438,7 @@ class RaftEngine:
         self._links = Links(shared, self._epoch_ended)
         self._membership = Membership(shared, self._links, identity, directory)
         self._handshake = Handshake(shared, self._links, self._membership)
+        self._contacts = Contacts(shared, self._links, self._membership, self._handshake)
         self._renewal = Renewal(
             shared, self._links, self._membership, lambda: self._handshake.version
         )
@@ -653,8 +461,15 @@ class RaftEngine:
         self._transfer = Transfer(
             shared, self._links, self._leader_contact, self._replication, self._proposals
         )
-        self._inbox = Inbox(
-            shared,
+        self._inbox = self._build_inbox()
+        shared.journal.on_add = self._added
+        shared.syncobj = self._build_syncobj()
+        shared.journal.applied = lambda: shared.syncobj.applied
+        self._membership.configurations.on_change = self._reconfigured
+
+    def _build_inbox(self) -> Inbox:
+        return Inbox(
+            self._shared,
             self._links,
             self._membership,
             elections=self._elections,
@@ -666,11 +481,9 @@ class RaftEngine:
             sender=self._sender,
             reads=self._reads,
             renewal=self._renewal,
+            contacts=self._contacts,
             follows=self._follows,
         )
-        shared.journal.on_add = self._added
-        shared.syncobj = self._build_syncobj()
-        shared.journal.applied = lambda: shared.syncobj.applied
 
     def _build_syncobj(self) -> SyncObjNode:
         shared = self._shared
@@ -687,6 +500,14 @@ class RaftEngine:
     def _added(self, entry: Entry) -> None:
         self._membership.on_add(entry)
         self._proposals.on_add(entry)
+
+    def _reconfigured(self) -> None:
+        """Have all parts follow the newest configuration."""
+        self._replication.reconfigure()
+        self._contacts.reconfigure()
+        if self._shared.leads:
+            self._leader_contact.reconfigure()
+            self._laggards.reconfigure()
 
     def _align(self) -> None:
         """Make the log continue the newest snapshot, and drop what that covers."""
@@ -751,6 +572,8 @@ class RaftEngine:
         self._watch_disk(now)
         if now >= self._laggards.look_at:
             self._laggards.look(now)
+        if now >= self._contacts.look_at:
+            self._contacts.look(now, is_led=self._elections.leader is not None)
         if now >= self._repair.poll_at:
             self._repair.poll(now)
         if self._membership.committed_history.keep(now):
@@ -786,9 +609,8 @@ class RaftEngine:
         self._replication.report_majority()
 
     def _follow(self, now: float) -> None:
-        membership = self._membership
-        held = self._replication.muted or membership.silent or membership.lacks_first_state
-        if self._elections.poll(now, may_campaign=not held):
+        may_campaign = self._membership.may_campaign and not self._replication.muted
+        if self._elections.poll(now, may_campaign=may_campaign):
             self._lost_leader()
 
     def _after_turn(self) -> None:

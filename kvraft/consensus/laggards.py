@@ -72,8 +72,15 @@ class Laggards:
 
     def begin(self) -> None:
         """Start a term as leader."""
-        self._followers = {peer: _Laggard(self._position(peer)) for peer in self._shared.peers}
+        self.reconfigure()
         self._commits.extend([0] * BEHIND_LOOKS)
+
+    def reconfigure(self) -> None:
+        """Watch who is a member now."""
+        self._followers = {
+            peer: self._followers.get(peer) or _Laggard(self._position(peer))
+            for peer in self._shared.peers
+        }
 
     def end(self) -> None:
         """Keep the log for nobody; this node has lost leadership."""
@@ -161,6 +168,8 @@ class Laggards:
         is_new = follower.behind_looks * LOOK_S < self._shared.timing.laggard_ms / 1000
         if self._shared.doors.now() >= follower.awaited_until and not is_new:
             how = f"lacks {lacks}, and gets no nearer (check its link, disk and processor)"
+        if peer in self._shared.configuration.learners:
+            return f"{peer} {how}"
         return f"{peer} {how}: stop no other node, or writes may have to wait for it"
 
     def _is_behind(self, peer: str) -> bool:

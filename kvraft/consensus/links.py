@@ -1,6 +1,6 @@
 """The connections to and from each peer, and which process has its name."""
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -82,7 +82,7 @@ class Links:
     def __init__(self, shared: Shared, on_epoch: Callable[[str], None]) -> None:
         self._shared = shared
         self._on_epoch = on_epoch
-        self._of = {peer: Link() for peer in shared.peers}
+        self._of = defaultdict(Link, {peer: Link() for peer in shared.peers})
         self._held: deque[_Held] = deque()
         self._disks: Mapping[str, int] = {}
         """The member table, as last noted."""
@@ -93,8 +93,9 @@ class Links:
         return self._of[peer]
 
     def hellos(self) -> dict[str, Hello]:
-        """Return the newest HELLO of each peer heard from."""
-        reached = {peer: link.hello for peer, link in self._of.items() if link.is_reached}
+        """Return the newest HELLO of each other member that was heard from."""
+        links = {peer: self._of[peer] for peer in self._shared.peers}
+        reached = {peer: link.hello for peer, link in links.items() if link.is_reached}
         return {peer: hello for peer, hello in reached.items() if hello is not None}
 
     def refusals(self) -> dict[str, str]:
@@ -161,6 +162,12 @@ class Links:
         link.inbound = False
         link.waiting.clear()
         self._next_epoch(peer, link)
+
+    def forget(self, peer: str) -> None:
+        """Close the connections of a peer for good, and drop what it has said."""
+        link = self._of[peer]
+        link.hello = link.inbound_hello = link.refusal = None
+        self._shared.doors.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
         """Return whether a message comes from the peer; keep it if that is not known yet."""

@@ -4,12 +4,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NoReturn, Protocol
 
+from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.history import CommittedHistory
 from kvraft.consensus.links import Links
 from kvraft.consensus.log import FIRST_INDEX, Entry, Members, payload_of
 from kvraft.consensus.messages import Join, NextDisk
 from kvraft.consensus.naming import ClusterName
-from kvraft.consensus.port import Committed, Hello, HelloRefused, TermStart
+from kvraft.consensus.port import Committed, Hello, Listed, TermStart
+from kvraft.consensus.reconfiguration import Configurations
 from kvraft.consensus.shared import Shared
 from kvraft.storage.standing import Standing
 
@@ -23,6 +25,7 @@ from kvraft.storage.standing import Standing
 JOIN_EMPTY: Final = (
     "check --data-dir and its volume; if the disk of this node was lost, start it with --rejoin"
 )
+JOIN_CHANGED: Final = "to return to it, start this node with --join and the address of a member"
 JOIN_RESTORED: Final = (
     "to join it, start this node on an empty directory with --rejoin; to replace it by the backup, "
     "stop all nodes and restore on all"
@@ -55,6 +58,8 @@ class Beginning:
         self._links = links
         self.seen: dict[str, Hello] = {}
         """The newest HELLO under each name, including those of refused connections."""
+        self.stranger: Hello | None = None
+        """The newest one of a node with data that is unknown here, and has this one as a member."""
 
     def members(self, mine: Hello, without: Collection[str] | None = None) -> FirstMembers | None:
         """Return the members with whom this disk may begin or join a beginning; None: not yet.
@@ -85,6 +90,8 @@ class Beginning:
             elif peer not in heard and peer not in (without or ()):
                 advice = BEGIN_RESTORED if mine.origin else BEGIN_WITHOUT
                 found.append(f"{peer} is not there ({advice} {peer}`)")
+        if self.stranger is not None:
+            found.append(f"{_data_of(self.stranger, mine.name)} ({JOIN_CHANGED})")
         if without is not None:
             if not self._shared.configuration.is_quorum({mine.name, *heard}):
                 found.append("a majority must be heard")
@@ -134,6 +141,10 @@ _DRAWN_BITS: Final = 32
 """Bits of an identity that are drawn anew; the others show which disk it belongs to."""
 _IDENTITIES: Final = 64
 """Identities that a disk remembers of itself."""
+REMOVED_ADVICE: Final = (
+    "was removed from its cluster, and does not run on this data any more; to add it again, start "
+    "it on an empty directory with --join, and run `kvraft member add`"
+)
 STOPPED_ADVICE: Final = (
     "it stays stopped until you have decided which data to keep: see `kvraft resume --help`"
 )
@@ -163,6 +174,7 @@ class Identity:
     """Starts of terms, which may be older than the log."""
     next_disk_id: int = 0
     """The identity that this disk takes once the member table has it; 0: none."""
+    addresses: Addresses = field(default_factory=Addresses)
 
 
 class Directory(Protocol):
@@ -204,6 +216,7 @@ class Membership:
         self._greet_at = float("inf")
         self._voter_from = 0  # sequence of the record that makes this node a voter
         self._restore_table(identity)
+        self.configurations = Configurations(shared)
         self._unapplied: list[tuple[Entry, Mapping[str, int]]] = []
         """Entries in the log that change the member table and are not applied yet."""
         for entry in shared.journal.entries:
@@ -225,8 +238,8 @@ class Membership:
         self.waits = False
         """Whether this node belongs to no cluster yet and must not vote."""
         self.may_lead_no_more = False
-        """Whether another process runs under this name, or a member has contradicted the
-        history."""
+        """Whether another process runs under this name, a member has contradicted the history, or
+        this node was removed."""
         self.silent = False
         """Whether this node sends nothing that counts: no vote, no ack, no heartbeat answer."""
         self._take_disk(self.members)
@@ -249,15 +262,18 @@ class Membership:
         return self._shared.journal.members
 
     def on_add(self, entry: Entry) -> None:
-        """Note a change of disks once it is in the log, not only once committed (thesis 4.1).
+        """Note a change of members once it is in the log, not only once committed (thesis 4.1).
 
         A node may have the entry without knowing that it is committed. The new disk counts by then,
         and the old one must not: it may still be in use somewhere.
         """
-        if entry.log_index > self.members.index:
-            given = self._shared.application.disks_in(payload_of(entry.command))
-            if given:
-                self._unapplied = [*filter(self._is_ahead, self._unapplied), (entry, given)]
+        found = self._shared.application.members_in(payload_of(entry.command))
+        if found is None and not self.configurations.unapplied:
+            return
+        given, listed = found or ({}, ())
+        if given and entry.log_index > self.members.index:
+            self._unapplied = [*filter(self._is_ahead, self._unapplied), (entry, given)]
+        self.configurations.on_add(entry, listed)
 
     def _is_ahead(self, one: tuple[Entry, object]) -> bool:
         """Return whether the entry is still in the log, and not in the table yet."""
@@ -282,12 +298,15 @@ class Membership:
     def _update_rights(self) -> None:
         disks, switches = self.members.disks, self._shared.switches
         self._slot_empty = bool(disks) and disks.get(self._shared.name) != self.identity.disk_id
-        self._placeless = [peer for peer in self._shared.peers if disks and peer not in disks]
+        voters = self._shared.configuration.voters - {self._shared.name}
+        self._placeless = sorted(voters - disks.keys()) if disks else []
         self.outside = self._lost_disk or self._slot_empty
         self.waits = switches.hear_all and not (
             self.identity.cluster_id or self.identity.standing.members
         )
-        self.may_lead_no_more = self._doubted or bool(self._ends_at)
+        self.may_lead_no_more = (
+            self._doubted or bool(self._ends_at) or self.identity.standing.is_removed
+        )
         self.silent = (
             (switches.rejoin_silence and self.outside) or self.waits or self.may_lead_no_more
         )
@@ -302,6 +321,12 @@ class Membership:
         """Whether this node lacks the backup that the cluster begins with, and so must not lead."""
         expected = self.identity.standing.origin and not self.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
+
+    @property
+    def may_campaign(self) -> bool:
+        """Whether this node may stand for election."""
+        is_voter = self._shared.name in self._shared.configuration.voters
+        return is_voter and not self.silent and not self.lacks_first_state
 
     def counts(self, peer: str) -> bool:
         """Return whether this peer's votes, acks and heartbeat answers count here."""
@@ -337,14 +362,39 @@ class Membership:
         It may be needed for a majority before the entry that says so can arrive.
         """
         is_newer = hello.members_index > self.members.index
-        return is_newer and _family(hello.disk_id) == _family(known) != 0
+        return is_newer and family(hello.disk_id) == family(known) != 0
 
     def may_lead(self, peer: str) -> bool:
         """Return whether this peer's appends may be taken, even if our table is outdated."""
-        if self.counts(peer) or self.identity.cluster_id == 0:
+        if self.counts(peer) or self.identity.cluster_id == 0 or self._is_of_cluster(peer):
             return True
+        self._ask_again(peer)
+        return False
+
+    def may_stand(self, peer: str) -> bool:
+        """Return whether this peer can get a vote here (thesis 4.1).
+
+        It may have become a voter by entries that this node lacks, and need its vote.
+        """
+        if self.counts(peer):
+            return True
+        hello, shared = self._links[peer].hello, self._shared
+        if hello is None or peer in shared.configuration.voters or peer in self._disks:
+            return False
+        if hello.members_index > self.members.index and self._is_of_cluster(peer):
+            return shared.switches.hear_newcomers
+        self._ask_again(peer)
+        return False
+
+    def _is_of_cluster(self, peer: str) -> bool:
         hello = self._links[peer].hello
         return hello is not None and hello.cluster_id == self.identity.cluster_id
+
+    def _ask_again(self, peer: str) -> None:
+        """Ask a peer that leads or campaigns for a new HELLO, if it has joined since its last."""
+        hello = self._links[peer].hello
+        if hello is not None and hello.rejoining and self._links[peer].outbound:
+            self._shared.doors.reset(peer, "it has joined since it connected")
 
     # -- handshake
     def hello(self) -> Hello:
@@ -369,16 +419,23 @@ class Membership:
             members=self._named(),
             cluster_name=self.cluster.name,
             next_disk_id=identity.next_disk_id,
+            is_configured=self.configurations.is_recorded,
+            is_learner=self._shared.name in self._shared.configuration.learners,
+            address=identity.addresses.own,
         )
 
     def _named(self) -> dict[str, int]:
-        """Return every name in `--peers` with the disk that counts for it here."""
+        """Return every member with the disk that counts for it here."""
         disks = self.members.disks or self.identity.standing.members
         return {name: disks.get(name, 0) for name in (self._shared.name, *self._shared.peers)}
 
     def saw(self, hello: Hello) -> None:
         """Remember a peer's HELLO, whether its connection is accepted or not."""
         self._beginning.seen[hello.name] = hello
+
+    def saw_stranger(self, hello: Hello) -> None:
+        """Remember a node with data that has this one as a member, and is unknown here."""
+        self._beginning.stranger = hello
 
     def doubt(self, *, doubted: bool) -> None:
         """Note whether a peer says that another process runs under this node's name."""
@@ -412,6 +469,25 @@ class Membership:
             self._persist(cluster_id, rejoining=self._lost_disk)
         self._update_rights()
 
+    def set_configuration(
+        self, members: Sequence[Listed], index: int, *, is_recorded: bool
+    ) -> None:
+        """Take over the members of the state at `index`."""
+        self.configurations.set_applied(members, index, is_recorded=is_recorded)
+        addresses, standing = {each.name: each.address for each in members}, self.identity.standing
+        # After a restart, old entries are applied again.
+        if is_recorded and addresses != standing.addresses and index >= self.members.index:
+            self._save_standing(replace(standing, addresses=addresses))
+        self._update_rights()
+
+    def removed(self) -> None:
+        """Mark this disk, and end: its node is no member any more."""
+        if not self.identity.standing.is_removed:
+            self._save_standing(replace(self.identity.standing, is_removed=True))
+            self._update_rights()
+            self._shared.doors.event(f"{self._shared.name} {REMOVED_ADVICE}", warning=True)
+            self._shared.doors.leave()
+
     # -- identities (`renewal`)
     def take_next_disk(self, *, anew: bool = False) -> None:
         """Store which identity this disk takes next, then tell the peers.
@@ -420,7 +496,7 @@ class Membership:
         """
         if anew or not self.identity.next_disk_id:
             drawn = int(self._shared.doors.random() * (1 << _DRAWN_BITS)) | 1
-            disk_id = _family(self._own_id) << _DRAWN_BITS | drawn
+            disk_id = family(self._own_id) << _DRAWN_BITS | drawn
             self.identity = replace(self.identity, next_disk_id=disk_id)
             self._save_standing(replace(self.identity.standing, next_disk_id=disk_id))
             limit_s = self._shared.timing.renewal_ms / 1000
@@ -482,7 +558,8 @@ class Membership:
         if index < self.members.index:
             return False  # after a restart, old entries are applied again
         name = self._shared.name
-        return name in self.members.disks and name not in disks
+        is_listed = name in self.configurations.applied.members
+        return is_listed and name in self.members.disks and name not in disks
 
     # -- the way into a cluster
     def poll(self, now: float, leader: str | None) -> None:
@@ -507,8 +584,10 @@ class Membership:
         strangers = sorted(set(without) - set(self._shared.peers))
         if strangers:
             return f"{', '.join(strangers)}: not among the other members"
-        if not self.waits and not self._lost_disk:
+        if self.identity.cluster_id or not (self.waits or self._lost_disk):
             return f"{self._shared.name} belongs to a cluster that has begun already"
+        if not self._shared.configuration.voters or self.configurations.is_recorded:
+            return f"{self._shared.name} joins a cluster that has begun already"
         obstacles = self._beginning.obstacles(self.hello(), without)
         first = self._beginning.members(self.hello(), without)
         if first is None:
@@ -615,11 +694,17 @@ class Membership:
     def _rejoining(self, leader: str | None) -> str:
         name = self._shared.name
         missing = [peer for peer in self._shared.peers if not self._links[peer].up]
+        if leader is None and not self._shared.configuration.voters:
+            address = self.identity.addresses.own or "HOST:PORT"
+            return f"{name} waits to be added: run `kvraft member add {name}={address}`"
+        if leader is None and (stranger := self._beginning.stranger) is not None:
+            return f"{name} is empty, and {_data_of(stranger, name)}; {JOIN_CHANGED}"
         if self.waits and leader is None and not self._beginning.with_data():
             absent = f"; not there yet: {', '.join(missing)}" if missing else ""
             return f"{name} waits, as its data directory is empty{absent}. {BEGIN_NEW}"
+        doing = "joining" if name in self._shared.configuration.learners else "rejoining"
         text = (
-            f"{name} is rejoining, and does not vote yet; leader: {leader or 'none'}; "
+            f"{name} is {doing}, and does not vote yet; leader: {leader or 'none'}; "
             f"not connected: {', '.join(missing) or 'nobody'}"
         )
         if lost := self._undialled():
@@ -657,262 +742,6 @@ class Membership:
         self._directory.save_identity(cluster_id, rejoining)
 
 
-# -- Handshakes: which peers are accepted, and who refuses this node
-
-
-TWO_PROCESSES: Final = "two processes run as "
-"""Beginning of the refusal of a second process. A refusal carries only text, and the refused node
-must recognise this one, so the words are part of the protocol."""
-LOST_ENTRIES: Final = "has lost entries that it acknowledged"
-"""Part of the refusal of a process whose log is not whole; part of the protocol too."""
-
-
-class Handshake:
-    """Checks every HELLO, on connections of either direction."""
-
-    def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
-        self._shared = shared
-        self._links = links
-        self._membership = membership
-        self._forgetful: dict[int, str] = {}  # boot id -> description of what it has lost
-        self._replacing: set[int] = set()
-        """Boot ids of processes whose snapshot would replace what is committed here."""
-        self.version = 0
-        """The version that the cluster uses; who does not know it could not read the log."""
-        self._outdated: dict[str, str] = {}  # member -> the refusal of its older kvraft
-
-    def outdated(self) -> list[str]:
-        """Return why members are refused that run an older kvraft; the first release is silent."""
-        return [text for peer, text in self._outdated.items() if not self._links[peer].up]
-
-    def check(self, hello: Hello) -> HelloRefused | None:
-        """Return why a connection with this peer must be refused, or None."""
-        stranger = self._membership.cluster.refusal(hello)
-        if stranger is not None and self._shared.switches.cluster_names:
-            return HelloRefused(stranger)  # what else it says does not concern this cluster
-        self._outdated.pop(hello.name, None)
-        reason = self._stranger(hello)
-        if reason is None:
-            self._membership.saw(hello)
-            reason = self._other_cluster(hello) or self._other_disk(hello)
-            if reason is not None and self._is_elsewhere(hello):
-                reason = self._wrong_address(hello.name)
-            reason = reason or self._forgetful.get(self._distrusted(hello))
-        if reason is None and self._shared.switches.keep_holder:
-            return self._taken(hello)
-        return None if reason is None else HelloRefused(reason)
-
-    def distrust(self, peer: str, acknowledged: int) -> None:
-        """Refuse a process that has lost acknowledged entries.
-
-        It may run on an old copy of the disk, so another one with that disk is heard again.
-        """
-        hello = self._links[peer].hello
-        assert hello is not None, f"{peer} has answered"
-        reason = (
-            f"{peer} {LOST_ENTRIES}, up to {acknowledged} (its log was cut "
-            "short, or its directory is an old copy); start it with --rejoin on an empty directory"
-        )
-        self._forgetful[self._distrusted(hello)] = reason
-        self._membership.suspect(hello.disk_id)
-        self._shared.doors.reset(peer, reason, warning=True)
-
-    def may_replace(self, peer: str) -> bool:
-        """Return whether a snapshot of this peer may replace what is committed here.
-
-        If not, the peer is asked for its HELLO again, and refused if that does not show why.
-        """
-        history, hello = self._membership.committed_history, self._links[peer].hello
-        if hello is None:
-            return True
-        if not history.can_compare(hello):
-            why = "its history is to be compared before its snapshot is taken"
-            self._shared.doors.reset(peer, why)
-            return False
-        self._replacing.add(hello.boot_id)
-        reason = self._other_disk(hello)
-        if reason is not None:
-            self._shared.doors.reset(peer, reason, warning=True)
-        return reason is None
-
-    def _distrusted(self, hello: Hello) -> int:
-        return hello.boot_id if self._shared.switches.distrust_process else hello.disk_id
-
-    def judge_again(self) -> None:
-        """Close the connections that the new member table no longer allows."""
-        for peer in self._shared.peers:
-            link = self._links[peer]
-            if link.hello is None or not (link.inbound or link.outbound):
-                continue
-            refused = self.check(link.hello)
-            if refused is not None:
-                self._shared.doors.reset(peer, refused.reason, warning=True)
-
-    def refused_by(self, peer: str, reason: str | None) -> None:
-        """Note the reason with which a peer refused our dial, or None if it gave none.
-
-        A peer that is not there any more may have been right: only its consent ends a doubt.
-        """
-        before = self._links[peer].refusal
-        if reason is not None or (before is not None and not _is_doubt(before)):
-            self._links[peer].refusal = reason
-            self._count_doubts()
-
-    def accepted_by(self, peer: str) -> None:
-        """Note that a peer has accepted our dial."""
-        self._links[peer].refusal = None
-        self._count_doubts()
-
-    def _count_doubts(self) -> None:
-        self._membership.doubt(doubted=any(map(_is_doubt, self._links.refusals().values())))
-
-    def _stranger(self, hello: Hello) -> str | None:
-        mine = self._shared.name
-        if hello.name == mine:
-            return f"it says it is {mine}, which is this node"
-        members = self._shared.configuration.members
-        if hello.name not in members:
-            known = ", ".join(sorted(members))
-            return f"{hello.name} is no member of this cluster, which is {known}"
-        if hello.protocol_max < PROTOCOL_MIN or hello.protocol_min > PROTOCOL_MAX:
-            return (
-                f"{hello.name} speaks peer protocol {hello.protocol_min} to {hello.protocol_max}, "
-                f"{mine} {PROTOCOL_MIN} to {PROTOCOL_MAX}"
-            )
-        if hello.command_version < self.version:
-            self._outdated[hello.name] = (
-                f"{hello.name} runs an older kvraft, which cannot read what this cluster writes by "
-                f"now: it knows version {hello.command_version}, version {self.version} is in use"
-            )
-            return self._outdated[hello.name]
-        others = hello.members.keys()
-        if self._shared.switches.compare_names and others and others != members:
-            return (
-                f"--peers of {hello.name} names {', '.join(sorted(others))}, "
-                f"that of {mine} {', '.join(sorted(members))}"
-            )
-        return None
-
-    def _taken(self, hello: Hello) -> HelloRefused | None:
-        """Refuse a process while another one has its name."""
-        name, mine = hello.name, self._shared.name
-        taken = self._links.is_taken(hello)
-        if taken is None or self._may_be_copy(hello):
-            return HelloRefused(f"another process runs as {name}, or did a moment ago", yet=True)
-        if not taken:
-            return None
-        holder = self._links[name].hello
-        assert holder is not None, f"somebody runs as {name}"
-        if hello.disk_id == holder.disk_id:
-            return HelloRefused(
-                f"{TWO_PROCESSES}{name}, with one disk: the one that says this of itself, and one "
-                f"at the address of {name} in --peers of {mine}; stop the wrong one, or correct "
-                "the address"
-            )
-        return HelloRefused(self._wrong_address(name))
-
-    def _is_elsewhere(self, hello: Hello) -> bool:
-        """Return whether the peer that answers here has nothing to do with this process."""
-        holder = self._links[hello.name].holder
-        if holder is None or holder.boot_id == hello.boot_id:
-            return False
-        return _family(holder.disk_id) != _family(hello.disk_id)
-
-    def _wrong_address(self, name: str) -> str:
-        mine = self._shared.name
-        return (
-            f"another {name} answers at the address that {mine} has for it; correct the "
-            f"address of {mine} in --peers of {name}, or that of {name} in --peers of {mine}"
-        )
-
-    def _may_be_copy(self, hello: Hello) -> bool:
-        """Return whether this may be the copy for which members are taking other identities.
-
-        The member itself is the process that was here before, or has the identity that it told.
-        Copies can have drawn others by themselves.
-        """
-        known = self._links[hello.name].hello
-        is_new = known is None or known.boot_id != hello.boot_id
-        drawn = known.next_disk_id if known is not None else 0
-        return self._membership.renews and is_new and not hello.is_disk(drawn)
-
-    def _other_cluster(self, hello: Hello) -> str | None:
-        mine = self._membership.hello()
-        ours, theirs = mine.cluster_id, hello.cluster_id
-        if ours and theirs and ours != theirs:
-            return (
-                f"{hello.name} belongs to cluster {theirs:016x}, this node to {ours:016x}; delete "
-                "neither: save a backup of each, and restore the right one on all nodes"
-            )
-        if not ours and not theirs and mine.origin and hello.origin and mine.origin != hello.origin:
-            return (
-                f"{hello.name} starts from another backup ({hello.origin:016x}, this node from "
-                f"{mine.origin:016x}): restore all nodes from the same one"
-            )
-        if ours and not theirs and hello.origin and hello.origin != mine.origin:
-            return f"{hello.name} was restored from a backup, but this cluster runs already"
-        return None
-
-    def _other_disk(self, hello: Hello) -> str | None:
-        if not self._shared.switches.disk_identity:
-            return None
-        membership, name, mine = self._membership, hello.name, self._shared.name
-        members, cluster_id = membership.members, membership.identity.cluster_id
-        known, me = membership.newest_id(members.disks.get(name, 0)), hello.members.get(mine)
-        same_cluster = hello.cluster_id == cluster_id != 0
-        knows_another = bool(me) and not membership.was_disk(me or 0)
-        if self._links.up_to_date(hello).is_disk(known) or hello.rejoining:
-            return None
-        other = f"knows another one of {mine}" if knows_another and not membership.outside else ""
-        if same_cluster and (other := other or self._other_history(hello)):
-            return (
-                f"{name} comes with a different disk than {mine} knows, and {other}: one of them "
-                "was replaced, or has gone on with a copy of this cluster. Keep the one that works "
-                "with the majority, and start the other with --rejoin on an empty directory"
-            )
-        if not known or (same_cluster and hello.members_index > members.index):
-            return None  # if our table is older: accept its messages, but do not count them
-        if knows_another:
-            return (
-                f"{name} belongs to another cluster, which has another {mine}; "
-                f"correct the address of {name} in --peers of {mine}"
-            )
-        return (
-            f"{name} comes with a different disk, or a copy of it: stop it if it is a copy; if its "
-            "disk was lost, start it with --rejoin on an empty directory"
-        )
-
-    def _other_history(self, hello: Hello) -> str:
-        """Return what is wrong with the history of a process that does not count here, or ""."""
-        history = self._membership.committed_history
-        if not self._shared.switches.compare_leader or not self._membership.members.disks:
-            return ""
-        if history.is_old(hello, self._membership.members):
-            return ""  # this node may be the one with an old copy, and stops
-        if history.differs(hello):
-            return "has committed other entries"
-        is_shown = history.is_shown(hello) or self._is_vouched_for(hello)
-        if hello.boot_id in self._replacing and not is_shown:
-            return f"does not show that it has what {self._shared.name} has committed"
-        return ""
-
-    def _is_vouched_for(self, hello: Hello) -> bool:
-        """Return whether a member that is known here names this disk.
-
-        A node that was away for many terms could not follow a leader with a new disk otherwise.
-        """
-        disks = self._membership.members.disks
-        return any(
-            other.is_disk(disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
-            for peer, other in self._links.hellos().items()
-        )
-
-
-def _family(disk_id: int) -> int:
+def family(disk_id: int) -> int:
     """Return what all identities of a disk have in common, also those of its copies."""
     return disk_id >> _DRAWN_BITS
-
-
-def _is_doubt(refusal: str) -> bool:
-    """Return whether a refusal says that this process must not count anywhere."""
-    return refusal.startswith(TWO_PROCESSES) or LOST_ENTRIES in refusal

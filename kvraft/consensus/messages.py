@@ -187,6 +187,14 @@ class NextDisk(Message):
 
 
 @_message
+class Moved(Message):
+    """Says that the sender reaches a member at an address that the log does not have."""
+
+    name: str
+    address: str
+
+
+@_message
 class ApplicationMessage(Message):
     """Bytes for the application, such as a forwarded command."""
 
@@ -210,7 +218,7 @@ _APPEND: Final = Struct("<QQQQI")  # sequence, previous index and term, commit, 
 _ENTRY: Final = Struct("<QBI")  # term, kind, bytes of payload
 _CHUNK: Final = Struct("<QQQQQ")  # index, term, offset, total, commit
 _COMMAND, _NO_OP = 0, 1
-_APPEND_TYPE, _CHUNK_TYPE, _APPLICATION_TYPE = 1, 2, 3
+_APPEND_TYPE, _CHUNK_TYPE, _APPLICATION_TYPE, _MOVED_TYPE = 1, 2, 3, 21
 
 _FIXED: Final[dict[int, tuple[type[Message], Struct]]] = {
     4: (AppendAck, Struct("<QQ?Q")),
@@ -259,8 +267,11 @@ def encode(message: Message) -> bytes:
             return _encode_append(message)
         if isinstance(message, SnapshotChunk):
             return _encode_chunk(message)
-        assert isinstance(message, ApplicationMessage)
-        return _HEAD.pack(_APPLICATION_TYPE, VERSION, message.term) + message.payload
+        if isinstance(message, ApplicationMessage):
+            return _HEAD.pack(_APPLICATION_TYPE, VERSION, message.term) + message.payload
+        assert isinstance(message, Moved)
+        text = f"{message.name}\n{message.address}"
+        return _HEAD.pack(_MOVED_TYPE, VERSION, message.term) + text.encode()
     except struct_error as error:
         raise ValueError(f"{message!r} does not fit the wire: {error}") from error
 
@@ -369,8 +380,16 @@ def _decode_application(data: bytes, term: int) -> ApplicationMessage:
     return ApplicationMessage(term, data[_HEAD.size :])
 
 
+def _decode_moved(data: bytes, term: int) -> Moved:
+    name, _, address = data[_HEAD.size :].decode(errors="surrogateescape").partition("\n")
+    if not (name and address and (name + address).isprintable()):
+        raise ProtocolError("a member's address that is empty or unprintable")
+    return Moved(term, name, address)
+
+
 _READERS: Final[dict[int, Callable[[bytes, int], Message]]] = {
     _APPEND_TYPE: _decode_append,
     _CHUNK_TYPE: _decode_chunk,
     _APPLICATION_TYPE: _decode_application,
+    _MOVED_TYPE: _decode_moved,
 }

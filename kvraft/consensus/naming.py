@@ -1,14 +1,22 @@
-"""The cluster's name: what this node says of it, and whom it does not talk to."""
+"""Names of nodes and of their cluster, and whom a node does not talk to because of them."""
 
 from collections.abc import Callable, Collection
 from typing import Final
 
 from kvraft.consensus.port import Hello
 
+NODE_NAME_BYTES: Final = 64
+"""Longest name of a node, as it is in every HELLO and status."""
+NODE_NAME_RULE: Final = f"at most {NODE_NAME_BYTES} printable ASCII characters"
 COPY_ADVICE: Final = (
     "to copy a cluster, save a backup of it (`kvraft snapshot save`), and start the copy from "
     "that, with --restore, on empty directories"
 )
+
+
+def is_node_name(name: str) -> bool:
+    """Return whether a node can have this name."""
+    return name.isascii() and name.isprintable() and 0 < len(name) <= NODE_NAME_BYTES
 
 
 class ClusterName:

@@ -7,7 +7,10 @@ through `Doors`, its disk through `log.NodeDisk`. The simulator implements what 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum
-from typing import NamedTuple, NoReturn, Protocol
+from typing import Final, NamedTuple, NoReturn, Protocol
+
+ANY_MEMBER: Final = "the node of --join"
+"""Stands for a name in the dial that a node makes before it knows any."""
 
 
 class Role(StrEnum):
@@ -64,6 +67,7 @@ class PeerStatus:
     """Leader only, else 0."""
     contact_age_ms: int | None
     """Since the newest heartbeat that it answered was sent; None: never. Leader only."""
+    is_learner: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,12 +142,19 @@ class Hello:
     term_starts: Sequence[TermStart] = ()
     """The newest up to that entry, without a gap: which history it is."""
     members: Mapping[str, int] = field(default_factory=dict)
-    """The names in its `--peers`, each with the disk that counts there (0: none yet). Its own name
+    """The members that it knows, each with the disk that counts there (0: none yet). Its own name
     has its own disk once it may vote. Empty: unknown."""
     next_disk_id: int = 0
     """The identity that it takes next, and has already if the member table says so; 0: none."""
     cluster_name: str = ""
     """The name of its cluster; empty: unknown."""
+    is_configured: bool = False
+    """Whether it has its members from the log, where they can change."""
+    is_learner: bool = False
+    address: str = ""
+    """Where other nodes reach it; empty: unknown."""
+    meant_for: str = ""
+    """Whom a dialler wants to reach; empty: unknown, or anybody."""
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether this is its disk, by the identity that it has or the one it takes next."""
@@ -209,6 +220,17 @@ class Loading(Protocol):
         ...
 
 
+class Listed(Protocol):
+    """A member in a configuration."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def address(self) -> str: ...
+    @property
+    def is_learner(self) -> bool: ...
+
+
 class Application(Protocol):
     """What consensus asks of the node above it; none of it may raise for a user's mistake."""
 
@@ -216,8 +238,11 @@ class Application(Protocol):
         """Apply one committed entry; called once an index, in order. A raise stops the node."""
         ...
 
-    def disks_in(self, payload: memoryview) -> Mapping[str, int]:
-        """Which disks an entry gives to members, by name; asked as it is appended. Mostly none."""
+    def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
+        """The disks that an entry gives to members, and its configuration; asked as it is appended.
+
+        Either may be empty. None for most entries.
+        """
         ...
 
     def begin_load(self, source: SnapshotSource) -> Loading:
@@ -287,6 +312,14 @@ class Doors(Protocol):
         """Let what was sent leave now: the caller is about to wait for the disk."""
         ...
 
+    def dial_at(self, peer: str, address: str) -> None:
+        """Keep a connection to this peer; its next dial goes to this address."""
+        ...
+
+    def forget(self, peer: str) -> None:
+        """Dial this peer no more, and close both connections."""
+        ...
+
     def dial_now(self, peer: str) -> None:
         """Dial this peer without waiting for the pause between dials."""
         ...
@@ -307,6 +340,10 @@ class Doors(Protocol):
         """A line for people: role changes with the reason, refused peers, conflicts."""
         ...
 
+    def leave(self) -> None:
+        """End the node in good order: it was removed from its cluster."""
+        ...
+
     def fatal(self, reason: str) -> NoReturn:
         """Stop the node at once; nothing it has not yet sent may leave it."""
         ...
@@ -325,6 +362,10 @@ class LinkListener(Protocol):
 
     def on_outbound_up(self, peer: str, ack: Hello) -> None:
         """Our dial was acknowledged; messages may be sent."""
+        ...
+
+    def on_introduced(self, hello: Hello) -> None:
+        """A dial of `ANY_MEMBER` was acknowledged; that connection is not kept."""
         ...
 
     def on_outbound_down(self, peer: str) -> None:
@@ -408,8 +449,19 @@ class Consensus(LinkListener, Protocol):
         """
         ...
 
+    def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
+        """The members in the state; called before `set_members`.
+
+        `is_recorded`: they come from a configuration entry, not from the cluster's beginning.
+        """
+        ...
+
+    def addresses(self) -> Mapping[str, str]:
+        """The address that the log should have for each member; empty: none is known."""
+        ...
+
     def known_peers(self) -> Mapping[str, Hello]:
-        """The newest HELLO of every peer heard from in this boot, and this node's own."""
+        """The newest HELLO of every member heard from in this boot, and this node's own."""
         ...
 
     def quorum_reachable(self) -> bool:

@@ -7,9 +7,10 @@ from enum import Enum
 from typing import Any
 
 from kvraft.consensus import log, messages
+from kvraft.consensus.handshake import Handshake
 from kvraft.consensus.links import Links
 from kvraft.consensus.log import Entry
-from kvraft.consensus.membership import Handshake, Membership
+from kvraft.consensus.membership import Membership
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat, Progress
 from kvraft.consensus.port import Applied, Failure, ProposeDone
 from kvraft.consensus.shared import Shared
@@ -327,12 +328,29 @@ class Replication:
             self.followers[peer].paused = None
             self.refresh(peer)
 
+    def reconfigure(self) -> None:
+        """Send to who is a member now, and to nobody else.
+
+        So a node never holds the entry that removes it, and never has to lead without a vote.
+        """
+        shared = self._shared
+        for peer in [each for each in self.followers if each not in shared.peers]:
+            del self.followers[peer]
+            self._sender.stop(peer)
+            shared.syncobj.disconnected(peer)
+        for peer in [each for each in shared.peers if each not in self.followers]:
+            shared.syncobj.add(peer)
+            self.followers[peer] = Follower(resume_at=shared.journal.last_index + 1)
+            self.restart(peer)
+
     def restart(self, peer: str) -> None:
         """Probe again after a connection to or from the peer was lost or replaced.
 
         Appends in flight may be lost, and so may their answers.
         """
-        follower = self.followers[peer]
+        follower = self.followers.get(peer)
+        if follower is None:
+            return
         if follower.paused is Pause.LINK:
             follower.paused = None
         if self._shared.switches.link_epochs and self._shared.leads:
@@ -353,7 +371,8 @@ class Replication:
 
     def forget_match(self, peer: str) -> None:
         """Discard the peer's acks: it has another disk now."""
-        self.followers[peer].match = 0
+        if peer in self.followers:
+            self.followers[peer].match = 0
 
     def refresh(self, peer: str) -> None:
         """Tell SyncObj whether it may send to the peer."""
@@ -557,8 +576,8 @@ class Replication:
 
     def on_writable(self, peer: str) -> None:
         """Resume a follower that was paused because its link was full."""
-        follower = self.followers[peer]
-        if self._shared.leads and follower.paused is Pause.LINK:
+        follower = self.followers.get(peer)
+        if self._shared.leads and follower is not None and follower.paused is Pause.LINK:
             self._resume(peer, follower)
 
     # -- commit

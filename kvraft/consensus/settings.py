@@ -187,7 +187,7 @@ class Switches:
     keep_committed: bool = True
     """What was committed is known after a restart. Off: only once a leader tells."""
     compare_names: bool = True
-    """Nodes with other names in `--peers` are refused. Off: only strangers are."""
+    """Nodes that begin with other names are refused. Off: only strangers are."""
     cluster_names: bool = True
     """Nodes of a cluster with another name are refused. Off: their name is not looked at."""
     one_process: bool = True
@@ -204,3 +204,9 @@ class Switches:
     """Who does not count must have what is committed here, to be followed. Off: its cluster ID."""
     distrust_process: bool = True
     """Who has lost entries is refused as a process. Off: as a disk, which its original has too."""
+    members_on_append: bool = True
+    """A configuration counts from when it is in the log. Off: from when it is applied."""
+    hear_newcomers: bool = True
+    """A node with a newer table is heard, and can get a vote. Off: only known members."""
+    lone_vote_durable: bool = True
+    """The only voter leads once its vote is on disk. Off: at once."""

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from kvraft.consensus.handshake import Handshake
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import Handshake, Membership
+from kvraft.consensus.membership import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
 from kvraft.consensus.port import Loading, SnapshotSink
 from kvraft.consensus.repair import Repair

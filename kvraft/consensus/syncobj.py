@@ -32,6 +32,8 @@ TESTED_SHA256: Final = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7a
 _NEVER_S: Final = 1e12
 _ALWAYS_S: Final = -1.0
 _UNLIMITED: Final = 1 << 60
+_NO_PEER: Final = 1 << 20
+"""A number that no peer gets."""
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 
 # SyncObj's pipe would cost two file descriptors a node and two system calls a command, to wake a
@@ -143,11 +145,10 @@ class SyncObjNode:
         on_state: Callable[[int, int], None],
     ) -> None:
         check_version()
-        self._nodes = {peer: PeerNode(number, peer) for number, peer in enumerate(peers, 1)}
-        others = len(self._nodes)
+        self._nodes: dict[str, PeerNode] = {}
         self._journal = journal
-        self._snapshot_node = PeerNode(others + 1, "(snapshot)")
-        self._quorum = PeerNode(others + 2, "(quorum)")
+        self._snapshot_node = PeerNode(_NO_PEER, "(snapshot)")
+        self._quorum = PeerNode(_NO_PEER + 1, "(quorum)")
         self._outlet = _Outlet(send)
         self.state = FOLLOWER
         self._on_state = on_state
@@ -162,8 +163,14 @@ class SyncObjNode:
         self._send_until = self._look_at = 0.0
         self._machine = self._build(name)
         self._machine.on_entry = on_entry
-        for node in self._nodes.values():
-            self._outlet.serve(node)
+        for peer in peers:
+            self.add(peer)
+
+    def add(self, peer: str) -> None:
+        """Make a peer known, for good; nothing is sent to it before it is `connected`."""
+        if peer not in self._nodes:
+            self._nodes[peer] = PeerNode(len(self._nodes) + 1, peer)
+            self._outlet.serve(self._nodes[peer])
 
     def _build(self, name: str) -> _Machine:
         asked: list[object] = []
@@ -275,9 +282,6 @@ class SyncObjNode:
         """Campaign in the next term, by delivering a TimeoutNow message to SyncObj."""
         leader = self._machine._getLeader()  # noqa: SLF001 (public by use; None == None passes)
         self._outlet.deliver(leader, {"type": "timeout_now", "term": self.term})
-        if self._nodes:
-            self.tick()
-            return
         self._outlet.connected(self._quorum)  # SyncObj campaigns only while somebody is connected
         self.tick()
         self._outlet.disconnected(self._quorum)

@@ -6,7 +6,7 @@ import asyncio
 import random
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvraft.consensus.connection import (
     COUNTERS,
@@ -24,13 +24,23 @@ from kvraft.consensus.connection import (
     encode_hello,
     encode_refused,
     listen,
+    read_address,
     tune,
     uses_tls,
 )
 from kvraft.consensus.own_address import OwnAddress
-from kvraft.consensus.port import EventDoor, Hello, HelloRefused, LinkListener, ProtocolError
+from kvraft.consensus.port import (
+    ANY_MEMBER,
+    EventDoor,
+    Hello,
+    HelloRefused,
+    LinkListener,
+    ProtocolError,
+)
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.listener import Listener
+
+_WRONG_NODE = "{} answers at its address in --peers of {}; correct that"
 
 # -- Inbound: a connection that a peer dialled
 
@@ -142,10 +152,10 @@ class InboundConnection(asyncio.Protocol):
         self._accepted(self)
 
     def _check(self, hello: Hello) -> HelloRefused | None:
-        if hello.name not in self._plane.peers:
-            members = sorted({*self._plane.peers, self._plane.consensus.hello().name})
-            known = ", ".join(members)
-            return HelloRefused(f"{hello.name} is no member of this cluster, which is {known}")
+        if hello.meant_for:  # before its connection can replace the one that it means for this node
+            mine = self._plane.consensus.hello().name
+            if mine not in (hello.meant_for, hello.name):
+                return HelloRefused(_WRONG_NODE.format(mine, hello.name))
         return self._plane.consensus.check_hello(hello)
 
     def _refuse(self, refused: HelloRefused, who: str) -> None:
@@ -220,7 +230,8 @@ class OutboundConnection(asyncio.Protocol):
         # A heartbeat cannot overtake what waits in the transport, so let one write wait at most.
         # The limit is 1, because asyncio's TLS pauses at `size >= high`, and with 0 never resumes.
         transport.set_write_buffer_limits(high=1, low=0)
-        transport.write(encode_hello(self._plane.consensus.hello()))
+        meant_for = "" if self._peer == ANY_MEMBER else self._peer
+        transport.write(encode_hello(replace(self._plane.consensus.hello(), meant_for=meant_for)))
 
     def data_received(self, data: bytes) -> None:
         """Handle the answer to HELLO; the peer must send nothing else."""
@@ -312,9 +323,13 @@ class OutboundConnection(asyncio.Protocol):
             text = f"{self._peer} refuses us: {answer.reason}"
             self._refuse("refused by", text, by_peer=answer.reason)
             return
+        if self._peer == ANY_MEMBER:
+            self.handshake.set_result(None)
+            self.abort("introduced")
+            self._plane.consensus.on_introduced(answer)
+            return
         if answer.name != self._peer:
-            mine = self._plane.consensus.hello().name
-            text = f"{answer.name} answers at its address in --peers of {mine}; correct that"
+            text = _WRONG_NODE.format(answer.name, self._plane.consensus.hello().name)
             self._refuse("refused", f"{self._peer} refused: {text}", by_peer=text)
             return
         refused = self._plane.consensus.check_hello(answer)
@@ -544,12 +559,12 @@ class Dialer:
     ) -> None:
         self._plane = plane
         self._peer = peer
-        self._address = address
+        self._address = self._next_address = address
         self._lookup = Lookup(address, plane.timing.lookup_ms)
         self._boot_seen = boot_seen
         self._urgent = asyncio.Event()
-        self._without_tls = False
-        """Whether to dial this peer without TLS, where that is optional."""
+        self._without_tls: set[Address] = set()
+        """Where to dial this peer without TLS, if that is optional."""
         self.connection: OutboundConnection | None = None
         self.failure = ""
         """Why the last dial failed; empty: it did not, or the peer refused it, which consensus
@@ -560,6 +575,17 @@ class Dialer:
     def dial_now(self) -> None:
         """Skip the current pause, or the one after the current connection."""
         self._urgent.set()
+
+    def move(self, address: Address) -> None:
+        """Dial another address from the next attempt on."""
+        self._next_address = address
+
+    def abort(self) -> None:
+        """Stop dialling, and close now; the loss is reported in a later turn of the loop."""
+        self._task.cancel()
+        self._lookup.close()
+        if self.connection is not None:
+            self.connection.abort("it is no member")
 
     async def close(self) -> None:
         """Stop dialling, and close once everything queued is sent, within `close_ms`."""
@@ -577,6 +603,10 @@ class Dialer:
     async def _run(self) -> None:
         timing, now = self._plane.timing, asyncio.get_running_loop().time
         while True:
+            if self._next_address != self._address:
+                self._lookup.close()
+                self._address = self._next_address
+                self._lookup = Lookup(self._address, timing.lookup_ms)
             connection = OutboundConnection(self._plane, self._peer, self._boot_seen)
             self.connection = connection
             failure = await self._dial(connection)
@@ -612,7 +642,7 @@ class Dialer:
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:
         """Connect to the first address where somebody listens."""
-        contexts = None if self._without_tls else self._plane.tls
+        contexts = None if self._address in self._without_tls else self._plane.tls
         tls = None if contexts is None else contexts.client
         for address in addresses:
             try:
@@ -637,8 +667,8 @@ class Dialer:
         text = f"cannot reach {self._peer} at {self._address}: {failure.reason}"
         self.failure = text if failure.by_peer is None else ""
         if not failure.refused:  # a refusal was reported already
-            if self._plane.tls_optional:  # try the other way next time
-                self._without_tls = not self._without_tls
+            if self._plane.tls_optional:  # try the other way at this address next time
+                self._without_tls ^= {self._address}
             self._plane.events.say(f"unreachable {self._peer}", text)
         self._plane.consensus.on_dial_failed(self._peer, failure.by_peer)
 
@@ -671,7 +701,6 @@ class PeerTransport:
         peers: Mapping[str, Address],
         *,
         event: EventDoor,
-        dial: Mapping[str, Address] | None = None,
         timing: Timing | None = None,
         flow: Flow | None = None,
         tls: TlsContexts | None = None,
@@ -680,15 +709,11 @@ class PeerTransport:
     ) -> None:
         """Prepare; nothing is opened yet.
 
-        `peers` are all other nodes. `dial` replaces the address of some of them, for example by a
-        proxy's. `tls_optional`: talk to peers without TLS too. `draw` returns random numbers in
-        [0, 1).
+        `peers` are dialled from the start. `tls_optional`: talk to peers without TLS too. `draw`
+        returns random numbers in [0, 1).
         """
-        strangers = set(dial or {}) - set(peers)
-        if strangers:
-            raise ValueError(f"dial overrides name no peer: {', '.join(sorted(strangers))}")
         self._listen_on = listen_on
-        self._addresses = {name: Address(*at) for name, at in {**peers, **(dial or {})}.items()}
+        self._addresses = {name: Address(*at) for name, at in peers.items()}
         self._event = event
         self._timing = timing or Timing()
         self._flow = flow or Flow()
@@ -711,7 +736,7 @@ class PeerTransport:
         now = asyncio.get_running_loop().time
         plane = Plane(
             consensus=consensus,
-            peers=frozenset(self._addresses),
+            peers=self._addresses.keys(),
             timing=self._timing,
             flow=self._flow,
             events=EventLimiter(self._event, now, self._timing.event_repeat_ms),
@@ -761,6 +786,25 @@ class PeerTransport:
             if connection is not None:
                 connection.flush()
 
+    def dial_at(self, peer: str, address: str) -> None:
+        """Keep a connection to this peer; its next dial goes to this address."""
+        try:
+            self._addresses[peer] = at = read_address(address)
+        except ValueError as error:  # it comes from another node
+            self._event(f"cannot dial {peer}: {error}", warning=True)
+            return
+        if peer in self._dialers:
+            self._dialers[peer].move(at)
+        elif self._plane is not None and self._acceptor is not None:
+            self._dialers[peer] = Dialer(self._plane, peer, at, self._boot_seen)
+
+    def forget(self, peer: str) -> None:
+        """Dial a peer no more, and close both connections; the callbacks come in a later turn."""
+        self._addresses.pop(peer, None)
+        if peer in self._dialers:
+            self._dialers.pop(peer).abort()
+        self._close_inbound(peer)
+
     def dial_now(self, peer: str) -> None:
         """Skip the pause before the next dial; does nothing to a connection that is up."""
         if peer in self._dialers:
@@ -775,6 +819,9 @@ class PeerTransport:
         outbound = self._dialers[peer].connection
         if outbound is not None:
             outbound.abort(reason)
+        self._close_inbound(peer)
+
+    def _close_inbound(self, peer: str) -> None:
         inbound = self._acceptor.connection(peer) if self._acceptor else None
         if inbound is not None:
             inbound.abort()

@@ -457,6 +457,26 @@ class MemberDisk:
 
 
 @value
+class Peer:
+    """A member as a configuration lists it."""
+
+    name: str
+    address: str = ""
+    """Where other nodes reach it; empty: unknown."""
+    is_learner: bool = False
+
+
+@value
+class Configure:
+    """Replace the list of members. It counts from when it is in a log, so it is never refused."""
+
+    generation: int
+    """One more than that of the list which it replaces; the list of `Bootstrap` has 0."""
+    peers: tuple[Peer, ...]
+    """In the order of their names."""
+
+
+@value
 class HashMarker:
     """Make every node hash its state at this entry's index; `nonce` tells markers apart."""
 
@@ -537,6 +557,7 @@ BareCommand = (
     | Upgrade
     | SetLimits
     | NameCluster
+    | Configure
 )
 Command = BareCommand | Request
 
@@ -581,6 +602,11 @@ FENCES = many(U8, _FENCE)
 NAMES = many(U16, BYTES_16)
 """The names of several locks."""
 MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
+CONFIGURATION = layout(
+    Configure,
+    generation=INT64,
+    peers=many(U8, layout(Peer, is_learner=FLAG, name=TEXT_8, address=TEXT_8)),
+)
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
 """All but the newer ones, which stand behind it in a state."""
 INVARIANT = layout(
@@ -647,8 +673,9 @@ _LAYOUTS: dict[int, Form[Any]] = {  # 12 and 17 are transactions and requests, f
     26: layout(SetLimits, limits=many(U8, layout(Limit, name=TEXT_8, value=INT64))),
     27: layout(NameCluster, name=TEXT_8),
     28: layout(DetachingUpdate, "lease_id ttl_ms", **_HEAD, actions=many(U16, _ACTION)),
+    29: CONFIGURATION,
 }
-_SINCE = {25: 3, 26: 3, 27: 4, 28: 4}
+_SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
 """The version that a type came with, if not the first: older nodes stop at it."""
 
 
@@ -821,8 +848,8 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def rebinds(commands: Iterable[Command]) -> bool:
-    """Return whether these commands give another disk to a member."""
-    return any(command.__class__ is MemberDisk for command in commands)
+    """Return whether these commands change the members, or give one of them another disk."""
+    return any(command.__class__ in (MemberDisk, Configure) for command in commands)
 
 
 def assemble_entry(
@@ -833,13 +860,17 @@ def assemble_entry(
     return b"".join((_HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands)), *commands))
 
 
-def disks_in(payload: memoryview) -> dict[str, int]:
-    """Return the disks that an entry gives to members, by name. Most entries give none."""
+def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
+    """Return the disks that an entry gives to members, and its list of members, if it has one.
+
+    None for all other entries.
+    """
     if len(payload) < _HEADER.size or not payload[1] & _REBINDS:
-        return {}
+        return None
     commands = decode_entry(bytes(payload)).commands
     members = [command.member for command in commands if isinstance(command, MemberDisk)]
-    return {member.name: member.disk_id for member in members}
+    lists = [command.peers for command in commands if isinstance(command, Configure)]
+    return {member.name: member.disk_id for member in members}, lists[-1] if lists else ()
 
 
 def decode_entry(data: bytes) -> Entry:

@@ -7,7 +7,17 @@ from itertools import chain
 from struct import Struct
 from typing import NamedTuple
 
-from kvraft.core.commands import GUARD, INVARIANT, LIMITS, MEMBER, GuardPrefix, Member, SetInvariant
+from kvraft.core.commands import (
+    CONFIGURATION,
+    GUARD,
+    INVARIANT,
+    LIMITS,
+    MEMBER,
+    Configure,
+    GuardPrefix,
+    Member,
+    SetInvariant,
+)
 from kvraft.core.history import History
 from kvraft.core.identities import Identities, split_sequence
 from kvraft.core.keyspace import Keyspace, Table
@@ -63,6 +73,8 @@ CLUSTER_WITH_VERSION = 2
 """The version of CLUSTER after the first upgrade: until then, the first release must read it."""
 CLUSTER_WITH_NAME = 3
 """The version of CLUSTER once the cluster has a name."""
+MEMBERS_WITH_CONFIGURATION = 2
+"""The version of MEMBERS once addresses were recorded, or members have changed."""
 LIMITS_WITH_STATE = 4
 """The version of LIMITS once the limit of keys and values was set."""
 
@@ -109,6 +121,16 @@ def _cluster(cluster_id: int, version: int, name: str) -> bytes:
     return section(Section.CLUSTER, head + TEXT_8.encode(name), CLUSTER_WITH_NAME)
 
 
+def _members(members: Mapping[str, Member], configuration: Configure | None) -> bytes:
+    head = U8.pack(len(members)) + b"".join(
+        MEMBER.encode(members[name]) for name in sorted(members)
+    )
+    if configuration is None:
+        return section(Section.MEMBERS, head)
+    head += CONFIGURATION.encode(configuration)
+    return section(Section.MEMBERS, head, MEMBERS_WITH_CONFIGURATION)
+
+
 def _limits(limits: ApplyLimits) -> bytes:
     head = LIMITS.encode(limits)
     if not limits.state_bytes:
@@ -130,6 +152,7 @@ class FrozenState:
     __slots__ = (
         "_cluster_id",
         "_cluster_name",
+        "_configuration",
         "_counters",
         "_ended",
         "_ended_table",
@@ -161,6 +184,7 @@ class FrozenState:
         cluster_name: str,
         version: int,
         members: Mapping[str, Member],
+        configuration: Configure | None,
         limits: ApplyLimits,
         leases: Table[int, LeaseRecord],
         keyspace: Keyspace,
@@ -177,6 +201,7 @@ class FrozenState:
         self._cluster_name = cluster_name
         self._version = version
         self._members = members
+        self._configuration = configuration
         self._limits = limits
         self._leases = leases
         self._keyspace = keyspace
@@ -239,13 +264,12 @@ class FrozenState:
         self._ended_table.release(self._ended)
 
     def _heads(self) -> Iterator[bytes]:
-        members = [MEMBER.encode(self._members[name]) for name in sorted(self._members)]
         yield b"".join(
             (
                 MAGIC,
                 section(Section.COUNTERS, COUNTERS.pack(*self._counters)),
                 _cluster(self._cluster_id, self._version, self._cluster_name),
-                section(Section.MEMBERS, U8.pack(len(members)) + b"".join(members)),
+                _members(self._members, self._configuration),
                 _limits(self._limits),
             )
         )

@@ -194,6 +194,8 @@ class RequestLimits:
     """Largest lease id: a positive int64."""
 
 
+MEMBERS_MAX = 8
+"""Seven, and one more while a member is replaced."""
 PLACE_ENTRIES = 4
 """What the end of an acquisition counts for in `touched_entries`, besides one for each of its
 locks: it takes 12 us, the end of a key 3 us."""

@@ -17,6 +17,7 @@ from kvraft.core.commands import (
     BareCommand,
     Bootstrap,
     Command,
+    Configure,
     Confirm,
     Entry,
     GuardPrefix,
@@ -144,6 +145,8 @@ class StateMachine(State):
                 return self._bootstrap(command)
             case MemberDisk():
                 return self._member_disk(command)
+            case Configure():
+                return self._configure(command)
             case HashMarker():
                 return MarkerResult(self.index, command.nonce)
             case Upgrade():
@@ -300,6 +303,15 @@ class StateMachine(State):
             return Refused(Reason.MEMBER_UNKNOWN, message)
         self._members = self._members | {member.name: member}
         return MemberResult(self.cluster_id, member.name, member.disk_id)
+
+    def _configure(self, command: Configure) -> MemberResult:
+        """Take a new list of members; who is new has no disk yet."""
+        self._configuration = command
+        self._members = {
+            peer.name: self._members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
+            for peer in command.peers
+        }
+        return MemberResult(self.cluster_id, "", 0)
 
     def _upgrade(self, command: Upgrade) -> UpgradeResult | Refused:
         """Use a newer version from the next entry on."""

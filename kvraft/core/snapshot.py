@@ -5,10 +5,12 @@ from dataclasses import replace
 from struct import Struct
 
 from kvraft.core.commands import (
+    CONFIGURATION,
     GUARD,
     INVARIANT,
     LIMITS,
     MEMBER,
+    Configure,
     GuardPrefix,
     LockMode,
     Member,
@@ -27,6 +29,7 @@ from kvraft.core.frozen import (
     LEASE,
     LIMITS_WITH_STATE,
     MAGIC,
+    MEMBERS_WITH_CONFIGURATION,
     SECTION_HEADER,
     SESSION,
     SESSION_OUTCOME,
@@ -363,6 +366,7 @@ __all__ = ["FrozenState", "Section", "StateLoader", "restored", "revision_of", "
 
 _OTHER_VERSIONS = {
     Section.CLUSTER: (CLUSTER_WITH_VERSION, CLUSTER_WITH_NAME),
+    Section.MEMBERS: (MEMBERS_WITH_CONFIGURATION,),
     Section.LIMITS: (LIMITS_WITH_STATE,),
 }
 _HEAD_BYTES = 1 << 17
@@ -420,7 +424,7 @@ class StateLoader:
             raise CodecError(f"state: begins with {magic!r}, not with {MAGIC!r}")
         counters = _counters((yield from self._section(Section.COUNTERS)))
         cluster_id, version, cluster_name = _cluster((yield from self._section(Section.CLUSTER)))
-        members = _members((yield from self._section(Section.MEMBERS)))
+        members, configuration = _members((yield from self._section(Section.MEMBERS)))
         limits = _limits((yield from self._section(Section.LIMITS)))
         leases = yield from self._leases(counters)
         keyspace, recent = yield from self._keys(counters, leases)
@@ -436,6 +440,7 @@ class StateLoader:
             cluster_name=cluster_name,
             version=version,
             members=members,
+            configuration=configuration,
             limits=limits,
             leases=leases.leases,
             keyspace=keyspace,
@@ -615,13 +620,16 @@ def _cluster(head: Reader) -> tuple[int, int, str]:
     return cluster_id, version, name
 
 
-def _members(head: Reader) -> dict[str, Member]:
+def _members(head: Reader) -> tuple[dict[str, Member], Configure | None]:
     members = [MEMBER.read(head) for _ in range(head.number(U8))]
+    configuration = None if head.offset == head.end else CONFIGURATION.read(head)
     head.finish()
     names = [member.name for member in members]
     if names != sorted(set(names)):
         raise CodecError(f"state: the members are not in order: {names}")
-    return dict(zip(names, members, strict=True))
+    if configuration is not None and [peer.name for peer in configuration.peers] != names:
+        raise CodecError(f"state: the configuration does not list the members, {names}")
+    return dict(zip(names, members, strict=True)), configuration
 
 
 def _limits(head: Reader) -> ApplyLimits:

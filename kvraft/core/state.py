@@ -4,7 +4,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Self
 
-from kvraft.core.commands import Fence, GuardPrefix, LeaseRevoke, Member, Release, SetInvariant
+from kvraft.core.commands import (
+    Configure,
+    Fence,
+    GuardPrefix,
+    LeaseRevoke,
+    Member,
+    Peer,
+    Release,
+    SetInvariant,
+)
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History, PastPage, Revision
@@ -42,6 +51,7 @@ class State:
     """The whole replicated state, for reading."""
 
     __slots__ = (
+        "_configuration",
         "_ended",
         "_ending_leases",
         "_ending_places",
@@ -76,6 +86,7 @@ class State:
         cluster_id: int = 0,
         cluster_name: str = "",
         members: Mapping[str, Member] | None = None,
+        configuration: Configure | None = None,
         limits: ApplyLimits | None = None,
         leases: Leases | None = None,
         keyspace: Keyspace | None = None,
@@ -103,6 +114,7 @@ class State:
         self.lock_changes: list[LockChange] = []
         """The changes of the last entry to places, in order."""
         self._members: dict[str, Member] = dict(members or {})
+        self._configuration = configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
         self._identities = identities or Identities(counters.next_session_id)
@@ -126,6 +138,11 @@ class State:
     def members(self) -> Mapping[str, Member]:
         """Return the disk of each member; a change replaces the whole mapping."""
         return self._members
+
+    @property
+    def configuration(self) -> Configure:
+        """Return the list of members; at first, all are voters without an address."""
+        return self._configuration or Configure(0, tuple(map(Peer, sorted(self._members))))
 
     @property
     def state_bytes(self) -> int:
@@ -335,6 +352,7 @@ class State:
             cluster_name=self.cluster_name,
             version=self.version,
             members=self._members,
+            configuration=self._configuration,
             limits=self.limits,
             leases=self._leases.table,
             keyspace=self._keyspace,

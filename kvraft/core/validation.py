@@ -16,6 +16,7 @@ from kvraft.core.commands import (
     Bootstrap,
     Command,
     CompareAndSet,
+    Configure,
     Confirm,
     Delete,
     DeleteRange,
@@ -52,7 +53,7 @@ from kvraft.core.commands import (
 from kvraft.core.conditions import All, Clause, Condition, Literal, Not, Operator, Target
 from kvraft.core.json_value import Unreadable, parse, pointer_fault
 from kvraft.core.layouts import INT64_MAX, INT64_MIN
-from kvraft.core.limits import JSON_DEPTH, OF_ALL_VERSIONS, RequestLimits
+from kvraft.core.limits import JSON_DEPTH, MEMBERS_MAX, OF_ALL_VERSIONS, RequestLimits
 from kvraft.core.results import Malformed, Refused
 from kvraft.core.versions import NEWEST_VERSION
 
@@ -784,6 +785,8 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
             return _bootstrap(command)
         case MemberDisk():
             return _member(command.member)
+        case Configure():
+            return _configuration(command)
         case HashMarker():
             return not_int64("nonce", command.nonce)
         case Upgrade():
@@ -881,6 +884,18 @@ def _bootstrap(command: Bootstrap) -> Refused | None:
     return next(filter(None, map(_member, command.members)), None)
 
 
+def _configuration(command: Configure) -> Refused | None:
+    names = [peer.name for peer in command.peers]
+    if names != sorted(set(names)) or all(peer.is_learner for peer in command.peers):
+        return invalid(f"members must be named in order, each once, and one must vote: {names}")
+    texts = [*names, *(peer.address for peer in command.peers if peer.address)]
+    return (
+        not_within("members", len(names), MEMBERS_MAX)
+        or below(1, "generation", command.generation)
+        or next(filter(None, map(_name, texts)), None)
+    )
+
+
 def _limits(command: SetLimits) -> Refused | None:
     names = [limit.name for limit in command.limits]
     if len(set(names)) != len(names):
@@ -894,7 +909,7 @@ def _limits(command: SetLimits) -> Refused | None:
 
 
 def _name(text: str) -> Refused | None:
-    """Refuse the name of a member or cluster that no entry can hold."""
+    """Refuse a name or an address that no entry can hold."""
     name = text.encode(errors="surrogatepass")
     if not 0 < len(name) <= _NAME_BYTES or name.decode(errors="replace") != text:
         return invalid(f"the name {text!r} is not 1 to {_NAME_BYTES} bytes of UTF-8")

@@ -124,6 +124,8 @@ class Membership:
         self._bootstrapping = False
         self._joined_at: dict[tuple[str, int], float] = {}
         self._joining = 0
+        self.is_configuring = False
+        """Whether a configuration was proposed, and is not in the state yet."""
 
     def start(self, now: float) -> None:
         """Note that this node may propose from now on."""
@@ -155,8 +157,8 @@ class Membership:
         self._submit(Bootstrap(cluster_id, members, ApplyLimits()), self._bootstrapped)
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
-        """Propose a new disk for a member, at most every `join_retry_ms`."""
-        if self._leading_since is None:
+        """Propose a new disk for a member, at most every `join_retry_ms`; it asks again."""
+        if self._leading_since is None or self.is_configuring:
             return
         asked = self._joined_at.get((name, disk_id))
         if asked is not None and (now - asked) * 1000 < self._limits.join_retry_ms:
@@ -170,10 +172,10 @@ class Membership:
         if self._leading_since is None:
             return
         for name, disk_id in disks.items():
-            self._joining += 1
-            member = machine.members[name]
-            renewed = Member(name, disk_id, member.command_version)
-            self._submit(MemberDisk(renewed), self._joined)
+            if member := machine.members.get(name):  # a learner that is just being added has no row
+                self._joining += 1
+                renewed = Member(name, disk_id, member.command_version)
+                self._submit(MemberDisk(renewed), self._joined)
 
     def _joined(self, outcome: Answer | Denied) -> None:
         """Note the outcome; a joining node asks again until it sees its own entry."""
@@ -228,12 +230,12 @@ class Handover:
         self._consensus.transfer_leadership(self.successor() if to is None else to, finished)
 
     def successor(self) -> str | None:
-        """Return the most caught-up peer with room on its disk, or None if none has reported any.
+        """Return the most caught-up voter with room on its disk, or None if none has reported any.
 
         A peer without room would hand leadership on at once.
         """
-        roomy = self._roomy | self._were_roomy
-        peers = [each for each in self._consensus.status().peers if each.name in roomy]
+        roomy, status = self._roomy | self._were_roomy, self._consensus.status()
+        peers = [each for each in status.peers if each.name in roomy and not each.is_learner]
         best = max(peers, key=lambda peer: (peer.connected, peer.match_index), default=None)
         return best.name if best is not None and best.connected else None
 
@@ -258,7 +260,9 @@ class Handover:
         able = [
             peer.name
             for peer in status.peers
-            if peer.name in roomy and peer.match_index >= status.commit_index
+            if peer.name in roomy
+            and not peer.is_learner
+            and peer.match_index >= status.commit_index
         ]
         if not able:
             return None

@@ -38,6 +38,8 @@ class NodeStatus:
     """Most bytes of keys and values that the cluster accepts."""
     heard: Mapping[str, Heard] = field(default_factory=dict)
     """What the other members have said of themselves."""
+    learners_wait_for: Mapping[str, str] = field(default_factory=dict)
+    """Why each learner is no voter yet; only a leader knows."""
 
 
 @dataclass(frozen=True, slots=True)

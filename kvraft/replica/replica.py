@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
-from typing import Protocol
+from typing import Protocol, cast
 
 from kvraft.consensus.port import Consensus, Failure, Loading, NotHandedOver, Role, SnapshotSource
 from kvraft.core.commands import (
@@ -10,6 +10,7 @@ from kvraft.core.commands import (
     Acquire,
     Bootstrap,
     Command,
+    Configure,
     Entry,
     HashMarker,
     MemberDisk,
@@ -18,7 +19,7 @@ from kvraft.core.commands import (
     Reason,
     Upgrade,
     decode_entry,
-    disks_in,
+    members_in,
     version_of,
 )
 from kvraft.core.layouts import CodecError
@@ -60,6 +61,7 @@ from kvraft.replica.outcomes import (
     expire,
 )
 from kvraft.replica.port import BackupReader, NodeStatus, StateHash
+from kvraft.replica.reconfiguration import Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.space import Admission
@@ -176,12 +178,8 @@ class Environment(Protocol):
         ...
 
 
-OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster
+OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
 """What a leader proposes by itself."""
-
-
-class OtherMembersError(Exception):
-    """The log names other members than the configuration, so this node must stop."""
 
 
 class Replica:
@@ -253,17 +251,7 @@ class Replica:
         self._hashes = Hashes(consensus, limits, self.name)
         self._ticker = Ticker(limits.tick_max_ms)
         self.reports = Reports(consensus, self.name)
-        self._membership = Membership(
-            consensus,
-            limits,
-            submit=self._submit_own,
-            random=self._environment.random,
-            event=self._environment.event,
-        )
-        self.upgrades = Upgrades(
-            consensus, limits, submit=self._submit_own, membership=self._membership
-        )
-        self._naming = Naming(consensus, self._submit_own)
+        self._connect_members()
         self._expiring: tuple[Expiring, ...] = (
             self._batcher,
             self._throttle,
@@ -273,6 +261,22 @@ class Replica:
             self._snapshotter,
             self._hashes,
             self.upgrades,
+        )
+
+    def _connect_members(self) -> None:
+        """Build the parts with which a leader keeps the member table."""
+        consensus, limits, submit = self.consensus, self._limits, self._submit_own
+        random, event = self._environment.random, self._environment.event
+        self._membership = Membership(consensus, limits, submit=submit, random=random, event=event)
+        self.upgrades = Upgrades(consensus, limits, submit=submit, membership=self._membership)
+        self._naming = Naming(consensus, submit)
+        self._reconfiguration = Reconfiguration(
+            consensus,
+            submit=submit,
+            membership=self._membership,
+            handover=self.handover,
+            too_small=self._too_small,
+            event=event,
         )
 
     # -- for the service
@@ -403,6 +407,7 @@ class Replica:
             problems=self.problems(),
             state_limit_bytes=self.admission.state_limit,
             heard=self.reports.heard(self.now()),
+            learners_wait_for=self._reconfiguration.waits,
             counters={**consensus.counters, **self._environment.counters(), **self.counters()},
         )
 
@@ -412,8 +417,8 @@ class Replica:
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
         )
-        slowed = self._throttle.problems()
-        found = (*self.consensus.status().problems, *slowed, *short, *self.host_problems())
+        of_leader = (*self._throttle.problems(), *self._reconfiguration.problems())
+        found = (*self.consensus.status().problems, *of_leader, *short, *self.host_problems())
         return tuple(map(printable, found))  # a file's name may be no text that can be sent
 
     # -- for the driver
@@ -434,9 +439,15 @@ class Replica:
         self._throttle.look()
 
     def _heed_limits(self) -> None:
-        self.admission.memory.update(self.reports.memory_limits())
+        limits, status = self.reports.memory_limits(), self.consensus.status()
+        counted = {status.name, *(peer.name for peer in status.peers if not peer.is_learner)}
+        self.admission.memory.update({name: limits[name] for name in counted & limits.keys()})
         by_settings = self.reports.state_limit(self._request_limits.state_bytes)
         self.admission.state_limit = self.machine.limits.state_bytes or by_settings
+
+    def _too_small(self, name: str) -> str | None:
+        allowed = self.reports.memory_limits().get(name, 0)
+        return self.admission.memory.too_small(self.machine, allowed)
 
     def tick(self) -> None:
         """Do one turn; called before consensus' own, which sends what is proposed here."""
@@ -449,6 +460,8 @@ class Replica:
             elif now >= self.upgrades.look_at:
                 self.upgrades.step(self.machine, now)
                 self._naming.step(self.machine)
+            elif now >= self._reconfiguration.look_at:
+                self._reconfiguration.step(self.machine, now)
             self._batcher.flush(now)
             if self._ticker.due(self.machine, self._clock.stamp_ms()):
                 self._batcher.tick(now)
@@ -514,7 +527,7 @@ class Replica:
             "longest_snapshot_slice_us": int(self._snapshotter.longest_slice_ms * 1000),
         }
 
-    disks_in = staticmethod(disks_in)
+    members_in = staticmethod(members_in)
 
     def apply(self, index: int, payload: bytes) -> AppliedBatch:
         """Apply one committed entry."""
@@ -563,6 +576,7 @@ class Replica:
         self._heed_limits()
         self._clock.start(self.machine.cluster_time_ms, now)
         self._membership.start(now)
+        self._reconfiguration.start()
         self._environment.wake()
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
@@ -574,6 +588,7 @@ class Replica:
         self._forwarder.on_following(leader, now)
         self._clock.stop()
         self._membership.stop()
+        self._reconfiguration.stop()
         self.upgrades.stop()
         self._throttle.stop()
         text = f"this node does not lead any more: {reason}"
@@ -660,6 +675,9 @@ class Replica:
     def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
         """Queue a command on the leader, if there is space for what it writes."""
         machine, kind = self.machine, command.__class__
+        if kind is Configure:
+            self._reconfiguration.request(machine, cast("Configure", command), deadline, done)
+            return
         denied = self.admission.check(command, machine)
         if denied is not None:
             done(denied)
@@ -695,13 +713,9 @@ class Replica:
         self._batcher.submit(command, float("inf"), done, first=True)
 
     def _members_changed(self) -> None:
-        members = self.machine.members.values()
-        names = {self.name, *(peer.name for peer in self.consensus.status().peers)}
-        if self.machine.members and names != self.machine.members.keys():
-            raise OtherMembersError(
-                f"--peers names {', '.join(sorted(names))}, but the members of this cluster are "
-                f"{', '.join(sorted(self.machine.members))}"
-            )
+        machine, listed = self.machine, self.machine.configuration
+        if listed.peers:
+            self.consensus.set_configuration(listed.peers, is_recorded=listed.generation > 0)
+        members = machine.members.values()
         disks = {each.name: each.disk_id for each in members if each.disk_id != EMPTY_SLOT}
-        machine = self.machine
         self.consensus.set_members(machine.cluster_id, disks, machine.version, machine.cluster_name)

@@ -34,6 +34,7 @@ class Reports:
         """Send a report to every peer that knows this message."""
         self._newest[self._name] = (0.0, report)
         message = encode(shortened(report))
+        self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
             if not says(hello):  # it may have gone back to an older version
                 self._newest.pop(peer, None)
@@ -41,6 +42,12 @@ class Reports:
             elif peer != self._name:
                 self._known_since.setdefault(peer, now)
                 self._consensus.send_to_peer(peer, message)
+
+    def _forget_removed(self) -> None:
+        members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        for said in (self._newest, self._known_since):
+            for name in said.keys() - members:
+                del said[name]
 
     def take(self, peer: str, report: Report, now: float) -> None:
         """Keep what a peer says."""
@@ -65,16 +72,15 @@ class Reports:
         return {name: limit for name, limit in limits.items() if limit}
 
     def state_limit(self, own: int) -> int:
-        """Return the bytes of keys and values that the cluster accepts, by the members' settings.
+        """Return the bytes of keys and values that the cluster accepts, by the voters' settings.
 
         It is what most of them say. One with another value, from a test or a smaller machine once,
         changes nothing when it leads.
         """
-        others = [
-            each.state_limit for name, (_, each) in self._newest.items() if name != self._name
-        ]
+        voters = [peer.name for peer in self._consensus.status().peers if not peer.is_learner]
+        others = [self._newest[name][1].state_limit for name in voters if name in self._newest]
         said = sorted([own, *others])
-        if len(said) > (1 + len(self._consensus.status().peers)) // 2:
+        if len(said) > (1 + len(voters)) // 2:
             return said[len(said) // 2]
         # Nodes of older versions say nothing; from others this one will hear within a second.
         return max(own, RequestLimits().state_bytes) if self._expected() else own

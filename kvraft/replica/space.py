@@ -161,6 +161,13 @@ class MemoryWatch:
                 )
         return None if self.smallest is None else self._shortage
 
+    def too_small(self, machine: StateMachine, allowed: int) -> str | None:
+        """Return why a node that may use so many bytes (0: unknown) cannot hold the state."""
+        needed = self.needed_bytes(machine, allowed)
+        if not allowed or needed <= allowed:
+            return None
+        return f"it needs {(needed >> 20) + 1} MiB, and may use {allowed >> 20} MiB"
+
     def excess(self, command: SetLimits, machine: StateMachine) -> str | None:
         """Return why a longer history has no room, or None: it would end all growth at once."""
         values = {each.name: each.value for each in command.limits}

@@ -4,6 +4,7 @@ import heapq
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from kvraft.consensus.port import Role
@@ -18,6 +19,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import CHANGEABLE, LIMITS_SINCE, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
+from kvraft.core.members import with_learners, without
 from kvraft.core.results import GuardResult, InvariantResult, LimitsResult
 from kvraft.core.validation import shown
 from kvraft.core.versions import known_version
@@ -28,6 +30,7 @@ from kvraft.service.backups import Backups
 from kvraft.service.calls import Calls, Context, expect_result, unary
 from kvraft.service.errors import CallError, abort, invalid
 from kvraft.service.locks import fill_place
+from kvraft.service.members import peer_addresses, reconfigure
 from kvraft.service.requests import identified, page_limit
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc
 
@@ -210,19 +213,50 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
     async def Members(
         self, request: cluster_pb2.MembersRequest, context: Context
     ) -> cluster_pb2.MembersResponse:
-        """Return the member table as this node has it."""
-        del request, context
+        """Return the member table as this node has it, if asked after a read barrier."""
+        if request.linearizable:
+            return await self.calls.read(self._members, context)
+        return self._members(self.calls.node.machine)
+
+    def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
         node = self.calls.node
-        machine, endpoints = node.machine, node.endpoints()
+        endpoints, waits = node.endpoints(), node.status().learners_wait_for
         response = cluster_pb2.MembersResponse()
         self.calls.fill_header(response.header, machine.revision)
-        for name, member in sorted(machine.members.items()):
+        for peer in machine.configuration.peers:
+            member = machine.members[peer.name]
             response.members.add(
-                name=name,
+                name=peer.name,
                 disk_id=hex_id(member.disk_id) if member.disk_id != EMPTY_SLOT else "",
-                endpoint=endpoints.get(name, ""),
+                endpoint=endpoints.get(peer.name, ""),
                 command_version=known_version(member.command_version),
+                peer_address=peer.address,
+                is_learner=peer.is_learner,
+                waits_for=waits.get(peer.name, "") if peer.is_learner else "",
             )
+        return response
+
+    @unary
+    async def AddMembers(
+        self, request: cluster_pb2.AddMembersRequest, context: Context
+    ) -> cluster_pb2.AddMembersResponse:
+        """Add learners."""
+        node = self.calls.node
+        addresses = peer_addresses(request.peer_addresses, node.endpoints())
+        await reconfigure(self.calls, lambda present: with_learners(present, addresses), context)
+        response = cluster_pb2.AddMembersResponse()
+        self.calls.fill_header(response.header, node.machine.revision)
+        return response
+
+    @unary
+    async def RemoveMember(
+        self, request: cluster_pb2.RemoveMemberRequest, context: Context
+    ) -> cluster_pb2.RemoveMemberResponse:
+        """Remove a voter or a learner."""
+        change = partial(without, name=request.name, allow_single=request.allow_single)
+        await reconfigure(self.calls, change, context)
+        response = cluster_pb2.RemoveMemberResponse()
+        self.calls.fill_header(response.header, self.calls.node.machine.revision)
         return response
 
     @unary

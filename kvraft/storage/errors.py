@@ -85,3 +85,7 @@ class DiskFailed(StorageError):
         super().__init__(f"{operation} of {path} failed: {reason}")
         self.path = path
         self.operation = operation
+
+
+class Removed(StorageError):
+    """The data directory is that of a node that was removed from its cluster."""

@@ -55,6 +55,11 @@ class Standing:
     members_index: int = 0
     """Log index of the member table that gave it its newest identity; `members` are those of that
     table then. The log on this disk may not reach so far."""
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The members with their addresses, once the log has them. For a start that has not read the
+    log yet, or cannot; majorities are never counted by it."""
+    is_removed: bool = False
+    """Whether its node was removed from the cluster."""
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:

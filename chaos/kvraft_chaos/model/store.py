@@ -131,6 +131,7 @@ class Model(Locks):
             c.GuardPrefix: self.guard_prefix,
             c.Bootstrap: self.bootstrap,
             c.MemberDisk: self.member_disk,
+            c.Configure: self.configure,
             c.HashMarker: self.marker,
             c.Upgrade: self.upgrade,
             c.SetLimits: self.set_limits,
@@ -367,6 +368,12 @@ class Model(Locks):
             raise Refusal(Reason.MEMBER_UNKNOWN)
         self.members[member.name] = member
         return MemberResult(self.cluster_id, member.name, member.disk_id)
+
+    def configure(self, command: c.Configure) -> MemberResult:
+        """Forget who is not listed, and add who is new, without a disk."""
+        names = [peer.name for peer in command.peers]
+        self.members = {name: self.members.get(name, c.Member(name, 0)) for name in names}
+        return MemberResult(self.cluster_id, "", 0)
 
     def upgrade(self, command: c.Upgrade) -> UpgradeResult:
         """Use a newer version from the next entry on, if all members know it and nobody minds."""

@@ -6,7 +6,7 @@ It takes the options of `kvraft serve`. A test double with a bug that checks mus
 import functools
 import sys
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, cast
 from unittest.mock import patch
@@ -30,6 +30,7 @@ from kvraft.consensus.port import (
     Doors,
     Failure,
     Hello,
+    Listed,
     NotHandedOver,
     PeerStatus,
     ProposeDone,
@@ -261,6 +262,13 @@ class PlainEngine:
         """All peers have one disk, because PySyncObj has no handshake."""
         return {name: self._hello(name) for name in self._nodes}
 
+    def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
+        """Do nothing: the members never change."""
+
+    def addresses(self) -> Mapping[str, str]:
+        """Return none, so that none is recorded."""
+        return {}
+
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
@@ -366,7 +374,7 @@ class PlainServer(kvraft.server.Server):
         return cast("RaftEngine", engine)  # it has every method that is used
 
     def _build_transport(self) -> PeerTransport:
-        return cast("PeerTransport", NoPeerPlane(self._config.peer_listen))
+        return cast("PeerTransport", NoPeerPlane(self._config.peers[self._config.name]))
 
 
 if __name__ == "__main__":

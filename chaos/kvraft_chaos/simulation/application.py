@@ -146,10 +146,10 @@ class Ledger:
         """Connect the application to its consensus engine."""
         self._engine = engine
 
-    def disks_in(self, payload: memoryview) -> dict[str, int]:
-        """Return the disks that an entry assigns to members, by name."""
+    def members_in(self, payload: memoryview) -> tuple[dict[str, int], tuple[()]] | None:
+        """Return the disks that an entry assigns to members; their names never change here."""
         is_disk = bytes(payload[:7]) == b'["disk"'
-        return dict(decode(bytes(payload)).members) if is_disk else {}
+        return (dict(decode(bytes(payload)).members), ()) if is_disk else None
 
     def apply(self, index: int, payload: bytes) -> object:
         """Apply one committed entry."""

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Protocol
 
 from kvraft.consensus.connection import LinkReceiver, LinkSender
-from kvraft.consensus.port import Hello, LinkListener, ProtocolError
+from kvraft.consensus.port import ANY_MEMBER, Hello, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.scheduler import Scheduler
@@ -31,6 +31,10 @@ class NodeHost(Protocol):
 
     def dials(self, target: str) -> bool:
         """Whether its process keeps a connection to that node."""
+        ...
+
+    def address_of(self, target: str) -> str:
+        """Return where its process dials a peer, or with its own name, where it listens."""
         ...
 
     def resolve(self, target: str) -> str:
@@ -61,6 +65,10 @@ class NodeNetwork(Protocol):
 
     def start(self, name: str) -> None:
         """Note that a process of this node has started."""
+        ...
+
+    def connect(self, source: str, target: str) -> None:
+        """Begin to dial a peer that is new to the process."""
         ...
 
     def node_up(self, name: str) -> None:
@@ -119,6 +127,8 @@ class Connection:
 
     link: Link
     flow: Flow
+    address: str = ""
+    """Where the source dials, if nodes have addresses."""
     sender: LinkSender = field(init=False)
     receiver: LinkReceiver = field(init=False)
     source_open: bool = True
@@ -353,6 +363,42 @@ class Network:
                 self._urgent.discard(key)
                 self._dial(*key)
 
+    def connect(self, source: str, target: str) -> None:
+        """Begin to dial a peer that is new to the process."""
+        if target == ANY_MEMBER:
+            self._introduce(source)
+        else:
+            self._dial(source, target)
+
+    def _introduce(self, source: str) -> None:
+        """Ask the node of `--join` for its HELLO, until the process wants none any more."""
+        host = self.hosts[source]
+        if not host.dials(ANY_MEMBER):
+            return
+        engine, wanted = host.engine(), host.address_of(ANY_MEMBER)
+        for name, other in self.hosts.items():
+            is_there = other.address_of(name) == wanted and other.reach() is Reach.SERVING
+            if is_there and name != source and self.is_whole(source, name):
+                other.post(partial(self._answer_joiner, other, host, engine, engine.hello()))
+        pause = self._timing.refused_redial_ms / 1000.0
+        self._scheduler.after(pause, lambda: host.post(partial(self._introduce, source)))
+
+    def _answer_joiner(
+        self, member: NodeHost, host: NodeHost, engine: LinkListener, hello: Hello
+    ) -> None:
+        refused, answer = member.engine().check_hello(hello), member.engine().hello()
+
+        def arrive() -> None:
+            if host.engine() is not engine or not host.dials(ANY_MEMBER):
+                return
+            if refused is None:
+                engine.on_introduced(answer)
+            else:
+                engine.on_dial_failed(ANY_MEMBER, None if refused.yet else refused.reason)
+
+        delay = self.streams.delay(self.links[member.name, host.name])
+        self._scheduler.after(delay, lambda: host.post(arrive))
+
     def dial_now(self, source: str, target: str) -> None:
         """Skip the current pause before connecting, or the next one if there is none now."""
         key = (source, target)
@@ -366,11 +412,14 @@ class Network:
         if (source, target) in self._open:
             return
         self._waiting.pop((source, target), None)
+        address = self.hosts[source].address_of(target)
+        if not address and self.hosts[source].address_of(source):
+            return  # it has forgotten this peer
         key = (source, self.hosts[source].resolve(target))
         if key in self._open:
             return
         self._waiting.pop(key, None)
-        connection = Connection(self.links[key], self._flow)
+        connection = Connection(self.links[key], self._flow, address)
         self._open[key] = connection
         hello = self.hosts[source].engine().hello()
         limit = self._timing.handshake_ms / 1000.0
@@ -502,7 +551,10 @@ class Network:
         link = connection.link
         if not connection.is_dialling:
             return
-        reach = self.hosts[link.target].reach()
+        target = self.hosts[link.target]
+        reach = target.reach()
+        if connection.address != target.address_of(link.target):  # it has moved
+            reach = Reach.SILENT if self._chance.happens(0.5) else Reach.REFUSING
         if link.cut or reach is Reach.SILENT:  # retried, as TCP repeats its SYN
             again = partial(self._on_dial_arrives, connection, hello)
             self._scheduler.after(self._timing.redial_ms / 1000.0, again)

@@ -9,6 +9,7 @@ from typing import NoReturn, Protocol, TypeVar
 from pysyncobj import syncobj
 
 from kvraft.consensus import messages as wire
+from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedSnapshot
 from kvraft.consensus.membership import Identity
@@ -17,7 +18,7 @@ from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import damage_in, obstacles
+from kvraft.damaged_directory import damage_in, obstacles, other_members
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
@@ -181,6 +182,7 @@ ENTRY_BYTES = 300
 _COUNTING = (AppendAck, HeartbeatAck, PreVoteAnswer, VoteAnswer)
 """Messages that decide who leads, what is committed, and what may be read."""
 _READ_ASK = wire.encode(ReadAsk(0, 0))[0]
+LEAVE_S = 0.05
 _ID_BITS = 1 << 52
 """IDs come from one random double, which has 53 bits."""
 
@@ -259,6 +261,8 @@ class Process:
         self.disk_failed = False
         self.events: list[str] = []
         """Readable log lines."""
+        self.book: dict[str, str] = {}
+        """Where it dials each peer, if its node has addresses."""
         chance = node.chance
         new_disk_id = chance.below(_ID_BITS) | 1
         self.directory = DataDirectory.open(
@@ -266,7 +270,7 @@ class Process:
         )
         refuse_stopped(self.directory)
         check_name(self.directory, node.cluster_name)
-        if settings.switches.compare_names:
+        if settings.switches.compare_names and not node.addresses.join:
             check_members(node.disk, self.directory, node.peers)
         if node.rejoin:
             prepare_rejoin(node.disk, self.directory)
@@ -344,6 +348,7 @@ class Process:
             standing=self.directory.facts.standing,
             committed=None if mark is None else Committed(*mark),
             term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
+            addresses=node.addresses,
         )
         return RaftEngine(
             node.name,
@@ -447,6 +452,23 @@ class Process:
 
     def flush(self) -> None:
         """Do nothing: messages are sent at once."""
+
+    def dial_at(self, peer: str, address: str) -> None:
+        """Keep a connection to a peer, at this address from the next dial on."""
+        is_new = peer not in self.book
+        self.book[peer] = address
+        if is_new:
+            self._after(0.0, lambda: self._network.connect(self._node.name, peer))
+
+    def forget(self, peer: str) -> None:
+        """Dial a peer no more, and close both connections in a later tick."""
+        self.book.pop(peer, None)
+        self._after(0.0, lambda: self._network.close(self._node.name, peer))
+
+    def leave(self) -> None:
+        """End soon, as a removed node does."""
+        self._node.shared.count("removed_nodes_told")
+        self._after(LEAVE_S, self._node.crash)
 
     def dial_now(self, peer: str) -> None:
         """Connect without a pause."""
@@ -585,6 +607,8 @@ class SimulatedNode:
         self.paused = False
         self.peers: Collection[str] = shared.members
         """The names in its --peers."""
+        self.addresses = Addresses()
+        """Those in its settings; without an own one, names lead to nodes by themselves."""
         self.cluster_name = ""
         """The name of its cluster in its settings."""
         self.rejoin = False
@@ -620,7 +644,15 @@ class SimulatedNode:
 
     def dials(self, target: str) -> bool:
         """Whether its process keeps a connection to that node."""
+        if self.addresses.own:
+            return self.process is not None and target in self.process.book
         return target in self.peers
+
+    def address_of(self, target: str) -> str:
+        """Return where its process dials a peer, or with its own name, where it listens."""
+        if target == self.name or self.process is None:
+            return self.addresses.own
+        return self.process.book.get(target, "")
 
     def resolve(self, target: str) -> str:
         """Return which node a new connection reaches: here each name belongs to one."""
@@ -763,9 +795,10 @@ class SimulatedNode:
             if damage is None or not self.rejoin:
                 raise
             self.disk.kill()
-            others = [name for name in self.peers if name != self.name]
+            heard = self._roll_call()
+            others = other_members(self.name, self.peers, heard)
             with closing(DamagedDirectory(self.disk, DATA)) as directory:
-                if why := next(obstacles(directory, others, self._roll_call()), None):
+                if why := next(obstacles(directory, others, heard), None):
                     raise StorageError(f"{damage}; {why}") from error
                 self.note(f"sets its data aside: {damage}")
                 self.shared.count("disks_set_aside")

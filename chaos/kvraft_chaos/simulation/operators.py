@@ -108,6 +108,11 @@ class Machine:
             self.addresses.get(peer) == target for peer in self.node.peers if peer != self.node.name
         )
 
+    def address_of(self, target: str) -> str:
+        """See `NodeHost`; here machines are found by `addresses`."""
+        del target
+        return ""
+
     def resolve(self, target: str) -> str:
         """See `NodeHost`."""
         member = self._member_at(target)
@@ -135,6 +140,11 @@ class Machine:
         self._inbound.clear()
         self._outbound.clear()
         self.network.start(self.name)
+
+    def connect(self, source: str, target: str) -> None:
+        """See `NodeNetwork`."""
+        del source
+        self.network.connect(self.name, self.addresses[target])
 
     def node_up(self, name: str) -> None:
         """See `NodeNetwork`."""
@@ -199,6 +209,10 @@ class Machine:
             self._hang_up_inbound(member)
         self._outbound[member] = ack.boot_id
         self._consensus.on_outbound_up(member, ack)
+
+    def on_introduced(self, hello: Hello) -> None:
+        """See `LinkListener`."""
+        self._consensus.on_introduced(hello)
 
     def on_outbound_down(self, peer: str) -> None:
         """See `LinkListener`."""

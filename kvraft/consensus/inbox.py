@@ -1,0 +1,236 @@
+"""Messages from peers: decodes them, compares terms, and passes each on to its handler."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvraft.consensus import messages as m
+from kvraft.consensus.contacts import Contacts
+from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact
+from kvraft.consensus.links import Links
+from kvraft.consensus.membership import Membership
+from kvraft.consensus.port import ProtocolError
+from kvraft.consensus.reads import Reads
+from kvraft.consensus.renewal import Renewal
+from kvraft.consensus.replication import AppendReceiver, Replication
+from kvraft.consensus.shared import Shared
+from kvraft.consensus.snapshots import SnapshotReceiver, SnapshotSender
+
+TERM_JUMP_MAX: Final = 1 << 20
+"""Largest accepted jump to a higher term. No election causes a larger one, and adopting it could
+use up the terms that are left."""
+
+_QUIET: Final = frozenset(
+    {
+        m.Append,
+        m.AppendAck,
+        m.Heartbeat,
+        m.HeartbeatAck,
+        m.PreVoteRequest,
+        m.HigherTerm,
+        m.Ping,
+        m.Pong,
+    }
+)
+"""Messages whose handlers ask for a turn themselves if one is needed, which is rare."""
+
+
+class Inbox:
+    """The way of every message into the engine."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        links: Links,
+        membership: Membership,
+        *,
+        elections: Elections,
+        leader_contact: LeaderContact,
+        follower_contact: FollowerContact,
+        append_receiver: AppendReceiver,
+        replication: Replication,
+        receiver: SnapshotReceiver,
+        sender: SnapshotSender,
+        reads: Reads,
+        renewal: Renewal,
+        contacts: Contacts,
+        follows: Callable[[str], None],
+    ) -> None:
+        self._shared = shared
+        self._links = links
+        self._membership = membership
+        self._elections = elections
+        self._leader_contact = leader_contact
+        self._follower_contact = follower_contact
+        self._append_receiver = append_receiver
+        self._replication = replication
+        self._receiver = receiver
+        self._sender = sender
+        self._reads = reads
+        self._follows = follows
+        self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
+            m.Append: self._append,
+            m.Heartbeat: self._heartbeat,
+            m.SnapshotChunk: self._chunk,
+            **dict.fromkeys((m.AppendAck, m.Progress), self._append_answer),
+            m.HeartbeatAck: self._heartbeat_ack,
+            m.SnapshotAck: self._snapshot_ack,
+            m.VoteRequest: self._vote_request,
+            m.VoteAnswer: elections.on_vote_answer,
+            m.PreVoteRequest: self._prevote_request,
+            m.PreVoteAnswer: self._prevote_answer,
+            m.HigherTerm: self._higher_term,
+            m.TimeoutNow: self._timeout_now,
+            m.ReadAsk: self._read_ask,
+            m.ReadAnswer: reads.on_answer,
+            m.Join: self._join,
+            m.ApplicationMessage: self._application,
+            m.Ping: links.on_ping,
+            m.Pong: links.on_pong,
+            m.NextDisk: renewal.on_next_disk,
+            m.Moved: contacts.on_moved,
+        }
+
+    def on_message(self, peer: str, data: bytes) -> None:
+        """Handle one message; ProtocolError if it is malformed or no correct node would send it."""
+        if not self._links.may_read(peer, data):
+            return
+        message = m.decode(data)
+        term = self._shared.term
+        if message.term > term + TERM_JUMP_MAX and term > 0:
+            raise ProtocolError(f"{peer} speaks in term {message.term}, this node is in {term}")
+        kind = type(message)
+        self._routes[kind](peer, message)
+        if kind not in _QUIET:
+            self._shared.doors.wake()
+
+    # -- from a leader
+    def _from_leader(self, peer: str, message: m.Message) -> bool:
+        """Follow the sender as the leader of its term; False if the message must be ignored."""
+        shared, elections = self._shared, self._elections
+        term = shared.term
+        if message.term < term:
+            elections.notify_higher_term(peer)
+            return False
+        if self._membership.may_lead_no_more:
+            return False  # and its log must not change any more
+        if not self._membership.may_lead(peer):
+            shared.counters["frames_of_other_disks"] += 1
+            return False
+        if shared.leads and message.term == term:
+            shared.fatal(f"{peer} and {shared.name} both lead term {term}")
+        if message.term > term or shared.syncobj.is_candidate:
+            elections.reason = f"{peer} leads term {message.term}"
+            self._append_receiver.follow(peer, message.term)
+            elections.changed_role()
+        if elections.hear(peer, shared.doors.now()):
+            self._follows(peer)
+            shared.doors.wake()
+        return True
+
+    def _append(self, peer: str, message: m.Append) -> None:
+        if self._from_leader(peer, message):
+            self._append_receiver.on_append(peer, message)
+
+    def _heartbeat(self, peer: str, message: m.Heartbeat) -> None:
+        if self._from_leader(peer, message):
+            self._follower_contact.on_heartbeat(peer, message)
+            self._append_receiver.note_commit(peer, message.term, message.commit)
+
+    def _chunk(self, peer: str, message: m.SnapshotChunk) -> None:
+        if self._from_leader(peer, message):
+            self._receiver.on_chunk(peer, message)
+
+    def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
+        """Campaign, as the leader asks.
+
+        A request that was delayed is ignored: if the leader does not hear this node any more, it
+        has given the transfer up.
+        """
+        if not self._follower_contact.is_heard(self._shared.doors.now()):
+            return
+        if message.term == self._shared.term and peer == self._elections.leader:
+            self._elections.campaign_for_transfer()
+
+    # -- to a leader
+    def _answers(self, peer: str, message: m.Message, request_term: int) -> bool:
+        """Return whether a message answers a request of this term.
+
+        An older ack proves nothing: entries may have been replaced since.
+        """
+        shared = self._shared
+        if message.term > shared.term:
+            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
+            return False
+        if not shared.leads or (shared.switches.term_on_acks and request_term != shared.term):
+            shared.counters["stale_acks"] += 1
+            return False
+        return peer in self._replication.followers
+
+    def _append_answer(self, peer: str, message: m.AppendAck | m.Progress) -> None:
+        if self._answers(peer, message, message.request_term):
+            if isinstance(message, m.Progress) and message.success:
+                self._sender.done(peer, message.index, counts=False)
+            self._replication.on_answer(peer, message)
+
+    def _heartbeat_ack(self, peer: str, message: m.HeartbeatAck) -> None:
+        if self._answers(peer, message, message.term):
+            counts = self._leader_contact.on_ack(peer, message)
+            if counts and self._reads.waiting:
+                self._reads.finish()
+
+    def _snapshot_ack(self, peer: str, message: m.SnapshotAck) -> None:
+        if self._answers(peer, message, message.request_term):
+            self._sender.on_ack(peer, message)
+
+    def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
+        """Answer a follower's read request, unless this leader's disk hangs.
+
+        The heartbeats that each read causes would keep a silenced leader in power.
+        """
+        leads = self._shared.leads and not self._replication.muted
+        if leads and message.term == self._shared.term:
+            self._reads.on_ask(peer, message)
+
+    def _join(self, peer: str, message: m.Join) -> None:
+        """Pass on a request to register a new disk, and forget what the old one acknowledged."""
+        hello, shared = self._links[peer].hello, self._shared
+        if not shared.leads or hello is None or not hello.is_disk(message.disk_id):
+            return
+        if peer not in shared.peers:
+            return  # it is being removed
+        if shared.journal.members.disks.get(peer) == message.disk_id:
+            return  # it is registered already, and will learn that from the log
+        if not self._membership.members.disks:
+            return  # there is no cluster to join yet
+        shared.counters["joins_asked"] += 1
+        self._leader_contact.forget(peer)
+        self._replication.forget_match(peer)
+        shared.application.on_join_request(peer, message.disk_id, message.command_version)
+
+    # -- elections
+    @property
+    def leader_alive(self) -> bool:
+        """Whether a leader was heard a moment ago or, on a leader, a majority."""
+        if self._shared.leads:
+            now, limit = self._shared.doors.now(), self._shared.timing.election_min_ms
+            return self._leader_contact.has_quorum(now, limit)
+        return self._elections.leader_alive
+
+    def _vote_request(self, peer: str, message: m.VoteRequest) -> None:
+        self._elections.on_vote_request(peer, message, leader_alive=self.leader_alive)
+
+    def _prevote_request(self, peer: str, message: m.PreVoteRequest) -> None:
+        self._elections.on_prevote_request(peer, message, leader_alive=self.leader_alive)
+
+    def _prevote_answer(self, peer: str, message: m.PreVoteAnswer) -> None:
+        if message.term > self._shared.term:
+            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
+        else:
+            self._elections.on_prevote_answer(peer, message)
+
+    def _higher_term(self, peer: str, message: m.HigherTerm) -> None:
+        self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
+
+    # -- the application
+    def _application(self, peer: str, message: m.ApplicationMessage) -> None:
+        self._shared.application.on_peer_message(peer, message.payload)

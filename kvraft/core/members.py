@@ -1,0 +1,57 @@
+"""The list of members after an operator's request, or why it is refused."""
+
+from collections.abc import Iterable, Mapping
+
+from kvraft.core.commands import Configure, Peer, Reason
+from kvraft.core.limits import MEMBERS_MAX
+from kvraft.core.results import Refused
+from kvraft.core.validation import invalid, shown
+
+
+def successor(present: Configure, peers: Iterable[Peer]) -> Configure:
+    """Return the configuration that replaces this one."""
+    return Configure(present.generation + 1, tuple(sorted(peers, key=lambda peer: peer.name)))
+
+
+def voters(configuration: Configure) -> set[str]:
+    """Return the names of the voters."""
+    return {peer.name for peer in configuration.peers if not peer.is_learner}
+
+
+def with_learners(present: Configure, addresses: Mapping[str, str]) -> Configure | Refused:
+    """Return the configuration with these learners; `present` if all are members already."""
+    peers = {peer.name: peer for peer in present.peers}
+    for name, address in sorted(addresses.items()):
+        known = peers.get(name)
+        if known is not None and known.address != address:
+            where = f", at {known.address}" if known.address else ""
+            return invalid(
+                f"{name} is a member already{where}: take another name, or remove that one first"
+            )
+        owner = next((peer.name for peer in peers.values() if peer.address == address), name)
+        if known is None and owner != name:
+            return invalid(f"{address} is the address of {owner}, and cannot be that of {name} too")
+        peers.setdefault(name, Peer(name, address, is_learner=True))
+    if len(peers) > MEMBERS_MAX:
+        return invalid(
+            f"that would be {len(peers)} members; a cluster has at most {MEMBERS_MAX - 1}, and one "
+            "more while a member is replaced"
+        )
+    return present if len(peers) == len(present.peers) else successor(present, peers.values())
+
+
+def without(present: Configure, name: str, *, allow_single: bool) -> Configure | Refused:
+    """Return the configuration without this member."""
+    names = [peer.name for peer in present.peers]
+    if name not in names:
+        text = f"name: a member ({', '.join(names)}), got {shown(name.encode())}"
+        return Refused(Reason.MEMBER_UNKNOWN, text)
+    left = voters(present) - {name}
+    if not left:
+        return invalid(f"{name} is the only voter, and cannot be removed")
+    if len(left) == 1 and left != voters(present) and not allow_single:
+        return invalid(
+            f"without {name}, only {left.pop()} would vote, and the store would be down or lost "
+            "with that node: add members first, or ask for a store of one node (--single)"
+        )
+    return successor(present, (peer for peer in present.peers if peer.name != name))

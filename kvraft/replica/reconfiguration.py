@@ -1,0 +1,218 @@
+"""What a leader does to change the members: one voter at a time, and learners first (thesis 4).
+
+Operators add learners and remove members. The leader promotes learners and records addresses by
+itself. A configuration counts as soon as it is in a log, so all is checked before it is proposed.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from typing import Final
+
+from kvraft.consensus.port import Consensus, ConsensusStatus
+from kvraft.core.commands import EMPTY_SLOT, Configure, Outcome, Reason, version_of
+from kvraft.core.machine import StateMachine
+from kvraft.core.members import successor, voters
+from kvraft.replica.leadership import Handover, Membership
+from kvraft.replica.outcomes import Answer, Denied, Done
+
+LOOK_S: Final = 0.1
+"""Pause between two looks at the members."""
+NEAR_LOOKS: Final = 3
+"""A member is up to date if it holds what was committed so many looks ago."""
+CONTACT_MS: Final = 300
+"""And if it has answered a heartbeat that was sent within this time."""
+STEADY_S: Final = 1.0
+"""A learner is promoted once it has been up to date for this long."""
+RETRY_MS: Final = 50
+
+
+class Reconfiguration:
+    """Proposes configurations, while this node may propose."""
+
+    def __init__(
+        self,
+        consensus: Consensus,
+        *,
+        submit: Callable[[Configure, Done], None],
+        membership: Membership,
+        handover: Handover,
+        too_small: Callable[[str], str | None],
+        event: Callable[[str], None],
+    ) -> None:
+        """`too_small` returns why a member's memory cannot hold the state, or None."""
+        self._consensus = consensus
+        self._submit = submit
+        self._membership = membership
+        self._handover = handover
+        self._too_small = too_small
+        self._event = event
+        self._leading = False
+        self._commits: deque[int] = deque(maxlen=NEAR_LOOKS)  # the commit index at each look
+        self._steady_at: dict[str, float] = {}
+        self.waits: Mapping[str, str] = {}
+        """Why each learner is no voter yet."""
+        self.look_at = 0.0
+        """When to call `step`."""
+
+    def start(self) -> None:
+        """Note that an entry of this leader's own term is applied.
+
+        Before that, a change of an earlier leader could still turn up beside this one's.
+        """
+        self._leading = True
+        self._commits.extend([self._consensus.status().commit_index] * NEAR_LOOKS)
+
+    def stop(self) -> None:
+        """Note that this node does not lead any more."""
+        self._leading, self._steady_at, self.waits = False, {}, {}
+
+    # -- for operators
+    def request(
+        self, machine: StateMachine, wanted: Configure, deadline: float, done: Done
+    ) -> None:
+        """Propose what an operator wants, or refuse it."""
+        status = self._consensus.status()
+        denied = self._busy(machine, wanted) or self._unsafe(machine, wanted, status)
+        if denied is not None:
+            done(denied)
+        elif status.name in voters(wanted):
+            self._propose(machine, wanted, done)
+        else:
+            self._hand_over(status, wanted, deadline, done)
+
+    def _busy(self, machine: StateMachine, wanted: Configure) -> Denied | None:
+        is_next = wanted.generation == machine.configuration.generation + 1
+        if is_next and self._may_change():
+            return None
+        text = "another change of the members is under way"
+        return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS)
+
+    def _may_change(self) -> bool:
+        """Return whether every earlier change is committed, also that of a member's disk."""
+        membership = self._membership
+        return self._leading and not (membership.is_configuring or membership.is_joining)
+
+    def _unsafe(
+        self, machine: StateMachine, wanted: Configure, status: ConsensusStatus
+    ) -> Denied | None:
+        before, after = voters(machine.configuration), voters(wanted)
+        if len(before ^ after) > 1:
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "voters change one at a time")
+        if not status.peers and not self._consensus.addresses()[status.name]:
+            text = (
+                f"no other node can reach {status.name}: start it with --peer-listen and an "
+                "address of its machine first"
+            )
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
+        lacking = None if before == after else self._lacking(after, status)
+        if lacking is not None:
+            return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)
+        return None
+
+    def _lacking(self, names: set[str], status: ConsensusStatus) -> str | None:
+        """Return why these voters could not go on by themselves now, or None."""
+        behind = sorted(names - self._up_to_date(status))
+        if 2 * len(behind) < len(names):
+            return None
+        return (
+            f"{', '.join(sorted(names))} would have no majority: {', '.join(behind)} does not "
+            "answer, or lacks the newest data"
+        )
+
+    def _up_to_date(self, status: ConsensusStatus) -> set[str]:
+        return {status.name} | {
+            peer.name
+            for peer in status.peers
+            if peer.connected
+            and peer.match_index >= self._commits[0]
+            and peer.contact_age_ms is not None
+            and peer.contact_age_ms <= CONTACT_MS
+        }
+
+    def _hand_over(
+        self, status: ConsensusStatus, wanted: Configure, deadline: float, done: Done
+    ) -> None:
+        """Let another voter lead, which is then asked again: no leader removes itself."""
+
+        def handed(denied: Denied | None) -> None:
+            text = f"{status.name} has to hand leadership over first"
+            text += "" if denied is None else f": {denied.message}"
+            done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS))
+
+        able = voters(wanted) & self._up_to_date(status)
+        roomy = self._handover.successor()
+        self._handover.start(roomy if roomy in able else min(able), deadline, handed)
+
+    # -- by itself
+    def step(self, machine: StateMachine, now: float) -> None:
+        """Promote a learner that is ready, or record addresses that have changed."""
+        self.look_at = now + LOOK_S
+        present, status = machine.configuration, self._consensus.status()
+        self._commits.append(status.commit_index)
+        self.waits = self._waiting(machine, status, now) if status.learners else {}
+        if not self._may_change() or machine.version < version_of(present):
+            return
+        ready = next((name for name, why in self.waits.items() if not why), None)
+        peers = [replace(p, is_learner=False) if p.name == ready else p for p in present.peers]
+        wanted = self._with_addresses(successor(present, peers))
+        if wanted.peers != present.peers:
+            self._propose(machine, wanted, lambda _: None)
+
+    def _waiting(
+        self, machine: StateMachine, status: ConsensusStatus, now: float
+    ) -> dict[str, str]:
+        """Return why each learner is not promoted; an empty text: it is ready."""
+        names = voters(machine.configuration)
+        learners = sorted(machine.members.keys() - names)
+        current = self._up_to_date(status).intersection(learners)
+        self._steady_at = {name: self._steady_at.get(name, now + STEADY_S) for name in current}
+        waits = {name: self._obstacle(machine, name, status, now) for name in learners}
+        ready = [name for name in learners if not waits[name]]
+        if len(names) == len(ready) == 1:
+            waits[ready[0]] = "a second learner that has caught up: two voters would both be needed"
+        return waits
+
+    def _obstacle(
+        self, machine: StateMachine, name: str, status: ConsensusStatus, now: float
+    ) -> str:
+        if not any(peer.name == name and peer.connected for peer in status.peers):
+            address = self._consensus.addresses().get(name)
+            return f"a connection: start it with --join, so that it answers at {address}"
+        if shortage := self._too_small(name):
+            return f"more memory: {shortage}"
+        if machine.members[name].disk_id == EMPTY_SLOT or now < self._steady_at.get(name, now + 1):
+            return "the newest data"
+        lacking = self._lacking({name, *voters(machine.configuration)}, status)
+        return "" if lacking is None else f"other members: {lacking}"
+
+    def problems(self) -> Iterable[str]:
+        """Return a line for each learner."""
+        return [
+            f"{name} is a learner, and waits for {why}" for name, why in self.waits.items() if why
+        ]
+
+    # -- proposing
+    def _with_addresses(self, wanted: Configure) -> Configure:
+        known = self._consensus.addresses()
+        peers = [replace(peer, address=known.get(peer.name, peer.address)) for peer in wanted.peers]
+        return replace(wanted, peers=tuple(peers))
+
+    def _propose(self, machine: StateMachine, wanted: Configure, done: Done) -> None:
+        wanted, before = self._with_addresses(wanted), machine.configuration
+
+        def answered(outcome: Answer | Denied) -> None:
+            self._membership.is_configuring = False
+            if isinstance(outcome, Answer) and before.generation:
+                self._event(f"the members are now: {_described(wanted)}")
+            done(outcome)
+
+        self._membership.is_configuring = True
+        self._submit(wanted, answered)
+
+
+def _described(configuration: Configure) -> str:
+    return ", ".join(
+        f"{peer.name}={peer.address}{' (learner)' if peer.is_learner else ''}"
+        for peer in configuration.peers
+    )

@@ -1,0 +1,73 @@
+"""Calls that add and remove members; they work at any node."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from kvraft.consensus.connection import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
+from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name
+from kvraft.core.commands import Configure, Reason
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import MemberResult, Refused
+from kvraft.core.validation import shown
+from kvraft.replica.outcomes import Denied
+from kvraft.service.calls import Calls, Context, expect_result
+from kvraft.service.errors import invalid, refused_error
+
+PATIENCE_S: Final = 2.0
+"""Time for which a change is tried again while the leader cannot take it."""
+PAUSE_S: Final = 0.05
+PASSING: Final = frozenset(
+    {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
+)
+"""Refusals that may be over in a moment: another change, a hand-over, a member that lags."""
+
+
+def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> dict[str, str]:
+    """Return the addresses of new members as they are recorded; CallError if one cannot be.
+
+    `endpoints`: the members' addresses for clients.
+    """
+    if not given:
+        raise invalid("peer_addresses: at least one name with its address")
+    found = {}
+    for name, text in given.items():
+        if not is_node_name(name) or name != name.strip() or {",", "="} & set(name):
+            raise invalid(f"name: {NODE_NAME_RULE} without `,` and `=`, got {shown(name.encode())}")
+        try:
+            address = read_address(text)
+        except ValueError as error:
+            raise invalid(f"the address of {name}: {error}") from None
+        found[name] = written = str(address)
+        is_text = written.isprintable() and len(written.encode()) <= MAX_ADDRESS_BYTES
+        if address.host in EVERY_ADDRESS or not is_text:
+            raise invalid(f"the address of {name}: no node can be reached at {written!r}")
+        for other, endpoint in endpoints.items():
+            if endpoint == written:
+                raise invalid(f"{written} is where clients reach {other}, and no port for peers")
+    return found
+
+
+async def reconfigure(
+    calls: Calls, change: Callable[[Configure], Configure | Refused], context: Context
+) -> None:
+    """Replace the present members by what `change` makes of them; CallError if that fails."""
+
+    def present(machine: StateMachine) -> Configure:
+        return machine.configuration
+
+    deadline = calls.deadline(context)
+    last_at = min(calls.node.now() + PATIENCE_S, deadline - 2 * PAUSE_S)
+    while True:
+        before = await calls.read(present, context)
+        wanted = change(before)
+        if isinstance(wanted, Refused):
+            raise refused_error(wanted)
+        if wanted == before:
+            return
+        answer = await calls.begin(wanted, deadline)
+        may_pass = isinstance(answer, Denied) and answer.reason in PASSING
+        if not may_pass or calls.node.now() >= last_at:
+            expect_result(answer, MemberResult)
+            return
+        await asyncio.sleep(PAUSE_S)
