@@ -23,7 +23,7 @@ from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError
 from kvraft.storage.set_aside import is_set_aside
-from kvraft.storage.standing import read_standing
+from kvraft.storage.standing import Standing, read_standing
 
 logger = logging.getLogger("kvraft")
 
@@ -44,12 +44,12 @@ def damage_in(error: Exception) -> str | None:
     return None
 
 
-def recorded_members(config: ServerConfig) -> Mapping[str, str]:
-    """Return the members and addresses that a directory has noted; none if it cannot be read."""
+def standing_of(config: ServerConfig) -> Standing:
+    """Return what a directory has noted of its cluster; nothing if that cannot be read."""
     try:
-        return read_standing(OsDisk(), str(config.data_dir)).addresses
+        return read_standing(OsDisk(), str(config.data_dir))
     except StorageError:
-        return {}
+        return Standing()
 
 
 def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
@@ -95,8 +95,9 @@ class _RollCall:
 
     def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
         self._transport = transport
-        self._book = AddressBook(config.name, config.addresses)
-        self._book.recorded = recorded_members(config)
+        standing = standing_of(config)
+        self._book = AddressBook(config.name, config.addresses, standing.given)
+        self._book.recorded = standing.addresses
         self._known = self._book.recorded or config.peers
         self._hello = Hello(
             cluster_id=0,

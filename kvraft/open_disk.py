@@ -249,7 +249,7 @@ def check_members(
 ) -> None:
     """Refuse other names in --peers than the cluster began with, as majorities would differ.
 
-    Once the log has the members, it wins; only a store of one node must still be asked for.
+    Once the log has the members, it wins; but `--peers` makes no store of one node grow.
     `has_port`: whether the node listens for peers.
     """
     facts = directory.facts
@@ -258,7 +258,8 @@ def check_members(
         found = _members_on_disk(open_contents(disk, directory))
         facts.save(dataclasses.replace(facts.standing, members=found))
     recorded, rejoins = facts.standing.addresses, directory.identity.rejoining
-    if has_port and (len(recorded) > 1 or (rejoins and (recorded or len(peers) > 1))):
+    has_had_peers = recorded and max(len(recorded), len(facts.standing.members)) > 1
+    if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
         return  # who rejoins may have got as far as any earlier list
     members = recorded or facts.standing.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)

@@ -30,7 +30,7 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import damage_in, give_up, recorded_members
+from kvraft.damaged_directory import damage_in, give_up, standing_of
 from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
@@ -247,7 +247,8 @@ class Server:
         yield from self._renewal.problems()
         yield from self._served.problems()
         replica, unreached = self._replica, self._transport.failures()
-        if not replica.machine.cluster_id or replica.cut_off_ms() < CUT_OFF_MS:
+        is_cut_off = replica.cut_off_ms() >= CUT_OFF_MS and not replica.quorum_reachable()
+        if not replica.machine.cluster_id or not is_cut_off:
             yield from unreached
         else:
             why = "; ".join(unreached) or "it follows no leader"
@@ -522,7 +523,7 @@ def _serve(
 
 def _is_alone(config: ServerConfig) -> bool:
     """Return whether this node is the whole cluster, as far as its directory tells."""
-    has_grown = config.peer_listen is not None and len(recorded_members(config)) > 1
+    has_grown = config.peer_listen is not None and len(standing_of(config).addresses) > 1
     return config.is_single and not has_grown
 
 

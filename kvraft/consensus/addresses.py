@@ -21,7 +21,9 @@ class Addresses:
 class AddressBook:
     """The address to dial for each peer: one is kept until it fails, then the next is tried."""
 
-    def __init__(self, name: str, settings: Addresses) -> None:
+    def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
+        """`before`: the addresses in `--peers` when this node last ran at its recorded one."""
+        self._before = before
         self._name = name
         self._settings = settings
         self.recorded: Mapping[str, str] = {}
@@ -72,12 +74,13 @@ class AddressBook:
         return [*dict.fromkeys(filter(None, (self._heard.get(peer), given, recorded)))]
 
     def _is_elsewhere(self) -> bool:
-        """Return whether the settings put this node and most members at other addresses.
+        """Return whether the settings put this node and most members at new addresses.
 
         Then all have moved, and nobody is at the old ones; or these are copies of a cluster, which
         must not dial it.
         """
         given = {**self._settings.peers, self._name: self._settings.own}
         both = given.keys() & self.recorded.keys()
-        moved = {name for name in both if given[name] != self.recorded[name]}
+        known = (self.recorded, self._before)
+        moved = {name for name in both if all(given[name] != it.get(name) for it in known)}
         return self._name in moved and len(moved) > max(len(both) // 2, 1)

@@ -34,7 +34,7 @@ class Contacts:
         self._configurations = membership.configurations
         self._handshake = handshake
         self._settings = membership.identity.addresses
-        self._book = AddressBook(shared.name, self._settings)
+        self._book = AddressBook(shared.name, self._settings, membership.identity.standing.given)
         self._dialled: dict[str, str] = {}
         """Every contact, with the address of its next dial; empty: none is known."""
         self._unlisted: set[str] = set()  # contacts that were no members at the last look

@@ -4,7 +4,7 @@ from typing import Final
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
-from kvraft.consensus.port import Hello, HelloRefused
+from kvraft.consensus.port import ANY_MEMBER, Hello, HelloRefused
 from kvraft.consensus.shared import Shared
 
 TWO_PROCESSES: Final = "two processes run as "
@@ -164,10 +164,13 @@ class Handshake:
             if lists_us and hello.cluster_id:
                 membership.saw_stranger(hello)
         elif hello.members_index > shared.syncobj.applied:
-            if lists_us and shared.switches.hear_newcomers:
+            if lists_us:
                 return None
         elif was_member and not membership.committed_history.differs(hello):
             return REMOVED.format(name)  # by an entry that is applied here, and not there
+        if not shared.configuration.voters:
+            shared.doors.dial_now(ANY_MEMBER)
+            return f"{shared.name} knows no members yet: it asks {ANY_MEMBER} for them"
         known = ", ".join(sorted(shared.configuration.members | {shared.name}))
         return f"{name} is no member of this cluster, which is {known}"
 

@@ -382,7 +382,7 @@ class Membership:
         if hello is None or peer in shared.configuration.voters or peer in self._disks:
             return False
         if hello.members_index > self.members.index and self._is_of_cluster(peer):
-            return shared.switches.hear_newcomers
+            return shared.switches.vote_for_newcomers
         self._ask_again(peer)
         return False
 
@@ -475,9 +475,13 @@ class Membership:
         """Take over the members of the state at `index`."""
         self.configurations.set_applied(members, index, is_recorded=is_recorded)
         addresses, standing = {each.name: each.address for each in members}, self.identity.standing
+        settings = self.identity.addresses
+        is_at_home = addresses.get(self._shared.name) == settings.own
+        given = settings.peers if is_at_home else standing.given
+        noted = replace(standing, addresses=addresses, given=given)
         # After a restart, old entries are applied again.
-        if is_recorded and addresses != standing.addresses and index >= self.members.index:
-            self._save_standing(replace(standing, addresses=addresses))
+        if is_recorded and noted != standing and index >= self.members.index:
+            self._save_standing(noted)
         self._update_rights()
 
     def removed(self) -> None:
@@ -626,7 +630,13 @@ class Membership:
             self._lost_disk = False
             self._update_rights()
             self._persist(self.members.cluster_id, rejoining=False)
-            self._shared.doors.event(f"rejoined: {self._shared.name} is a full member again")
+            name = self._shared.name
+            if name in self._shared.configuration.learners:
+                self._shared.doors.event(
+                    f"joined: {name} is a learner until the leader promotes it"
+                )
+            else:
+                self._shared.doors.event(f"rejoined: {name} is a full member again")
 
     def _ask_to_join(self, leader: str | None) -> None:
         if leader is not None and leader != self._shared.name:

@@ -206,7 +206,7 @@ class Switches:
     """Who has lost entries is refused as a process. Off: as a disk, which its original has too."""
     members_on_append: bool = True
     """A configuration counts from when it is in the log. Off: from when it is applied."""
-    hear_newcomers: bool = True
-    """A node with a newer table is heard, and can get a vote. Off: only known members."""
+    vote_for_newcomers: bool = True
+    """Who has become a voter by entries that are missing here gets a vote. Off: it gets none."""
     lone_vote_durable: bool = True
     """The only voter leads once its vote is on disk. Off: at once."""

@@ -11,9 +11,10 @@ from pathlib import Path
 from kvraft_chaos.nemesis.plan import PlanError, read_plan
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.request import known
-from kvraft_chaos.simulation import failure_file, report
+from kvraft_chaos.simulation import damage, failure_file, members, report
 from kvraft_chaos.simulation.campaign import Run
-from kvraft_chaos.simulation.damage import COUNTED, DAMAGE
+from kvraft_chaos.simulation.damage import DAMAGE
+from kvraft_chaos.simulation.members import MEMBERS
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.operators import OPERATORS
 from kvraft_chaos.simulation.report import shown
@@ -79,7 +80,8 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     settings = (options.workload, options.upgrade_from, options.liveness, options.keep)
     if options.plan and (options.mutants or options.replay or any(settings)):
         parser.error("--plan goes with --seeds, --mutant and --jobs: it says all else")
-    if options.workload in (OPERATORS, DAMAGE) and (options.liveness or options.upgrade_from):
+    has_own_faults = options.workload in (OPERATORS, DAMAGE, MEMBERS)
+    if has_own_faults and (options.liveness or options.upgrade_from):
         parser.error(f"--workload {options.workload} has faults of its own")
     if options.liveness and (options.mutants or options.replay or options.upgrade_from):
         parser.error("--liveness goes with --seeds, --nodes, --workload and --mutant")
@@ -90,10 +92,10 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the random clients or faults."""
     parser.add_argument(
         "--workload",
-        choices=(*WORKLOADS, OPERATORS, DAMAGE),
+        choices=(*WORKLOADS, OPERATORS, DAMAGE, MEMBERS),
         metavar="NAME",
         help=f"clients of one: {', '.join(WORKLOADS)}; or {OPERATORS}, who make mistakes; "
-        f"or {DAMAGE} to the files of running nodes",
+        f"or {DAMAGE} to the files of running nodes; or {MEMBERS} that come and go",
     )
     parser.add_argument(
         "--upgrade-from",
@@ -186,8 +188,8 @@ def _campaign(options: argparse.Namespace) -> int:
     finding = "" if by_seeds_alone else _schedule_finding(options.mutant)
     if options.workload:
         figures = {"workload": options.workload} | figures
-    if options.workload == DAMAGE:
-        figures |= {name: sum(run.counts.get(name, 0) for run in done) for name in COUNTED}
+    counted = {DAMAGE: damage.COUNTED, MEMBERS: members.COUNTED}.get(options.workload, ())
+    figures |= {name: sum(run.counts.get(name, 0) for run in done) for name in counted}
     if options.plan:
         figures["not_simulated"] = sorted({each for run in done for each in run.skipped})
     if options.mutant:

@@ -115,7 +115,7 @@ class ClientNetwork:
         self._scheduler = scheduler
         self._chance = chance
         self._random = chance.random
-        self._nodes = nodes
+        self._nodes = dict(nodes)
         self._report = report
         self.links: dict[tuple[str, str], ClientLink] = {}
         self.crash_client: Callable[[str, float], None] = lambda _client, _seconds: None

@@ -1,5 +1,6 @@
 """All clients of a run: their processes, deaths and returns, and the final checks."""
 
+from collections.abc import Sequence
 from functools import partial
 
 from kvraft.core.machine import StateMachine
@@ -32,8 +33,12 @@ class Clients:
     They are made before the first entry of the log, because the model has to apply all.
     """
 
-    def __init__(self, world: World, seed: int, horizon: float) -> None:
+    def __init__(
+        self, world: World, seed: int, horizon: float, names: Sequence[str] = CLIENTS
+    ) -> None:
+        """`names`: those that start. Without any, the store is still compared with its model."""
         self._world = world
+        self._names = names
         self._seed = seed
         self._horizon = horizon
         self._lives = 0
@@ -75,7 +80,7 @@ class Clients:
     def start(self) -> None:
         """Start every client; they stop by themselves at the end of the faults."""
         world = self._world
-        for name in CLIENTS:
+        for name in self._names:
             self._start(name)
         self._look()
         world.front.crash_client = self.crash

@@ -79,6 +79,11 @@ class Observed(Protocol):
         ...
 
     @property
+    def voters(self) -> set[str]:
+        """The voters by its log; empty: all nodes, as they never change."""
+        ...
+
+    @property
     def disk_lost(self) -> bool:
         """Whether its disk is damaged, or was lost and it is not a voter again yet."""
         ...
@@ -113,6 +118,8 @@ class Invariants:
         self.committed: dict[int, tuple[int, bytes]] = {}
         self.committed_in: dict[int, int] = {}
         """By index: the term in which the entry was committed, which can be later than its own."""
+        self._voters: set[str] = set()
+        """Those of the node that has committed the newest entry."""
         self.max_committed = 0
         self.order: list[int] = []
         """Operations in the order in which they were first applied."""
@@ -184,6 +191,7 @@ class Invariants:
                 self.committed[index] = entry
                 self.committed_in[index] = node.term
                 self.max_committed = max(self.max_committed, index)
+                self._voters = node.voters
                 self._retained(index, nodes)
             elif wanted and wanted != entry and index != begins:
                 detail = f"entry {index}: {node.name} commits term {entry[0]}, others {wanted[0]}"
@@ -194,8 +202,9 @@ class Invariants:
         wanted = self.committed.get(index)
         if wanted is None:
             return
-        holders = [each.name for each in nodes.values() if _holds(each, index, wanted)]
-        if 2 * len(holders) <= len(nodes):
+        voters = [each for each in nodes.values() if each.name in self._voters or not self._voters]
+        holders = [each.name for each in voters if _holds(each, index, wanted)]
+        if 2 * len(holders) < len(voters):  # then there is a majority without it
             detail = f"committed entry {index} of term {wanted[0]} is on {holders} alone"
             self.report("quorum-retention", detail)
 

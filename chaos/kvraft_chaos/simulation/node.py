@@ -11,12 +11,14 @@ from pysyncobj import syncobj
 from kvraft.consensus import messages as wire
 from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedSnapshot
+from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedSnapshot, payload_of
 from kvraft.consensus.membership import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
+from kvraft.core.commands import members_in
+from kvraft.core.members import voters
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.damaged_directory import damage_in, obstacles, other_members
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
@@ -447,7 +449,8 @@ class Process:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
         # A node that rejoins with another disk must not take part in decisions yet.
-        if isinstance(said, _COUNTING) and self.engine._membership.outside:  # noqa: SLF001 - as `_inside`
+        is_outside = self.engine._membership.outside  # noqa: SLF001 - as `_inside`
+        if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
 
     def flush(self) -> None:
@@ -901,6 +904,20 @@ class SimulatedNode:
     def applied(self) -> list[int]:
         """The IDs of the operations it applied."""
         return self.process.ledger.history if self.process else []
+
+    @property
+    def voters(self) -> set[str]:
+        """The voters by the newest configuration in its log, without asking its engine."""
+        if self.process is None or not self.addresses.own:
+            return set()
+        assert isinstance(self.ledger, Store)
+        machine, log = self.ledger.machine, self.process.log
+        first = max(machine.index + 1, log.first_index)
+        for entry in reversed(log.between(first, log.last_index)):
+            _, listed = members_in(payload_of(entry.command)) or ({}, ())
+            if listed:
+                return {peer.name for peer in listed if not peer.is_learner}
+        return voters(machine.configuration) or {*self.peers}
 
     @property
     def disk_lost(self) -> bool:

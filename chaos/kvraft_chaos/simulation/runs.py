@@ -14,6 +14,7 @@ from kvraft_chaos.simulation.application import Release
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.damage import DAMAGE, DamageCampaign
 from kvraft_chaos.simulation.liveness import LivenessCampaign
+from kvraft_chaos.simulation.members import MEMBERS, MembersCampaign
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.mutants.registry import Mutant
 from kvraft_chaos.simulation.nemesis import Fault
@@ -54,6 +55,8 @@ def run_seed(
             return Operators(seed, size, switches).run()
         if workload == DAMAGE:
             return DamageCampaign(seed, size, switches, plan).run()
+        if workload == MEMBERS:
+            return MembersCampaign(seed, switches, plan).run()
         if liveness:
             return LivenessCampaign(seed, size, switches, plan, workload).run()
         return Campaign(seed, size, switches, plan, workload, release=_release(released)).run()

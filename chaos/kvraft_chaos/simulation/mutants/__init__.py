@@ -5,7 +5,7 @@ named schedule, or a seed of the random campaign, must fail with it. Add mutants
 feature.
 """
 
-from kvraft_chaos.simulation.mutants import consensus, damage, locks, service, state
+from kvraft_chaos.simulation.mutants import consensus, damage, locks, members, service, state
 from kvraft_chaos.simulation.mutants.registry import MUTANTS, Mutant
 
-__all__ = ["MUTANTS", "Mutant", "consensus", "damage", "locks", "service", "state"]
+__all__ = ["MUTANTS", "Mutant", "consensus", "damage", "locks", "members", "service", "state"]

@@ -1,0 +1,205 @@
+"""Bugs in changing the members."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from kvraft.consensus.configuration import Configuration
+from kvraft.consensus.contacts import Contacts
+from kvraft.consensus.engine import RaftEngine
+from kvraft.consensus.handshake import Handshake
+from kvraft.consensus.log import Entry
+from kvraft.consensus.membership import Membership
+from kvraft.consensus.port import Hello, Listed
+from kvraft.consensus.reconfiguration import Configurations
+from kvraft.core.commands import Configure
+from kvraft.core.machine import StateMachine
+from kvraft.replica import leadership
+from kvraft.replica.outcomes import Done
+from kvraft.replica.reconfiguration import Reconfiguration
+from kvraft.replica.replica import Replica
+from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
+
+
+def _nothing(*_: object, **__: object) -> None:
+    """Do nothing."""
+
+
+@mutant("leaders_of_two_terms_change_one_voter_each", "leader-completeness")
+def change_before_own_entry() -> Patch:
+    """A leader changes the members before an entry of its own term is committed."""
+    after_turn = RaftEngine._after_turn  # noqa: SLF001 - the mistake is made there
+
+    def at_once(self: RaftEngine) -> None:
+        shared = self._shared
+        has_applied_the_rest = shared.syncobj.applied >= shared.journal.last_index - 1
+        if shared.leads and not self._leading and has_applied_the_rest:
+            self._leading = True
+            shared.application.on_leading(shared.term)
+        after_turn(self)
+
+    return replaced(RaftEngine, "_after_turn", at_once)
+
+
+@mutant("two_changes_are_asked_for_at_once", "two-changes-at-once")
+def two_changes_at_once() -> Patch:
+    """A change is proposed before the last one is committed."""
+
+    def may_change(self: Reconfiguration) -> bool:
+        return self._leading and not self._membership.is_joining
+
+    return replaced(Reconfiguration, "_may_change", may_change)
+
+
+@mutant("a_disk_that_comes_back_is_a_change_too", "both-taken")
+def change_beside_a_new_disk() -> Patch:
+    """A change is proposed before a member's new disk is committed."""
+
+    def may_change(self: Reconfiguration) -> bool:
+        return self._leading and not self._membership.is_configuring
+
+    return replaced(Reconfiguration, "_may_change", may_change)
+
+
+@mutant("a_disk_comes_back_during_a_change", "both-taken")
+def new_disk_beside_a_change() -> Patch:
+    """A member's new disk is proposed before a change is committed."""
+    join = leadership.Membership.join
+
+    def regardless(self: leadership.Membership, *given: Any) -> None:
+        before, self.is_configuring = self.is_configuring, False
+        join(self, *given)
+        self.is_configuring = before
+
+    return replaced(leadership.Membership, "join", regardless)
+
+
+@mutant("the_leader_is_lost_while_it_removes_a_voter", "does-not-serve")
+def removed_node_gets_its_removal() -> Patch:
+    """A voter is sent the log until its removal is committed."""
+    reconfigured = RaftEngine._reconfigured  # noqa: SLF001 - the mistake is made there
+
+    def to_all(self: RaftEngine) -> None:
+        names = self._membership.configurations.names
+        self._shared.peers = tuple(sorted(names - {self._shared.name}))
+        reconfigured(self)
+
+    return replaced(RaftEngine, "_reconfigured", to_all)
+
+
+@mutant("a_change_is_replaced_by_the_leaders_snapshot", "change-kept")
+def overwritten_change_stays() -> Patch:
+    """A change stays in force when its entry is gone."""
+    set_applied = Configurations.set_applied
+
+    def keeping(self: Configurations, entry: Entry, members: Sequence[Listed]) -> None:
+        if members:
+            set_applied(self, members, entry.log_index + (1 << 20), is_recorded=True)
+
+    def unless_older(
+        self: Configurations, members: Sequence[Listed], index: int, *, is_recorded: bool
+    ) -> None:
+        if index >= self._applied.log_index:
+            set_applied(self, members, index, is_recorded=is_recorded)
+
+    return together(
+        replaced(Configurations, "on_add", keeping),
+        replaced(Configurations, "set_applied", unless_older),
+    )
+
+
+@mutant("all_restart_with_their_first_settings", "old-members")
+def snapshot_without_members() -> Patch:
+    """The members in a snapshot are not told to consensus."""
+    adopt = Replica.adopt
+
+    def silently(self: Replica, *given: Any) -> None:
+        with replaced(RaftEngine, "set_configuration", _nothing):
+            adopt(self, *given)
+
+    return replaced(Replica, "adopt", silently)
+
+
+@mutant("the_first_node_restarts_alone_after_it_has_grown", "quorum-retention")
+def log_not_read_for_members() -> Patch:
+    """After a restart, members count only as far as the log is known to be committed."""
+    build = Membership.__init__
+
+    def without_log(self: Membership, *given: Any) -> None:
+        with replaced(Configurations, "on_add", _nothing):
+            build(self, *given)
+
+    return replaced(Membership, "__init__", without_log)
+
+
+@mutant("a_learner_never_comes", "does-not-serve")
+def learners_count() -> Patch:
+    """A majority is one of voters and learners."""
+
+    def majority(self: Configuration) -> int:
+        return len(self.members) // 2 + 1
+
+    return replaced(Configuration, "majority", property(majority))
+
+
+@mutant("a_learner_never_comes", "promoted")
+def promoted_unseen() -> Patch:
+    """A learner is promoted whether it has caught up or not."""
+    return replaced(Reconfiguration, "_obstacle", lambda *_: "")
+
+
+@mutant("one_voter_waits_for_two_learners", "promoted")
+def lone_learner_promoted() -> Patch:
+    """A cluster of one promotes a learner before a second one has caught up."""
+    waiting = Reconfiguration._waiting  # noqa: SLF001 - the mistake is made there
+
+    def impatient(self: Reconfiguration, *given: Any) -> dict[str, str]:
+        waits = waiting(self, *given)
+        return {name: "" if "second learner" in why else why for name, why in waits.items()}
+
+    return replaced(Reconfiguration, "_waiting", impatient)
+
+
+@mutant("a_learner_has_too_little_memory", "promoted")
+def small_learner_promoted() -> Patch:
+    """A learner is promoted whose memory cannot hold the state."""
+    return replaced(Replica, "_too_small", _nothing)
+
+
+@mutant("the_leader_is_removed", "leads-without-a-vote")
+def leader_removes_itself() -> Patch:
+    """A leader proposes its own removal."""
+
+    def request(
+        self: Reconfiguration, machine: StateMachine, wanted: Configure, _: float, done: Done
+    ) -> None:
+        self._propose(machine, wanted, done)
+
+    return replaced(Reconfiguration, "request", request)
+
+
+@mutant("the_node_with_the_newest_data_is_not_removed", "majority-lost")
+def removal_costs_the_majority() -> Patch:
+    """A voter is removed though the others are down or behind."""
+    return replaced(Reconfiguration, "_lacking", _nothing)
+
+
+@mutant("removed_nodes_come_back", "not-told")
+def removed_node_not_marked() -> Patch:
+    """A removed node goes on dialling."""
+    return replaced(Membership, "removed", _nothing)
+
+
+@mutant("all_members_move_while_they_are_stopped", "address-lost")
+def moves_not_passed_on() -> Patch:
+    """A node keeps to itself where it has found a member."""
+    return replaced(Contacts, "_tell_moves", _nothing)
+
+
+@mutant("an_empty_node_dials_while_its_namesake_is_down", "place-taken")
+def empty_node_dialled_back() -> Patch:
+    """Any node with a member's name is believed where that member is."""
+
+    def anybody(_: Handshake, hello: Hello) -> bool:
+        return bool(hello.name)
+
+    return replaced(Handshake, "is_of_cluster", anybody)

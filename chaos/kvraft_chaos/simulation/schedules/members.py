@@ -1,0 +1,437 @@
+"""Members that come and go: the rules of the protocol, and bugs that others have published."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from kvraft.consensus.addresses import Addresses
+from kvraft.consensus.settings import Flow
+from kvraft.core.commands import Reason
+from kvraft_chaos.simulation.client_process import application
+from kvraft_chaos.simulation.members import Cluster
+from kvraft_chaos.simulation.node import Settings
+from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, process, schedule
+from kvraft_chaos.simulation.world import World
+
+REAL = Settings(replica=True, flow=Flow(log_tail_bytes=0))
+"""The real replica; a snapshot leaves no log behind."""
+SETTLE_S = 3.0
+"""Time for a learner to be promoted, for an election, or for a removed node to be told."""
+
+
+def _begin(world: World, names: str) -> Cluster:
+    """Return a cluster of these members, which A leads."""
+    cluster = Cluster(world, names)
+    cluster.boot()
+    world.lead("A")
+    world.run(0.4)
+    return cluster
+
+
+def _learners(cluster: Cluster, names: str) -> None:
+    """Start new members, and wait until they have their disks; nobody votes yet."""
+    world = cluster.world
+    for name in names:
+        cluster.join(name, "A")
+    cluster.insist(lambda at: cluster.add(at, *names), lambda: {*names} <= {*cluster.members})
+    world.restart(*names)
+    world.until(lambda: all(process(world, name).is_member() for name in names))
+
+
+def _split(world: World, side: Iterable[str], other: Iterable[str]) -> None:
+    for one in side:
+        for two in other:
+            world.cut(one, two)
+
+
+def _serves(world: World) -> bool:
+    """Return whether a write is acknowledged soon."""
+    end = world.now + 2 * SETTLE_S
+    while world.now < end:
+        leader = world.leader()
+        outcome = None if leader is None else world.write(leader)
+        world.run(0.1)
+        if outcome is not None and outcome.acknowledged:
+            return True
+    return False
+
+
+def _voters(world: World, name: str) -> str:
+    return "".join(world[name].engine().status().voters)
+
+
+def _reason(world: World, outcomes: Sequence[object]) -> Reason | None:
+    world.until(lambda: outcomes)
+    return getattr(outcomes[0], "reason", None)
+
+
+def _snapshot(world: World, *names: str) -> None:
+    for name in names:
+        world[name].post(world[name].ledger.snapshot)
+    world.run(0.3)
+
+
+# -- One voter at a time, from the append on
+
+
+@schedule(size=5, settings=REAL)
+def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
+    """The correction of 2015 to the Raft thesis; jgroups-raft #38."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D")
+    _learners(cluster, "E")
+    for link in ("AB", "AC", "AD", "BD"):
+        world.network.links[link[0], link[1]].delay = (0.02, 0.02)
+    world.until(lambda: "E" in _voters(world, "A"), SETTLE_S)
+    for name in "BCD":
+        world.reset("A", name)
+    _split(world, "AE", "BCD")  # only E gets its promotion
+    world.hold_timers("C", "D")
+    world.until(lambda: world["B"].leads)
+    term = world["B"].term
+    world.reset("B", "D")
+    world.cut("B", "D")
+    world.release_timers()
+    world.run(0.25)
+    cluster.remove("B", "A")  # B and C would be a majority of the rest
+    world.write("B")
+    world.run(0.2)
+    world.crash("B", "C")
+    world.heal()
+    world.hold_timers("D", "E")
+    world.until(lambda: world.leads("A") and world["A"].term > term)
+    return findings(does_not_serve=not _serves(world))
+
+
+@schedule(size=5, settings=REAL, guards={"members_on_append": "leader-completeness"})
+def a_follower_forgets_that_changes_were_committed(world: World) -> Findings:
+    """Followers count by the old members, and elect a second leader: etcd #2397, #7625."""
+    cluster = _begin(world, "ABC")
+    _learners(cluster, "DE")
+    world.cut_off("C")
+    world.until(lambda: len(cluster.voters) == 5)
+    world.run(0.1)
+    lose_unsynced(world, "B")
+    _split(world, "BC", "ADE")
+    world.write("A")
+    world.run(0.3)
+    world.network.heal("B", "C")
+    world.network.heal("C", "B")
+    world.restart("B")
+    world.run(2 * SETTLE_S)
+    return findings(minority_leads=world["B"].leads or world["C"].leads)
+
+
+@schedule(size=5, settings=REAL)
+def two_changes_are_asked_for_at_once(world: World) -> Findings:
+    """PySyncObj takes a second change before the first is committed."""
+    cluster = _begin(world, "ABCDE")
+    first, second = cluster.remove("A", "D"), cluster.remove("A", "E")
+    reasons = [_reason(world, first), _reason(world, second)]
+    return findings(both_taken=reasons != [None, Reason.OVERLOAD])
+
+
+@schedule(size=5, settings=REAL)
+def a_disk_that_comes_back_is_a_change_too(world: World) -> Findings:
+    cluster = _begin(world, "ABCDE")
+    world.wipe("E")
+    world["E"].rejoin = True
+    for name in "BCD":
+        world[name].speed.extra = 0.25
+    last = world["A"].log.last_index
+    world.restart("E")
+    world.until(lambda: world["A"].log.last_index > last)
+    reason = _reason(world, cluster.remove("A", "D"))
+    return findings(both_taken=reason is not Reason.OVERLOAD)
+
+
+@schedule(size=5, settings=REAL)
+def a_disk_comes_back_during_a_change(world: World) -> Findings:
+    cluster = _begin(world, "ABCDE")
+    world.wipe("E")
+    world["E"].rejoin = True
+    for name in "BC":
+        world[name].speed.extra = 1.5
+    last = world["A"].log.last_index
+    removal = cluster.remove("A", "D")
+    world.restart("E")
+    world.run(1.2)
+    both = not removal and world["A"].log.last_index > last + 1
+    world.until(lambda: process(world, "E").is_member(), 20.0)
+    return findings(both_taken=both)
+
+
+@schedule(size=4, settings=REAL)
+def the_leader_is_lost_while_it_removes_a_voter(world: World) -> Findings:
+    """A node whose log ends with its own removal neither stands nor votes (nats-server, 2026)."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D")
+    world.run(0.4)
+    _split(world, "A", "BC")
+    cluster.remove("A", "D")
+    world.run(0.1)
+    world.crash("A")
+    return findings(does_not_serve=not _serves(world))
+
+
+@schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
+def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
+    """Nobody can vote once the leader is lost: octo-im #43."""
+    cluster = _begin(world, "ABC")
+    world.crash("C")
+    cluster.grow("D")
+    cluster.shrink("B")
+    world.crash("A", "B")
+    world.restart("C")
+    return findings(does_not_serve=not _serves(world))
+
+
+# -- Changes that are not committed
+
+
+def _overwritten(world: World, *, by_snapshot: bool) -> Findings:
+    cluster = _begin(world, "ABCDE")
+    world.cut_off("A")
+    cluster.remove("A", "E")
+    world.run(0.05)
+    had_it = _voters(world, "A") == "ABCD"
+    _snapshot(world, "A")
+    world.until(lambda: world.leader() != "A" and world.leads(world.leader() or "A"))
+    for name in "BCDE":
+        world.reset("A", name)
+    if by_snapshot:
+        _serves(world)
+        _snapshot(world, *"BCDE")
+    world.heal()
+    world.run(1.0)
+    kept = _voters(world, "A") != "ABCDE"
+    world.crash("A")
+    world.restart("A")
+    return findings(not_proposed=not had_it, change_kept=kept or _voters(world, "A") != "ABCDE")
+
+
+@schedule(size=5, settings=REAL)
+def a_change_is_overwritten_after_an_own_snapshot(world: World) -> Findings:
+    """A snapshot has a change that was not committed (nats-server, 2026)."""
+    return _overwritten(world, by_snapshot=False)
+
+
+@schedule(size=5, settings=REAL)
+def a_change_is_replaced_by_the_leaders_snapshot(world: World) -> Findings:
+    """A snapshot leaves such a change in force: openraft #1808."""
+    return _overwritten(world, by_snapshot=True)
+
+
+@schedule(size=4, settings=REAL)
+def all_restart_with_their_first_settings(world: World) -> Findings:
+    """Promotions are lost, and removed members come back: etcd #19557, #19563, #20995."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D")
+    _snapshot(world, "A")
+    cluster.shrink("C")
+    _serves(world)
+    _snapshot(world, "B")
+    lose_unsynced(world, *"ABCD")
+    world.restart(*"ABD")
+    wrong = [name for name in "ABD" if _voters(world, name) != "ABD"]
+    return findings(old_members=wrong, does_not_serve=not _serves(world))
+
+
+# -- Learners
+
+
+@schedule(size=4, settings=REAL)
+def a_learner_never_comes(world: World) -> Findings:
+    """It is promoted (etcd #15096), or costs the majority, and cannot be removed (etcd #3477)."""
+    cluster = _begin(world, "ABC")
+    cluster.join("D", "A")
+    cluster.add("A", "D")
+    world.run(SETTLE_S)
+    promoted = "D" in cluster.voters
+    world.crash("C")
+    stuck = not _serves(world) or _reason(world, cluster.remove("A", "D")) is not None
+    return findings(promoted=promoted, does_not_serve=stuck)
+
+
+@schedule(size=3, settings=REAL)
+def one_voter_waits_for_two_learners(world: World) -> Findings:
+    """Two voters are both needed (etcd #6420); a new address promotes a learner (etcd #21736)."""
+    cluster = _begin(world, "A")
+    _learners(cluster, "B")
+    world.crash("B")
+    world["B"].addresses = replace(world["B"].addresses, own=cluster.new_address("B"))
+    world.restart("B")
+    world.run(SETTLE_S)
+    early, lost = cluster.voters != {"A"}, not cluster.is_recorded("B")
+    cluster.grow("C")
+    world.until(lambda: len(cluster.voters) == 3, SETTLE_S)
+    return findings(promoted=early, address_lost=lost)
+
+
+@schedule(size=3, settings=REAL)
+def the_first_node_restarts_alone_after_it_has_grown(world: World) -> Findings:
+    """It replays the log, and takes itself for a cluster of one (nats-server, 2026)."""
+    cluster = _begin(world, "A")
+    cluster.grow("B", "C")
+    world.run(0.1)
+    lose_unsynced(world, *"ABC")
+    world.restart("A")
+    world.run(SETTLE_S)
+    led = world["A"].leads
+    world.wipe("A")
+    world["A"].rejoin = True
+    world.restart(*"ABC")
+    world.run(SETTLE_S)
+    return findings(minority_leads=led, second_store=world["A"].leads)
+
+
+@schedule(size=2, settings=REAL, guards={"lone_vote_durable": "leads-a-term-twice"})
+def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
+    cluster = _begin(world, "A")
+    _learners(cluster, "B")
+    world.crash("A")
+    world["A"].speed.extra = 0.5
+    world.restart("A")
+    world.until(lambda: world["A"].leads)
+    term = world["A"].term
+    lose_unsynced(world, "A")
+    world["A"].speed.extra = 0.0
+    world.restart("A")
+    world.until(lambda: world["A"].leads)
+    return findings(leads_a_term_twice=world["A"].term == term)
+
+
+@schedule(size=6, settings=REAL)
+def a_member_is_added_while_another_is_down(world: World) -> Findings:
+    """That is refused, though a majority is there: etcd #16798, #21667."""
+    cluster = _begin(world, "ABCDE")
+    world.crash("E")
+    cluster.join("F", "B")
+    world.restart("F")
+    refused = _reason(world, cluster.add("C", "F"))
+    world.run(SETTLE_S + 1.0)
+    return findings(refused=refused or "F" not in cluster.voters)
+
+
+@schedule(size=4, settings=REAL)
+def a_learner_has_too_little_memory(world: World) -> Findings:
+    cluster = _begin(world, "ABC")
+    world["D"].memory_limit = 32 << 20
+    _learners(cluster, "D")
+    world.run(SETTLE_S)
+    told = any("more memory" in line for line in application(world["A"]).problems())
+    found = findings(promoted="D" in cluster.voters or not told, does_not_serve=not _serves(world))
+    world["D"].memory_limit = 1 << 50
+    world.until(lambda: "D" in cluster.voters, SETTLE_S)
+    return found
+
+
+# -- Removing
+
+
+@schedule(size=4, settings=REAL)
+def the_leader_is_removed(world: World) -> Findings:
+    """It goes on leading, and answers reads from the past: etcd #22652."""
+    cluster = _begin(world, "ABC")
+    world["D"].memory_limit = 32 << 20  # so that it stays a learner
+    _learners(cluster, "D")
+    world.transfer("A", "D")
+    world.run(0.3)
+    to_learner = world["A"].holds or world.leader() != "A"
+    reason = _reason(world, cluster.remove("B", "A"))
+    without_vote = world["A"].leads and "A" not in _voters(world, "A")
+    cluster.shrink("A")
+    return findings(
+        hands_over_to_a_learner=to_learner,
+        leads_without_a_vote=without_vote or reason is not Reason.NOT_LEADER,
+    )
+
+
+@schedule(size=3, settings=REAL)
+def the_node_with_the_newest_data_is_not_removed(world: World) -> Findings:
+    cluster = _begin(world, "ABC")
+    world["B"].speed.extra = 1.5
+    world.write("A")
+    world.run(0.6)
+    behind = _reason(world, cluster.remove("A", "C"))
+    world.crash("B")
+    down = _reason(world, cluster.remove("A", "C"))
+    return findings(majority_lost={behind, down} != {Reason.MEMBER_SILENT})
+
+
+@schedule(size=6, settings=REAL)
+def removed_nodes_come_back(world: World) -> Findings:
+    """They disturb (hashicorp/raft #524), or their votes count (nats-server, 2026)."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D", "E")
+    world.lead("D")
+    world.crash("A", "B")
+    for name in "AB":
+        cluster.shrink(name)
+    term = world["D"].term
+    world.restart("A", "B")
+    world.run(SETTLE_S)
+    unmarked = [name for name in "AB" if world[name].process is not None or world[name].start()]
+    disturbed = world["D"].term != term
+    cluster.grow("F")
+    cluster.shrink("C")
+    for name in "ABC":
+        world.wipe(name)
+        world[name].rejoin = True
+    world.restart(*"ABC")
+    world.run(SETTLE_S)
+    second = [name for name in "ABC" if world[name].term]
+    return findings(not_told=unmarked, disturbed=disturbed, second_store=second)
+
+
+@schedule(size=3, settings=REAL)
+def a_removal_is_taken_back(world: World) -> Findings:
+    cluster = _begin(world, "ABC")
+    cluster.shrink("C")
+    world.until(lambda: world["C"].process is None, SETTLE_S)
+    cluster.grow("C")
+    world.crash("A")
+    return findings(does_not_serve=not _serves(world))
+
+
+# -- Moving
+
+
+@schedule(size=3, settings=REAL)
+def members_move_one_after_the_other(world: World) -> Findings:
+    """No other node is restarted, and each has the first addresses in its settings."""
+    cluster = _begin(world, "ABC")
+    for name in "BCA":
+        world.crash(name)
+        world[name].addresses = replace(world[name].addresses, own=cluster.new_address(name))
+        world.restart(name)
+        world.run(2 * SETTLE_S)
+    return findings(address_lost=not cluster.is_recorded("ABC"), does_not_serve=not _serves(world))
+
+
+@schedule(size=5, settings=REAL)
+def all_members_move_while_they_are_stopped(world: World) -> Findings:
+    """The first three know each other's new addresses, the others only that of one of them."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D", "E")
+    world.crash(*"ABCDE")
+    at = {name: cluster.new_address(name) for name in "ABCDE"}
+    for name in "ABC":
+        world[name].addresses = Addresses(at[name], {it: at[it] for it in "ABC" if it != name})
+    for name, member in ("DB", "EC"):
+        world[name].addresses = Addresses(at[name], join=at[member])
+    world.restart(*"ABCDE")
+    world.run(3 * SETTLE_S)
+    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
+
+
+@schedule(size=3, settings=REAL)
+def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
+    """It belongs to a new cluster, and has a mistyped address."""
+    cluster = _begin(world, "ABC")
+    disk_id = application(world["A"]).machine.members["C"].disk_id
+    world.wipe("C")
+    world["C"].rejoin = True
+    world["C"].addresses = replace(world["C"].addresses, own=cluster.new_address("C"))
+    world.restart("C")
+    world.run(SETTLE_S)
+    return findings(place_taken=application(world["A"]).machine.members["C"].disk_id != disk_id)
