@@ -23,7 +23,7 @@ groups:
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#something-is-wrong
 
       - alert: KvraftQuorumLost
-        expr: kvraft_quorum_reachable == 0 unless kvraft_rejoining == 1
+        expr: kvraft_quorum_reachable == 0 unless kvraft_rejoining == 1 unless kvraft_is_learner == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -39,21 +39,25 @@ groups:
           description: "`kvraft hash` has found this. Stop writing, and keep the data directories: it is a bug."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md
 
-      - alert: KvraftPeerDown  # asks only nodes with a majority: one that is cut off would name all others
+      # Asks only voters with a majority: one that is cut off would name all others. No majority needs a learner, so
+      # here and below they are left to KvraftLearnerStays.
+      - alert: KvraftPeerDown
         expr: >-
-          min by (job, peer) (kvraft_peer_connected and on (job, instance) kvraft_quorum_reachable == 1) == 0
-          or max by (job, peer)
-          (kvraft_peer_contact_age_seconds and on (job, instance) kvraft_quorum_reachable == 1) > 5
+          min by (job, peer) ((kvraft_peer_connected unless kvraft_peer_is_learner == 1)
+          and on (job, instance) (kvraft_quorum_reachable == 1 unless kvraft_is_learner == 1)) == 0
+          or max by (job, peer) ((kvraft_peer_contact_age_seconds unless kvraft_peer_is_learner == 1)
+          and on (job, instance) (kvraft_quorum_reachable == 1 unless kvraft_is_learner == 1)) > 5
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.peer }} hangs or is cut off from another node: one more failure is an outage."
+          summary: "{{ $labels.peer }} hangs or is cut off from another node: of three or four voters, no other may fail now."
           description: "Start it, or replace its disk. If it runs, `kvraft status` says what keeps it from the others."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#something-is-wrong
 
       - alert: KvraftUnseen
         expr: >-
-          count by (job, name) (label_replace(kvraft_peer_connected, "name", "$1", "peer", "(.+)"))
+          count by (job, name)
+          (label_replace(kvraft_peer_connected unless kvraft_peer_is_learner == 1, "name", "$1", "peer", "(.+)"))
           unless on (job, name) kvraft_node_info
         for: 10m
         labels: {severity: warning}
@@ -74,7 +78,7 @@ groups:
       - alert: KvraftPeerSlow
         expr: >-
           max by (job, peer) (kvraft_peer_contact_age_seconds
-          and on (job, instance, peer) kvraft_peer_connected == 1) > 0.2
+          and on (job, instance, peer) kvraft_peer_connected == 1 unless kvraft_peer_is_learner == 1) > 0.2
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -101,13 +105,31 @@ groups:
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftRejoining
-        expr: kvraft_rejoining == 1
+        expr: kvraft_rejoining == 1 unless kvraft_is_learner == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has an empty disk, and is still not brought up to date."
           description: "`kvraft status` says what it waits for."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#a-node-that-takes-no-part
+
+      - alert: KvraftLearnerStays  # asks nodes with a majority, as the learner may never have run
+        expr: max by (job) (kvraft_learners and kvraft_quorum_reachable == 1) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A node that was added to {{ $labels.job }} still has no vote."
+          description: "`kvraft member list` says what it waits for. If it will not come, `kvraft member remove` it."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
+
+      - alert: KvraftEvenVoters  # as it is for a while in every change of members
+        expr: max by (job) (kvraft_voters % 2 == 0 and kvraft_quorum_reachable == 1)
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has an even number of voters, and survives no more failures than with one less."
+          description: "Finish the change: add a member, or remove one."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
 
       - alert: KvraftVersionsDiffer
         expr: count by (job) (count by (job, version) (kvraft_node_info)) > 1
@@ -215,7 +237,8 @@ groups:
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#space
 
       - alert: KvraftMemoryLow
-        expr: max by (job) (kvraft_memory_needed_bytes / (kvraft_memory_limit_bytes > 0)) > 0.9
+        expr: >-
+          max by (job) (kvraft_memory_needed_bytes / (kvraft_memory_limit_bytes > 0) unless kvraft_is_learner == 1) > 0.9
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -18,7 +18,7 @@ from kvraft.service.calls import Calls, Context
 from kvraft.service.errors import CallError, abort
 from kvraft.v1 import error_pb2
 
-# -- The standard health service: SERVING while this node can serve what needs a quorum
+# -- The standard health service: SERVING while this node is a voter and can serve what needs a quorum
 #
 # The reference servicer (grpcio-health-checking 1.71 to 1.85, `_async.py`) forgets the other
 # watchers of a service when one of them leaves, so this is our own.
@@ -167,6 +167,13 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
     def _why_not(self) -> str | None:
         """Return what keeps the node from serving, as far as is known without a read."""
         node = self._calls.node
+        seen = node.status().consensus
+        if node.name in seen.learners:
+            return f"{node.name} is a learner, without a vote: `kvraft member list` says why"
+        if seen.voters and node.name not in seen.voters:
+            return f"{node.name} is not among the members ({', '.join(seen.voters)})"
+        if not node.machine.cluster_id and not seen.voters:
+            return f"{node.name} knows no members yet: it waits for `kvraft member add`"
         if not node.machine.cluster_id:
             return f"{node.name} belongs to no cluster yet: it waits for the other nodes"
         if not node.quorum_reachable():

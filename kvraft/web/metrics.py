@@ -80,6 +80,10 @@ class Look:
         found = {(peer.name,): of(peer) for peer in self.consensus.peers}
         return {peer: value for peer, value in found.items() if value is not None}
 
+    def members(self, names: Sized) -> int | None:
+        """Return the number of some members, if the node knows the members."""
+        return len(names) if self.consensus.voters else None
+
     def info(self) -> Values:
         """Return who the node is."""
         cluster = f"{self.status.cluster_id:016x}" if self.status.cluster_id else ""
@@ -163,6 +167,27 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             lambda look: look.consensus.role is Role.REJOINING,
             alerts=True,
         ),
+        Metric(
+            "voters",
+            GAUGE,
+            "Members that count for a majority; absent while the node does not know them.",
+            lambda look: look.members(look.consensus.voters),
+            alerts=True,
+        ),
+        Metric(
+            "learners",
+            GAUGE,
+            "Members that were added and have no vote yet.",
+            lambda look: look.members(look.consensus.learners),
+            alerts=True,
+        ),
+        Metric(
+            "is_learner",
+            GAUGE,
+            "Whether the node is a learner.",
+            lambda look: look.node.name in look.consensus.learners,
+            alerts=True,
+        ),
         Metric("term", GAUGE, "The current Raft term.", lambda look: look.consensus.term),
         Metric(
             "leader_changes_total",
@@ -188,6 +213,14 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Whether the node and a peer are connected in both directions.",
             lambda look: look.peers(lambda peer: peer.connected),
+            ("peer",),
+            alerts=True,
+        ),
+        Metric(
+            "peer_is_learner",
+            GAUGE,
+            "Whether a peer is a learner, which no majority needs.",
+            lambda look: look.peers(lambda peer: peer.name in look.consensus.learners),
             ("peer",),
             alerts=True,
         ),
@@ -403,7 +436,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         Metric(
             "memory_limit_bytes",
             GAUGE,
-            "Memory that the node may use; 0: unknown. The smallest limit counts for all nodes.",
+            "Memory that the node may use; 0: unknown. That of the smallest voter counts for all.",
             lambda look: look.counter("memory_limit_bytes"),
             alerts=True,
         ),

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from hashlib import blake2b
 from http import HTTPStatus
@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
 
+from kvraft.consensus.port import ConsensusStatus
 from kvraft.core.commands import Reason
 from kvraft.service.server import ClientServer
 from kvraft.tls import Certificates
@@ -290,7 +291,18 @@ class HttpServer:
     async def _readyz(self, _request: Request, _query: Query) -> Response:
         """Tell whether requests that need a majority can succeed here, or why not."""
         why = "it is stopping" if self._is_stopping else await self._health.hindrance()
-        return _word(200, "ready") if why is None else _word(503, f"not ready: {why}")
+        if why is not None:
+            return _word(503, f"not ready: {why}")
+        return _word(200, "; ".join(("ready", *_unfinished(self._node.status().consensus))))
+
+
+def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
+    """Yield what shows that a change of members is not finished."""
+    voters = len(seen.voters)
+    if voters and voters % 2 == 0:
+        yield f"{voters} voters survive no more failures than {voters - 1}"
+    if seen.learners:
+        yield f"learners: {', '.join(seen.learners)}"
 
 
 def _safe(response: Response) -> Response:

@@ -45,6 +45,7 @@ def told(name: str, values: dict[str, float], labels: str = "") -> dict[str, str
 
 PEER = ',peer="n2"'
 QUORUM = gauge("quorum_reachable", 1)
+LEARNER = gauge("peer_is_learner", 1, PEER)
 PUT = ',method="KVService/Put"'
 CASES: dict[str, tuple[dict[str, str], str, str]] = {
     # alert, cause: the series, a value a minute (or `STEP`); when it is quiet still; when it fires
@@ -76,6 +77,15 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "5m",
     ),
     "KvraftPeerDown": (gauge("peer_connected", 0, PEER) | QUORUM, "4m", "6m"),
+    "KvraftPeerDown, a voter beside a learner": (
+        gauge("peer_connected", 0, ',peer="n3"')
+        | gauge("peer_is_learner", 0, ',peer="n3"')
+        | gauge("is_learner", 0)
+        | LEARNER
+        | QUORUM,
+        "4m",
+        "6m",
+    ),
     "KvraftPeerDown, it hangs": (
         gauge("peer_connected", 1, PEER) | gauge("peer_contact_age_seconds", 60, PEER) | QUORUM,
         "4m",
@@ -109,6 +119,23 @@ CASES: dict[str, tuple[dict[str, str], str, str]] = {
         "25m",
     ),
     "KvraftRejoining": (gauge("rejoining", 1) | gauge("quorum_reachable", 0), "14m", "16m"),
+    "KvraftLearnerStays": (gauge("learners", 1) | QUORUM, "14m", "16m"),
+    "KvraftLearnerStays, it never came": (
+        gauge("learners", 1) | gauge("peer_connected", 0, PEER) | LEARNER | QUORUM,
+        "14m",
+        "16m",
+    ),
+    "KvraftLearnerStays, it hangs": (
+        gauge("learners", 1)
+        | gauge("peer_connected", 1, PEER)
+        | gauge("peer_contact_age_seconds", 60, PEER)
+        | LEARNER
+        | QUORUM,
+        "14m",
+        "16m",
+    ),
+    "KvraftEvenVoters": (gauge("voters", 4) | QUORUM, "29m", "31m"),
+    "KvraftEvenVoters, two": (gauge("voters", 2) | QUORUM, "29m", "31m"),
     "KvraftVersionsDiffer": (
         {f'kvraft_node_info{{job="kv",version="{each}"}}': "1x100" for each in ("1", "2")},
         "59m",
@@ -192,6 +219,31 @@ ALSO = {
 QUIET: dict[str, dict[str, str]] = {
     "an import, and then the usual growth": gauge("state_limit_bytes", 536_870_912)
     | {'kvraft_state_bytes{job="kv",instance="a"}': "160000000+0x60 240000000+9000x120"},
+    "three voters become five": told("quorum_reachable", {"a": 1})
+    | {
+        'kvraft_voters{job="kv",instance="a"}': "3x20 4x5 5x100",
+        'kvraft_learners{job="kv",instance="a"}': "0x15 2x4 1x5 0x100",
+    },
+    # The voters tell of these learners, by KvraftLearnerStays.
+    "a learner that copies the data": gauge("is_learner", 1) | gauge("rejoining", 1),
+    "a learner that is cut off, with old news": gauge("is_learner", 1)
+    | gauge("quorum_reachable", 0)
+    | gauge("voters", 4)
+    | gauge("learners", 1),
+    "a learner that is too small": gauge("is_learner", 1)
+    | full("memory_needed_bytes", "memory_limit_bytes"),
+    "a learner that does not reach a voter": gauge("is_learner", 1)
+    | gauge("peer_connected", 0, PEER)
+    | {'kvraft_node_info{job="kv",name="n2"}': "1x180"}
+    | QUORUM,
+    "a member that is stopped and removed": QUORUM
+    | {
+        f'kvraft_peer_connected{{job="kv",instance="a"{PEER}}}': "1x9 0x2 stale",
+        'kvraft_node_info{job="kv",name="n2"}': "1x9 stale",
+        'kvraft_has_leader{job="kv",instance="b"}': "1x9 stale",
+        'up{job="kv",instance="a"}': "1x180",
+        'up{job="kv",instance="b"}': "1x9 0x170",
+    },
 }
 """What must raise no alert at any time."""
 
