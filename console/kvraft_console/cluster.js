@@ -23,10 +23,14 @@ async function load(signal) {
 
 function draw({ status, members, slow }) {
   const { leader, upgradeWaitsFor = [] } = status;
-  const said = [...problemsOf(status), ...upgradeWaitsFor.map((why) => `The upgrade waits: ${why}`)];
+  const said = [
+    ...problemsOf(status),
+    ...evenVoters(status),
+    ...upgradeWaitsFor.map((why) => `The upgrade waits: ${why}`),
+  ];
   const note = "Only the leader knows how far the others are behind.";
   return [
-    headline(status, members),
+    withoutVote(status) ?? headline(status, members),
     h(
       "section",
       { key: "nodes" },
@@ -59,10 +63,27 @@ const problemsOf = ({ header, problems = [], peers = [] }) =>
     each.map((text) => `${name}: ${text}`),
   );
 
+const evenVoters = ({ voters: { length } = [] }) =>
+  length && length % 2 === 0
+    ? [`${length} voters survive no more failures than ${length - 1}: add or remove a member`]
+    : [];
+
+/** The headline of a node that has no vote, and so cannot tell how the majority is. */
+function withoutVote({ header: { node }, role, voters = [], learners = [] }) {
+  if (learners.includes(node)) {
+    const text = "It has no vote until the leader gives it one; the leader says what it waits for.";
+    return verdict("warn", `${node} is a learner`, text);
+  }
+  if (voters.length ? voters.includes(node) : role !== "ROLE_REJOINING") return null;
+  return verdict("warn", "No member yet", `${node} waits for “kvraft member add”.`);
+}
+
 /** The state in one sentence, and what it means for clients. */
 function headline(status, members) {
+  const { learners = [] } = status;
   const self = status.header.node;
-  const down = members.filter((member) => !member.isUp).map((member) => member.name);
+  const voters = members.filter((member) => !learners.includes(member.name));
+  const down = voters.filter((member) => !member.isUp).map((member) => member.name);
   const isLeader = status.leader === self;
   const leads = isLeader ? `${self}, this node, leads` : `${status.leader ?? "No node"} leads`;
   if (!status.quorumReachable) {
@@ -70,13 +91,21 @@ function headline(status, members) {
     return verdict("bad", "No majority", text);
   }
   if (down.length) {
-    const spare = Math.ceil(members.length / 2) - 1 - down.length;
+    const spare = Math.ceil(voters.length / 2) - 1 - down.length;
     const more = spare > 0 ? `It can lose ${spare} more.` : "It cannot lose another node.";
     const title = `${down.join(" and ")} ${down.length > 1 ? "do" : "does"} not answer`;
     return verdict("warn", title, `${leads}. The cluster serves. ${more}`);
   }
+  if (learners.length) {
+    const who = `${learners.join(" and ")} ${learners.length > 1 ? "are learners" : "is a learner"}`;
+    const all = voters.length > 1 ? `, and all ${voters.length} voters are in contact` : "";
+    return verdict("warn", "Serving, while members change", `${leads}${all}. ${who}.`);
+  }
   const text = `${leads}, and all ${members.length} nodes are in contact.`;
-  const isWrong = problemsOf(status).length || members.some((member) => member.wrong.length);
+  const isWrong =
+    problemsOf(status).length ||
+    evenVoters(status).length ||
+    members.some((member) => member.wrong.length);
   return isWrong
     ? verdict("warn", "Serving, with problems", text)
     : verdict("good", "Healthy", text);
@@ -185,17 +214,24 @@ function membersOf(status, known) {
   const peers = new Map((status.peers ?? []).map((peer) => [peer.name, peer]));
   const rows = new Map(known.map((each) => [each.name, each]));
   const newest = Math.max(0, ...known.map((each) => each.commandVersion));
-  return [...new Set([self, ...peers.keys(), ...rows.keys()])].sort().map((name) => {
+  const { voters = [], learners = [] } = status;
+  // These go by the log, which is ahead of the table.
+  const names = voters.length ? [...voters, ...learners] : [...peers.keys(), ...rows.keys()];
+  return [...new Set([self, ...names])].sort().map((name) => {
     const entry = rows.get(name) ?? {};
     const member = { name, endpoint: entry.endpoint, format: entry.commandVersion };
     Object.assign(member, name === self ? own(status) : other(status, peers.get(name) ?? {}));
+    const isLearner = learners.includes(name);
+    if (isLearner) member.role = "learner";
     const wrong = [
+      isLearner && (entry.waitsFor || "has no vote yet"),
       !member.isUp &&
         (member.age ? `has not answered for ${duration(member.age)}` : "does not answer"),
       member.lag > BEHIND && `is ${count(member.lag, "entry", "entries")} behind`,
       member.role === "rejoining" && "is copying the data, and has no vote yet",
-      entry.name && !entry.diskId && "has never joined",
-      member.format < newest && "runs an older version than others",
+      // The table knows a learner's disk and version only once it has come.
+      !isLearner && entry.name && !entry.diskId && "has never joined",
+      !isLearner && member.format < newest && "runs an older version than others",
     ];
     member.wrong = wrong.filter(Boolean);
     return member;

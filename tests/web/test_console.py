@@ -626,6 +626,54 @@ def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster
         os.kill(hanging.pid(), signal.SIGCONT)
 
 
+def tell_members(console, voters, learners="", down="", **more):
+    """Let the page hear from n1 of other members, without loading it anew."""
+    names = sorted({*voters.split(), *learners.split()})
+    status = {
+        "header": {"node": "n1"}, "role": "ROLE_LEADER", "leader": "n1", "quorumReachable": True,
+        "voters": voters.split(), "learners": learners.split(), "problems": [],
+        "peers": [{"name": each, "connected": each not in down} for each in names if each != "n1"],
+    }  # fmt: skip
+    members = [
+        {"name": name, "commandVersion": 4, "diskId": "0f"}
+        if name in voters
+        else {"name": name, "commandVersion": 1, "waitsFor": f"{name} lacks the log"}
+        for name in names
+    ]
+    told = {"Status": status | more, "Members": {"members": members}}
+    console.page.tell(
+        f"window.told = {json.dumps(told)}; window.real ??= window.fetch;"
+        "window.fetch = async (url, options) => {"
+        "  const answer = await real(url, options);"
+        "  const news = told[String(url).match(/ClusterService.(\\w+)/)?.[1]];"
+        "  return news ? Response.json({ ...(await answer.json()), ...news }, answer) : answer;"
+        "}; 0"
+    )
+
+
+def test_learners_and_an_even_number_of_voters_are_shown(console, cluster):
+    console.open("cluster", cluster.nodes[0])
+    tell_members(console, "n1 n2 n3", "n4 n5", down="n4 n5")
+    console.shows("all 3 voters are in contact", "n4 and n5 are learners", selector=".verdict")
+    console.shows("learner", "n4 lacks the log", selector="table")
+    assert "older version" not in console.text()
+    tell_members(console, "n1 n2 n3", "n4 n5", down="n3")
+    console.shows("n3 does not answer", "It cannot lose another node", selector=".verdict")
+    tell_members(console, "n1 n3 n4 n5")
+    console.shows("Serving, with problems", "4 voters survive no more failures than 3")
+    assert "n2" not in console.text("table")
+
+
+def test_a_node_without_a_vote_does_not_tell_of_a_lost_majority(console, cluster):
+    console.open("cluster", cluster.nodes[0])
+    waiting = {"role": "ROLE_REJOINING", "leader": None, "quorumReachable": False}
+    tell_members(console, "", **waiting)
+    console.shows("No member yet", "kvraft member add", selector=".verdict")
+    tell_members(console, "n2 n3 n4", "n1", **waiting)
+    console.shows("n1 is a learner", selector=".verdict")
+    assert "No majority" not in console.text()
+
+
 def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console, cluster, kv):
     kv.put("config/majority", "1")
     first, *others = cluster.nodes
