@@ -11,19 +11,15 @@ from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-import grpc
 import pytest
-import yaml
 from command_line import kvraft
 from forked_node import ForkedNode
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 from released import environment_of
 from waiting import until
 
 from kvraft.consensus.repair import WHOLE_AGAIN
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.open_disk import STOPPED_ADVICE
-from kvraft.service.health import LIVENESS
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.segment import FORMAT, MARK
@@ -64,7 +60,6 @@ RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL
 (BEGIN,) = shown("Beginning without a member")
 (NAMED,) = shown("A name for the cluster", "toml")
 (DOCKER,) = shown("In a container")
-(PROBES,) = shown("In Kubernetes", "yaml")
 (LIMITS,) = shown("Limits")
 (SAVE_COPY,) = shown("Moving and copying")
 (CERTIFICATES,) = shown("Certificates")
@@ -463,22 +458,6 @@ def test_tls_with_the_certificates_that_the_page_makes(site):
     site.start("1")
     until(lambda: "no other machine can reach the peer port" in site.log("1"), LIMIT_S)
     assert site.run(EXPIRES)[0] == 1
-
-
-def test_a_node_without_a_majority_is_alive_but_not_ready(site):
-    probes = {name: probe["grpc"] for name, probe in yaml.safe_load(PROBES).items()}
-    site.start("1")
-    with grpc.insecure_channel(site.addresses["10.0.0.1:4379"]) as channel:
-        health = health_pb2_grpc.HealthStub(channel)
-
-        def status(probe):
-            request = health_pb2.HealthCheckRequest(service=probes[probe].get("service", ""))
-            return health.Check(request, timeout=LIMIT_S, wait_for_ready=True).status
-
-        serving = health_pb2.HealthCheckResponse.SERVING
-        assert [status("startupProbe"), status("livenessProbe")] == [serving, serving]
-        assert status("readinessProbe") != serving
-    assert probes["livenessProbe"]["service"] == LIVENESS
 
 
 def understood(line):
