@@ -41,6 +41,7 @@ def status(settings: Settings) -> None:
         print_json({"nodes": [node_json(node) for node in nodes]})
     else:
         print_nodes(nodes)
+        _tell_members(nodes)
         warn(named_problems(nodes))
         _tell_upgrade(nodes)
     require_answer(nodes)
@@ -55,6 +56,29 @@ def require_answer(nodes: Iterable[NodeStatus]) -> None:
         hint = f"; {advice(endpoints)}" if is_stopped else ""
         typer.echo(f"kvraft: error: no endpoint answers{hint}", err=True)
         raise typer.Exit(1)
+
+
+def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the node that knows the members best; None: none knows them."""
+    knowing = (node for node in nodes if node.voters)
+    return max(
+        knowing, key=lambda node: (node.quorum_reachable, node.term, node.last_index), default=None
+    )
+
+
+def _tell_members(nodes: Iterable[NodeStatus]) -> None:
+    """Name the members while a change is unfinished: the endpoints may lack the new ones."""
+    node = members_told(nodes)
+    if node is None:
+        return
+    voters = len(node.voters)
+    if node.learners or voters % 2 == 0:
+        kinds = {"voters": node.voters, "learners": node.learners}
+        text = "; ".join(f"{kind}: {', '.join(names)}" for kind, names in kinds.items() if names)
+        typer.echo(f"kvraft: {printable(text.encode())}", err=True)
+    if voters % 2 == 0:
+        advised = "" if node.learners else ": add or remove a member"
+        warn([f"{voters} voters survive no more failures than {voters - 1}{advised}"])
 
 
 def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
@@ -120,6 +144,9 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
         "disk_free_bytes": node.disk_free_bytes,
         "certificate_end_s": node.certificate_end_s,
         "quorum_reachable": node.quorum_reachable,
+        "voters": list(node.voters),
+        "learners": list(node.learners),
+        "is_learner": node.name in node.learners,
         "version": node.version,
         "command_version": node.command_version,
         "upgrade_waits_for": list(node.upgrade_waits_for),
@@ -158,7 +185,7 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
     return (
         node.name,
         node.endpoint,
-        node.role,
+        "learner" if node.name in node.learners else node.role,
         node.term,
         node.commit_index,
         node.revision,
@@ -166,8 +193,19 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
         _store_cell(node),
         _disk_cell(node),
         _certificate_cell(node),
-        None if node.quorum_reachable else "no quorum",
+        _note_cell(node),
     )
+
+
+def _note_cell(node: NodeStatus) -> str | None:
+    """Return why the node takes no part; one without a vote has no quorum to lose."""
+    if node.name in node.learners:
+        return "no vote yet"
+    # Nodes of older versions tell no voters either, but have peers from the start.
+    is_joining = node.role == "rejoining" and not node.voters and not node.peers
+    if is_joining or (node.voters and node.name not in node.voters):
+        return "no member yet"
+    return None if node.quorum_reachable else "no quorum"
 
 
 def _store_cell(node: NodeStatus) -> str | None:

@@ -18,7 +18,7 @@ from kvraft.service.calls import Calls, Context
 from kvraft.service.errors import CallError, abort
 from kvraft.v1 import error_pb2
 
-# -- The standard health service: SERVING while this node is a voter and can serve what needs a quorum
+# -- The standard health service: SERVING while this voter can serve what needs a quorum
 #
 # The reference servicer (grpcio-health-checking 1.71 to 1.85, `_async.py`) forgets the other
 # watchers of a service when one of them leaves, so this is our own.
