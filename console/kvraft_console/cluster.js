@@ -224,11 +224,12 @@ function membersOf(status, known) {
     const isLearner = learners.includes(name);
     if (isLearner) member.role = "learner";
     const wrong = [
-      isLearner && (entry.waitsFor || "has no vote yet"),
+      isLearner && (entry.waitsFor ? `waits for ${entry.waitsFor}` : "has no vote yet"),
       !member.isUp &&
         (member.age ? `has not answered for ${duration(member.age)}` : "does not answer"),
       member.lag > BEHIND && `is ${count(member.lag, "entry", "entries")} behind`,
-      member.role === "rejoining" && "is copying the data, and has no vote yet",
+      member.role === "rejoining" &&
+        (names.length ? "is copying the data, and has no vote yet" : "waits to be added"),
       // The table knows a learner's disk and version only once it has come.
       !isLearner && entry.name && !entry.diskId && "has never joined",
       !isLearner && member.format < newest && "runs an older version than others",

@@ -159,7 +159,7 @@ class Kubectl:
                 self.scale(int(number))
             case ["kubectl", "exec", pod, "--", "kvraft", *words] if pod in self.pods:
                 done = kvraft(*(self.here(word, pod) for word in words), **self.variables(pod))
-                return done.exit_code, done.output
+                return done.exit_code, done.output or repr(done.exception)
             case _:
                 pytest.fail(f"the stand-in does not know: {line}")
         return 0, ""

@@ -637,7 +637,7 @@ def tell_members(console, voters, learners="", down="", **more):
     members = [
         {"name": name, "commandVersion": 4, "diskId": "0f"}
         if name in voters
-        else {"name": name, "commandVersion": 1, "waitsFor": f"{name} lacks the log"}
+        else {"name": name, "commandVersion": 1, "waitsFor": "the newest data"}
         for name in names
     ]
     told = {"Status": status | more, "Members": {"members": members}}
@@ -655,7 +655,7 @@ def test_learners_and_an_even_number_of_voters_are_shown(console, cluster):
     console.open("cluster", cluster.nodes[0])
     tell_members(console, "n1 n2 n3", "n4 n5", down="n4 n5")
     console.shows("all 3 voters are in contact", "n4 and n5 are learners", selector=".verdict")
-    console.shows("learner", "n4 lacks the log", selector="table")
+    console.shows("learner", "waits for the newest data", selector="table")
     assert "older version" not in console.text()
     tell_members(console, "n1 n2 n3", "n4 n5", down="n3")
     console.shows("n3 does not answer", "It cannot lose another node", selector=".verdict")
@@ -669,6 +669,7 @@ def test_a_node_without_a_vote_does_not_tell_of_a_lost_majority(console, cluster
     waiting = {"role": "ROLE_REJOINING", "leader": None, "quorumReachable": False}
     tell_members(console, "", **waiting)
     console.shows("No member yet", "kvraft member add", selector=".verdict")
+    assert "copying" not in console.text()
     tell_members(console, "n2 n3 n4", "n1", **waiting)
     console.shows("n1 is a learner", selector=".verdict")
     assert "No majority" not in console.text()
