@@ -42,6 +42,7 @@ from kvraft_client.values import (
     Invariant,
     LeaseGrant,
     Limit,
+    Member,
     NodeStatus,
     PeerStatus,
     Unmet,
@@ -215,6 +216,21 @@ def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatu
         command_version=message.command_version or None,
         upgrade_waits_for=tuple(message.upgrade_waits_for),
         cluster_name=message.cluster_name,
+        voters=tuple(message.voters),
+        learners=tuple(message.learners),
+    )
+
+
+def member_from(message: cluster_pb2.Member) -> Member:
+    """Convert a member."""
+    return Member(
+        message.name,
+        message.is_learner,
+        message.peer_address,
+        message.endpoint,
+        message.waits_for,
+        message.disk_id,
+        message.command_version or None,
     )
 
 

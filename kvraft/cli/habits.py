@@ -6,7 +6,7 @@ from kvraft.cli.listening import is_operated
 
 _TABLE = {
     # Commands; in a group, the first one that it has.
-    "set write create add new put": ("put", "set", "grant", "save"),
+    "set write create add new put": ("put", "set", "grant", "save", "add"),
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
     "read cat exists": ("get",),
@@ -19,7 +19,10 @@ _TABLE = {
     "run": ("start", "serve"),
     "start up": ("start", "run", "kvraft cluster start", "kvraft serve"),
     "stop down kill": ("stop", "kvraft cluster stop"),
-    "members member health endpoint": ("status",),
+    "health endpoint": ("status",),
+    "members list-peers": ("kvraft member list",),
+    "join": ("kvraft member add",),
+    "leave force-leave remove-peer": ("kvraft member remove",),
     "show describe info timetolive": ("show", "status"),
     "check verify status": ("status", "check"),
     "load": ("import",),
@@ -46,6 +49,13 @@ _TABLE = {
     "--prefix": ("kvraft list PREFIX",),
     "--from-key": ("kvraft list --start KEY",),
 }
+NO_MEMBER_COMMANDS = {
+    "promote": "the leader makes a learner a voter by itself; 'kvraft member list' shows what it "
+    "waits for",
+    "update": "start the node at its new address, and the others find it; for a new machine "
+    "there is 'kvraft member replace'",
+}
+"""What etcd has below `member`, and why it is not needed here."""
 OF_ONE_MACHINE = "kvraft cluster "
 """Begins commands that are for newcomers: one would make a second store beside an operator's."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}

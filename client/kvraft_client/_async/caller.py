@@ -2,14 +2,17 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from sys import is_finalizing
 from typing import Generic, TypeVar
 
 import grpc
 
 from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft_client._async.discovery import Discovery
 from kvraft_client._backends import aio as backend
 from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
@@ -171,6 +174,7 @@ class Caller:
         self.before_close: Callable[[], Awaitable[None]] | None = None
         """Runs before the connections close when the client is closed by its finaliser."""
         self._closed = False
+        self._discovery = Discovery(self, self._endpoints) if config.discover else None
         belongs_here(self)
 
     async def call(
@@ -305,6 +309,11 @@ class Caller:
         return self._endpoints.cluster_id
 
     @property
+    def addresses(self) -> tuple[str, ...]:
+        """The endpoints in use."""
+        return self._endpoints.addresses
+
+    @property
     def is_closed(self) -> bool:
         """Whether the client was closed."""
         return self._closed
@@ -326,6 +335,8 @@ class Caller:
 
     def after(self, failed: AttemptError, attempts: Attempts) -> float:
         """Return how long to wait before the next attempt, or raise the call's error."""
+        if self._discovery is not None:
+            self._discovery.note(failed.failure)
         with self.lock:
             wait_s = attempts.failed(failed.failure, self._endpoints, self.now(), self.uniform)
             if wait_s is not None and not self._closed:
@@ -381,6 +392,11 @@ class Caller:
                 limit_s = attempts.probe_limit(now, self._endpoints.patience(self.uniform()))
             if await self._probes.ask(address, limit_s):
                 asked.add(address)
+
+    async def greet(self, address: str) -> None:
+        """Learn who is at an endpoint, if it answers."""
+        with suppress(AttemptError):
+            await self._probes.ask(address, self.config.retry.probe_s)
 
     async def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its name and the leader's; it needs no quorum to answer."""
@@ -461,6 +477,8 @@ class Caller:
             channel = self._channels.get(address)
             if channel is None:
                 self._is_used = True
+                if self._discovery is not None:
+                    self._discovery.start()
                 made = backend.Channel(address, self.config, self.nesting)
                 channel = self._channels.setdefault(address, made)
             return channel
@@ -477,6 +495,17 @@ class Caller:
             return await self.channel(address).unary(method, request, timeout_s)
         except grpc.RpcError as error:
             return failure_from(error, address, sent=True)
+
+    async def close_all_but(self, kept: Collection[str]) -> None:
+        """Close the connections to other addresses; calls that still use them go elsewhere."""
+        why = CallFailed(grpc.StatusCode.UNAVAILABLE, "no member is there", sent=False)
+        with self.lock:
+            unused = [address for address in self._channels if address not in kept]
+        for address in unused:
+            with self.lock:
+                channel = self._channels.pop(address, None)
+            if channel is not None:
+                await backend.shielded(partial(channel.close, why))
 
     def leave(self) -> None:
         """Close the connections for a fork; calls wait, then continue over new connections."""
@@ -508,5 +537,7 @@ class Caller:
             self._channels.clear()
         for channel in channels:
             await channel.close()
+        if self._discovery is not None and self._parents is None:
+            await self._discovery.stop()
         if self._spare is not None:
             await self._spare.close()

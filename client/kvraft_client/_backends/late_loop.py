@@ -8,6 +8,7 @@ import logging
 import threading
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from kvraft.v1 import lease_pb2, lock_pb2
@@ -117,7 +118,8 @@ class Standby:
         """Do the loop's work until it turns, or has been blocked for too long."""
         from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - hardly ever needed
 
-        with closing(Caller(self._caller.config)) as own:
+        config = replace(self._caller.config, endpoints=self._caller.addresses)
+        with closing(Caller(config)) as own:
             while self._caller.now() < blocked_at + self._limit_s:
                 pause_s = self._pause_s()
                 if not pause_s:

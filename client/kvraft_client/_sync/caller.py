@@ -3,14 +3,17 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from sys import is_finalizing
 from typing import Generic, TypeVar
 
 import grpc
 
 from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft_client._sync.discovery import Discovery
 from kvraft_client._backends import threads as backend
 from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
@@ -172,6 +175,7 @@ class Caller:
         self.before_close: Callable[[], None] | None = None
         """Runs before the connections close when the client is closed by its finaliser."""
         self._closed = False
+        self._discovery = Discovery(self, self._endpoints) if config.discover else None
         belongs_here(self)
 
     def call(
@@ -306,6 +310,11 @@ class Caller:
         return self._endpoints.cluster_id
 
     @property
+    def addresses(self) -> tuple[str, ...]:
+        """The endpoints in use."""
+        return self._endpoints.addresses
+
+    @property
     def is_closed(self) -> bool:
         """Whether the client was closed."""
         return self._closed
@@ -327,6 +336,8 @@ class Caller:
 
     def after(self, failed: AttemptError, attempts: Attempts) -> float:
         """Return how long to wait before the next attempt, or raise the call's error."""
+        if self._discovery is not None:
+            self._discovery.note(failed.failure)
         with self.lock:
             wait_s = attempts.failed(failed.failure, self._endpoints, self.now(), self.uniform)
             if wait_s is not None and not self._closed:
@@ -382,6 +393,11 @@ class Caller:
                 limit_s = attempts.probe_limit(now, self._endpoints.patience(self.uniform()))
             if self._probes.ask(address, limit_s):
                 asked.add(address)
+
+    def greet(self, address: str) -> None:
+        """Learn who is at an endpoint, if it answers."""
+        with suppress(AttemptError):
+            self._probes.ask(address, self.config.retry.probe_s)
 
     def _probe(self, address: str, limit_s: float) -> None:
         """Ask an endpoint for its name and the leader's; it needs no quorum to answer."""
@@ -462,6 +478,8 @@ class Caller:
             channel = self._channels.get(address)
             if channel is None:
                 self._is_used = True
+                if self._discovery is not None:
+                    self._discovery.start()
                 made = backend.Channel(address, self.config, self.nesting)
                 channel = self._channels.setdefault(address, made)
             return channel
@@ -478,6 +496,17 @@ class Caller:
             return self.channel(address).unary(method, request, timeout_s)
         except grpc.RpcError as error:
             return failure_from(error, address, sent=True)
+
+    def close_all_but(self, kept: Collection[str]) -> None:
+        """Close the connections to other addresses; calls that still use them go elsewhere."""
+        why = CallFailed(grpc.StatusCode.UNAVAILABLE, "no member is there", sent=False)
+        with self.lock:
+            unused = [address for address in self._channels if address not in kept]
+        for address in unused:
+            with self.lock:
+                channel = self._channels.pop(address, None)
+            if channel is not None:
+                backend.shielded(partial(channel.close, why))
 
     def leave(self) -> None:
         """Close the connections for a fork; calls wait, then continue over new connections."""
@@ -509,5 +538,7 @@ class Caller:
             self._channels.clear()
         for channel in channels:
             channel.close()
+        if self._discovery is not None and self._parents is None:
+            self._discovery.stop()
         if self._spare is not None:
             self._spare.close()

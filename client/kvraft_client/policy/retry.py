@@ -1,6 +1,6 @@
 """When and where to try again: decided by the outcome first, then by time and budget."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 
@@ -104,8 +104,8 @@ class RetryBudget:
 # -- Which endpoint to ask next
 #
 # A node's name is learnt from each answer (`header.node`), the leader's from Status and NOT_LEADER.
-# The client connects only to configured addresses: an address that the store advertises may be
-# unreachable from here, or bypass a proxy.
+# The client connects only to configured addresses, unless it is told to discover others: an address
+# that the store advertises may be unreachable from here, or bypass a proxy.
 
 
 COOL_DOWN_FIRST_S = 0.2
@@ -143,6 +143,9 @@ class Endpoints:
         if not addresses:
             raise ValueError("at least one endpoint is needed")
         self._known = {address: _Known() for address in addresses}
+        """Also has addresses that are no longer used: calls may still be under way there."""
+        self.addresses = tuple(self._known)
+        """The endpoints in use: those that were configured, in their order, until `use`."""
         self._quiet_s = quiet_s
         self._current = addresses[0]
         self._term = 0
@@ -155,10 +158,25 @@ class Endpoints:
         node may have another address.
         """
 
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """All endpoints, in the order they were configured."""
-        return tuple(self._known)
+    def names(self) -> dict[str, str | None]:
+        """Return the endpoints in use, each with its node's name; None: not known."""
+        return {address: self._known[address].name for address in self.addresses}
+
+    def use(self, names: Mapping[str, str | None]) -> None:
+        """Use these endpoints from now on; those with a name have answered for this cluster.
+
+        What was known of the others is forgotten: if another cluster gets their addresses, that is
+        no sign that this one was restored.
+        """
+        for address in self._known.keys() - names.keys():
+            self._known[address] = _Known()
+        for address, name in names.items():
+            known = self._known.setdefault(address, _Known())
+            if name not in (None, known.name):
+                self._known[address] = _Known(name, cluster_id=self.cluster_id)
+        self.addresses = tuple(names)
+        if self._current not in names:
+            self._current = self.addresses[0]
 
     def patience(self, jitter: float) -> float:
         """Return by how much to extend the time limit for connecting; `jitter` is in [0, 1).
@@ -175,7 +193,7 @@ class Endpoints:
         leads = current.name is not None and current.name == self.leader
         if leads and not tried and now >= current.avoid_until:
             return self._current  # the best choice already
-        candidates = [address for address in self._known if address not in tried]
+        candidates = [address for address in self.addresses if address not in tried]
         if not candidates:
             return None
         return min(candidates, key=lambda address: self._rank(address, now))
@@ -267,10 +285,11 @@ class Endpoints:
         return f"{', '.join(others)} {verb} of another cluster than {own[0]}"
 
     def recall(self, other: "Endpoints") -> None:
-        """Copy what another instance knows about clusters."""
+        """Copy which endpoints another instance uses, and what it knows about clusters."""
         self.cluster_id = other.cluster_id
-        for address, each in other._known.items():  # noqa: SLF001 - its own kind
-            self._known[address].cluster_id = each.cluster_id
+        self.use(dict.fromkeys(other.addresses))
+        for address in self.addresses:
+            self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - its own kind
 
     def leader_is(self, name: str | None, term: int, endpoint: str = "") -> None:
         """Learn the leader from a node's status at that term; an older term is ignored.

@@ -189,7 +189,7 @@ def settings_for(config: ClientConfig) -> ClientConfig:
     """Return the settings with the store's name, and its clock if none was given."""
     store = MemoryStore.at(config.endpoints[0])
     clock = store.now if config.clock is boot_time else config.clock
-    return replace(config, endpoints=(store.endpoints,), clock=clock, retry=RETRY)
+    return replace(config, endpoints=(store.endpoints,), clock=clock, retry=RETRY, discover=False)
 
 
 def channel(address: str) -> grpc.Channel:

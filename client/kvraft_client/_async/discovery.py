@@ -1,0 +1,133 @@
+"""Keeps a client's endpoints up with the members, in the background; `policy` decides."""
+
+import logging
+import weakref
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvraft.v1 import cluster_pb2
+from kvraft_client._backends import aio as backend
+from kvraft_client.config import is_endpoint
+from kvraft_client.policy import discovery as policy
+from kvraft_client.policy.retry import Endpoints, Failure
+from kvraft_client.rpc import MEMBERS, STATUS
+
+if TYPE_CHECKING:
+    from kvraft_client._async.caller import Caller
+
+_LOG = logging.getLogger("kvraft_client")
+
+
+class Discovery:
+    """Looks at the members every few seconds, and sooner after a failure."""
+
+    def __init__(self, caller: "Caller", endpoints: Endpoints) -> None:
+        """Prepare it; nothing runs before `start`."""
+        self._caller = weakref.ref(caller)  # a client that nobody refers to is still collected
+        self._endpoints = endpoints
+        self._nesting, self._uniform = caller.nesting, caller.uniform
+        self._task: backend.Task | None = None
+        self._is_running = False
+        self._due, self._stopped = backend.Event(), backend.Event()
+
+    def start(self) -> None:
+        """Begin, unless it has begun. The caller's lock is held."""
+        if self._task is None:
+            self._task = backend.Task(self._run, "kvraft discovery")
+
+    def note(self, failure: Failure) -> None:
+        """Look soon, if the failure of a call suggests it."""
+        if policy.is_hint(failure):
+            self._due.set()
+
+    async def stop(self) -> None:
+        """End it, and wait for that unless this interrupts a call, which it may depend on."""
+        self._stopped.set()
+        self._due.set()
+        if self._task is not None and self._is_running and not self._nesting.inside:
+            await self._task.stop()
+
+    async def _run(self) -> None:
+        self._is_running = True
+        before = self._nesting.enter()
+        try:
+            while await self._look_once():
+                if not await backend.wait(self._stopped, policy.PAUSE_MIN_S):
+                    pause_s = policy.pause_s(self._uniform()) - policy.PAUSE_MIN_S
+                    await backend.wait(self._due, pause_s)
+        finally:
+            self._nesting.leave(before)
+            self._is_running = False
+
+    async def _look_once(self) -> bool:
+        """Return False if the client is gone."""
+        self._due.clear()
+        caller = self._caller()
+        if caller is None or caller.is_closed:
+            return False
+        try:
+            await self._look(caller)
+        except Exception as failed:  # noqa: BLE001 - such as no thread to be had; the next may work
+            _LOG.debug("the members were not looked up: %s", failed)
+        return not caller.is_closed
+
+    async def _look(self, caller: "Caller") -> None:
+        given, endpoints = caller.config.endpoints, self._endpoints
+        for address in given:
+            if not caller.cluster_id:
+                await caller.greet(address)
+        cluster_id = caller.cluster_id
+        if not cluster_id:
+            return
+        heard = await self._hear(caller, cluster_id)
+        with caller.lock:
+            asked = policy.to_check(given, endpoints.names(), heard)
+        questions = [partial(_name_at, caller, each, cluster_id) for each in asked]
+        names = await backend.gather(questions) if questions else []
+        checked = {address: name for address, name in zip(asked, names, strict=True) if name}
+        with caller.lock:
+            before = endpoints.addresses
+            if caller.cluster_id == cluster_id:
+                endpoints.use(policy.to_use(given, endpoints.names(), heard, checked))
+            now = endpoints.addresses
+        if now != before:
+            _LOG.info("the endpoints in use are now %s", ", ".join(now))
+        # Those that were given up just now stay until the next look, for the calls under way.
+        await caller.close_all_but({*before, *now})
+
+    async def _hear(self, caller: "Caller", cluster_id: int) -> policy.Heard:
+        """Ask one endpoint after the other, until a majority has confirmed the list of one."""
+        tried: list[str] = []
+        hearsay: list[str] = []
+        while True:
+            with caller.lock:
+                address = self._endpoints.choose(caller.now(), tried)
+            if address is None:
+                return policy.Heard(hearsay=hearsay)
+            tried.append(address)
+            for is_sure in (True, False):
+                request = cluster_pb2.MembersRequest(linearizable=is_sure)
+                answer = await caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
+                if isinstance(answer, Failure):
+                    if answer.reason is not None:
+                        continue  # the node is there, and may know more than this client
+                elif answer.header.cluster_id == cluster_id:
+                    if is_sure:
+                        return policy.Heard(_advertised(answer))
+                    hearsay += filter(None, _advertised(answer).values())
+                break
+
+
+def _advertised(answer: cluster_pb2.MembersResponse) -> dict[str, str]:
+    return {
+        each.name: each.endpoint if is_endpoint(each.endpoint) else "" for each in answer.members
+    }
+
+
+async def _name_at(caller: "Caller", address: str, cluster_id: int) -> str | None:
+    """Return the name of the node at an address; None: none of this cluster answers there."""
+    request = cluster_pb2.StatusRequest()
+    answer = await caller.ask(address, STATUS, request, caller.config.retry.probe_s)
+    if isinstance(answer, Failure) or answer.header.cluster_id != cluster_id:
+        return None
+    return answer.header.node
