@@ -71,5 +71,5 @@ def _of_members(given: Sequence[str], names: Names, members: Mapping[str, str]) 
     return {
         address: name
         for address, name in names.items()
-        if name in members and (address in given or members[name] in (address, ""))
+        if name and name in members and (address in given or members[name] in (address, ""))
     }

@@ -207,7 +207,7 @@ def test_what_is_in_the_way_is_removed_first_and_only_once(kvraft, cluster, new)
 
     first = kvraft("member", "replace", "n3", new, "--wait", "0")
     cluster.record(name, peer_address=address)
-    again = kvraft("member", "replace", "n3", new)
+    again = kvraft("member", "replace", "n3", new, "--wait", "0")
 
     assert f"kvraft member add {new}" in first.stderr
     assert again.exit_code == 0

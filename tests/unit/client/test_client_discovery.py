@@ -102,6 +102,16 @@ def test_one_node_of_an_old_list_is_enough(cluster, connect, closed_port):
     idle_until_it_uses(kv, *cluster.nodes.values())
 
 
+def test_a_node_without_a_majority_still_shows_the_way(cluster, connect):
+    n1, n2, n3 = cluster.nodes.values()
+    n1.cut_off()
+    cluster.drop("n1")
+    kv = connect(n1, discover=True)
+
+    assert kv.get("k", timeout=10) is None
+    idle_until_it_uses(kv, n2, n3)
+
+
 def test_a_failure_makes_it_look_at_once(cluster, connect, monkeypatch):
     monkeypatch.setattr(discovery, "REFRESH_S", 3_600.0)
     kv = connect(*cluster.nodes.values(), discover=True)
