@@ -302,7 +302,7 @@ def _await_voters(
                 return found
             for name, reason in waiting.items():
                 if reason and reason != told.get(name):
-                    _tell(f"{name} waits: {reason}")
+                    _tell(f"{name} waits for {reason}")
                     told[name] = reason
             if time.monotonic() >= end:
                 break

@@ -80,7 +80,7 @@ def test_add_waits_for_all_and_tells_each_reason_once(kvraft, node):
     assert (result.exit_code, result.stdout) == (0, "n4 is a voter, n5 is a voter\n")
     start, _, *reasons = result.stderr.splitlines()
     assert start.endswith("--peer-listen n4.test:4380 --join n1.test:4380")
-    assert reasons == ["kvraft: n5 waits: its node", "kvraft: n5 waits: the log"]
+    assert reasons == ["kvraft: n5 waits for its node", "kvraft: n5 waits for the log"]
 
 
 def test_add_without_waiting(kvraft):

@@ -45,6 +45,8 @@ def test_only_repeatable_methods_are_marked_as_such():
         "Snapshot",
         "StateHash",
         "Limits",
+        "Members",
+        "AddMembers",
         "ListInvariants",
         "ListGuards",
         "Contention",
