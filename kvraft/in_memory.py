@@ -27,6 +27,7 @@ from kvraft.core.commands import (
     Bootstrap,
     Command,
     CompareAndSet,
+    Configure,
     Delete,
     DeleteRange,
     Entry,
@@ -140,7 +141,9 @@ class Log:
     def status(self) -> ConsensusStatus:
         at, newest = self.index, self.newest
         snapshot = 0 if newest is None else newest.index
-        return ConsensusStatus(NAME, self.role, self.term, NAME, at, at, at, at, snapshot, ())
+        return ConsensusStatus(
+            NAME, self.role, self.term, NAME, at, at, at, at, snapshot, (), voters=(NAME,)
+        )
 
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:
         del to
@@ -152,6 +155,12 @@ class Log:
 
     def set_members(self, *_members: object) -> None:
         """Do nothing: there is one."""
+
+    def set_configuration(self, members: object, *, is_recorded: bool) -> None:
+        del members, is_recorded
+
+    def addresses(self) -> Mapping[str, str]:
+        return {NAME: ""}
 
     def known_peers(self) -> Mapping[str, Hello]:
         return {NAME: Hello(1, 0, NAME, 1, 1, 1, 1, NEWEST_VERSION, "")}
@@ -260,7 +269,10 @@ class MemoryNode(Replica):
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
         """Apply a command; its answer may be lost."""
-        if self.loses_answer and isinstance(command, CHANGES):
+        if isinstance(command, Configure):
+            text = "a store in memory has one node, and its members cannot be changed"
+            done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
+        elif self.loses_answer and isinstance(command, CHANGES):
             self.loses_answer = False
             text = "a test has lost the answer"
             lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)

@@ -43,7 +43,8 @@ RESTORING = "restoring"
 OF_KERNEL = 0x200000
 """The flag of a kernel thread in `/proc/PID/stat`: PF_KTHREAD. It has no arguments either."""
 OF_ONE_NODE = tuple(
-    f"{PREFIX}{option}" for option in ("ADVERTISE", "DIAL", "REJOIN", "RESTORE", "SINGLE")
+    f"{PREFIX}{option}"
+    for option in ("ADVERTISE", "DIAL", "JOIN", "PEER_ADVERTISE", "REJOIN", "RESTORE", "SINGLE")
 )
 """Settings of the environment that are meant for a single node, elsewhere on this machine: all
 nodes of a local cluster would follow them.
@@ -489,8 +490,8 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
-    is_single = len(cluster.nodes) == 1
-    command += ["--single"] if is_single else ["--peer-listen", node.peer, "--peers", peers]
+    command += ["--peer-listen", node.peer]  # also a store of one node, so that it can grow
+    command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
     command += extra
     environment = {name: value for name, value in os.environ.items() if name not in OF_ONE_NODE}
     environment[f"{PREFIX}REJOIN"] = "false"  # this cluster begins by itself

@@ -180,16 +180,19 @@ def replace_member(
 
 
 def _addresses(texts: list[str]) -> dict[str, str]:
-    from kvraft.config import NAME_BYTES, ConfigError, parse_peers  # noqa: PLC0415 - the server's
+    from kvraft.config import ConfigError, parse_peers  # noqa: PLC0415 - the server's
+    from kvraft.consensus.connection import EVERY_ADDRESS  # noqa: PLC0415
+    from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name  # noqa: PLC0415
 
     try:
         found = parse_peers(texts, option="member")
     except ConfigError as error:
         raise typer.BadParameter(str(error)) from None
-    for name in found:
-        if not name.isascii() or not name.isprintable() or len(name) > NAME_BYTES:
-            most = f"at most {NAME_BYTES} printable ASCII characters"
-            raise typer.BadParameter(f"a member's name has {most}, got {name!r}")
+    for name, address in found.items():
+        if not is_node_name(name):
+            raise typer.BadParameter(f"a member's name: {NODE_NAME_RULE}, got {name!r}")
+        if address.host in EVERY_ADDRESS:
+            raise typer.BadParameter(f"member {name}: no node can be reached at {address}")
     return {name: str(address) for name, address in found.items()}
 
 
@@ -207,6 +210,8 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
     for each in found.values():
         if each.name != old and (each.name == name) != (each.peer_address == address):
             raise InvalidRequest(f"{each.name} is a member already, at {each.peer_address}")
+        if each.endpoint == address:
+            raise InvalidRequest(f"{address} is where clients reach {each.name}: give a peer port")
     if old not in found:
         if old != name and name not in found:
             raise InvalidRequest(

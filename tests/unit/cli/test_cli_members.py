@@ -150,6 +150,8 @@ def test_a_lone_learner_is_explained_and_not_waited_for(kvraft, cluster):
         ("replace", "n3", f"{N4},{N5}"),
         ("replace", "n3", "n2=n3.test:4380"),
         ("replace", "n3", "n3=n2.test:4380"),
+        ("replace", "n3", "n3=n2.test:4379"),
+        ("replace", "n3", "n3=0.0.0.0:4380"),
         ("replace", "n3", "nö=n3.test:4380"),
     ],
     ids=" ".join,

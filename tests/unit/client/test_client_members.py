@@ -103,3 +103,15 @@ def test_wrong_arguments_are_not_sent(node, connect):
     with pytest.raises(TypeError, match="name"):
         kv.remove_member(None)
     assert node.calls == []
+
+
+def test_a_store_in_memory_keeps_its_one_member(store, connect):
+    kv = connect(store, discover=True)
+
+    with pytest.raises(InvalidRequest, match="a store in memory has one node"):
+        kv.add_members(NEW)
+    with pytest.raises(InvalidRequest, match="the only voter"):
+        kv.remove_member("memory", allow_single=True)
+
+    assert [(each.name, each.is_learner) for each in kv.members()] == [("memory", False)]
+    assert kv.status(timeout=30)[0].voters == ("memory",)

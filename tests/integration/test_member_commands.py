@@ -1,0 +1,84 @@
+"""`kvraft member` and a discovering client, on real nodes."""
+
+import json
+import shlex
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from forked_node import ForkedNode
+from processes import start
+from typer.testing import CliRunner, Result
+from waiting import until
+
+from kvraft.cli import local_cluster
+from kvraft.cli.app import app
+from kvraft.config import PORT_STEP
+from kvraft_chaos.machine import free_base_port
+from kvraft_client import Client
+
+
+class Site:
+    """A local cluster of one, and room for the nodes that join it."""
+
+    def __init__(self, directory: Path) -> None:
+        port = free_base_port(5, PORT_STEP)
+        self.nodes = {each.name: each for each in local_cluster.describe(directory, 5, port).nodes}
+        self.first = local_cluster.describe(directory, 1, port)
+        self.joined: dict[str, ForkedNode] = {}
+
+    def member(self, *words: str) -> Result:
+        endpoints = ",".join(each.endpoint for each in self.nodes.values())
+        options = ["--endpoints", endpoints, "--timeout", "30"]
+        return CliRunner().invoke(app, ["member", *words, *options])
+
+    def named(self, name: str) -> str:
+        return f"{name}={self.nodes[name].peer}"
+
+    def follow_hints(self, told: Result) -> None:
+        """Start nodes as a command has said."""
+        for line in told.stderr.splitlines():
+            if words := shlex.split(line.partition(": kvraft serve ")[2]):
+                node = self.nodes[words[1]]
+                own = {"DIR": str(node.data), "HOST:PORT": node.endpoint}
+                command = [sys.executable, "-m", "kvraft", "serve"]
+                node.directory.mkdir()
+                self.joined[node.name] = ForkedNode([*command, *(own.get(w, w) for w in words)])
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    made = Site(tmp_path / ".kvraft")
+    try:
+        start(made.first)
+        yield made
+    finally:
+        for each in made.joined.values():
+            each.kill()
+            each.wait()
+        local_cluster.stop(list(made.first.nodes))
+
+
+def test_a_client_follows_a_store_that_grows_and_leaves_its_first_node(site: Site) -> None:
+    new = site.named("n2"), site.named("n3")
+    with (
+        Client(site.first.endpoints, discover=True, timeout=30) as kv,
+        kv.watch("k") as watch,
+        kv.lock("job", ttl=30) as lock,
+    ):
+        site.follow_hints(site.member("add", *new, "--no-wait"))
+        assert site.member("add", *new, "--wait", "60").stdout == "n2 is a voter, n3 is a voter\n"
+
+        site.follow_hints(site.member("replace", "n1", site.named("n4"), "--wait", "0"))
+        replaced = site.member("replace", "n1", site.named("n4"), "--wait", "60")
+        assert replaced.stdout == "n4 is a voter; n1 is removed\n", replaced.stderr
+        until(lambda: site.nodes["n1"].pid() is None)
+
+        kv.put("k", "after", fence=lock)
+        assert watch.next(timeout=30).entry == "after"
+
+    listed = json.loads(site.member("list", "--json").stdout)["members"]
+    assert [(each["name"], each["role"], each["peer_address"]) for each in listed] == [
+        (name, "voter", site.nodes[name].peer) for name in ("n2", "n3", "n4")
+    ]
