@@ -105,7 +105,7 @@ def add_members(
     with settings.client() as kv:
         found = _add(settings, kv, new, _members(kv))
         if not no_wait:
-            found = _await_voters(settings, kv, [*new], found, wait)
+            found = _await_voters(settings, kv, new, found, wait)
     _print_result(settings, _roles(found, [*new]), found)
 
 
@@ -163,7 +163,7 @@ def replace_member(
             _tell(f"{old} is removed; if this command ends early: {_add_command(settings, wanted)}")
         found = _add(settings, kv, wanted, found, leaving=old)
         stays = f"; {old} is still a member" if goes else ""
-        found = _await_voters(settings, kv, [name], found, wait, also=stays)
+        found = _await_voters(settings, kv, wanted, found, wait, also=stays)
         if goes and old in found:
             _tell(f"{name} is a voter; removing {old}")
             found = _remove(settings, kv, old, found)
@@ -286,7 +286,7 @@ def _is_gone_after_all(kv: "Client", name: str, *, single: bool) -> bool:
 def _await_voters(
     settings: Settings,
     kv: "Client",
-    names: Sequence[str],
+    new: Mapping[str, str],
     found: Members,
     wait_s: float,
     *,
@@ -300,9 +300,8 @@ def _await_voters(
                 found, trouble = _members(kv), ""
             except Unavailable as error:
                 trouble = f", as last heard ({error})"
-            if gone := [name for name in names if name not in found]:
-                raise InvalidRequest(f"{', '.join(gone)}: removed meanwhile by somebody else{also}")
-            waiting = {name: found[name].waits_for for name in names if found[name].is_learner}
+            _check_as_added(new, found, also)
+            waiting = {name: found[name].waits_for for name in new if found[name].is_learner}
             if not waiting or _has_lone_learner(found):
                 return found
             for name, reason in waiting.items():
@@ -313,10 +312,23 @@ def _await_voters(
                 break
             time.sleep(POLL_S)
     except KeyboardInterrupt:
-        _tell(f"interrupted: {_unfinished(settings, found, names, trouble + also)}")
+        _tell(f"interrupted: {_unfinished(settings, found, [*new], trouble + also)}")
         raise typer.Exit(INTERRUPTED) from None
-    _tell(f"error: after {wait_s:g} s, {_unfinished(settings, found, names, trouble + also)}")
+    _tell(f"error: after {wait_s:g} s, {_unfinished(settings, found, [*new], trouble + also)}")
     raise typer.Exit(1)
+
+
+def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
+    """Refuse to go on waiting for a member that is gone, or is another node than was meant."""
+    for name, address in new.items():
+        if name not in found:
+            raise InvalidRequest(f"{name} was removed meanwhile by somebody else{also}")
+        if found[name].peer_address != address:
+            raise InvalidRequest(
+                f"{name} was added at {address}, but a node of that name has joined from "
+                f"{found[name].peer_address}{also}. If that is the wrong one, stop it, then run "
+                f"kvraft member replace {shlex.join([name, f'{name}={address}'])}"
+            )
 
 
 # -- What is told
@@ -380,7 +392,7 @@ def _print_result(settings: Settings, done: str, found: Members) -> None:
     elif count % 2 == 0:
         note(
             f"{'there are' if len(voters) == count else 'with the learners there will be'} {count} "
-            f"voters, which survive no more failures than {count - 1}: add or remove one"
+            f"voters, which is no safer than {count - 1}: add or remove one"
         )
     elif len(voters) % 2 == 0:
         note(f"there are {len(voters)} voters, an even number, until a learner has caught up")

@@ -128,6 +128,15 @@ def test_the_wait_ends_if_the_learner_is_removed(kvraft, cluster, node):
     assert "removed meanwhile" in result.stderr
 
 
+def test_a_node_at_another_address_is_not_taken_for_the_new_one(kvraft, node):
+    at_each_look(node, {"name": "n3"})
+
+    result = kvraft("member", "replace", "n3", "n3=new.test:4380")
+
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "has joined from n3.test:4380" in result.stderr
+
+
 def test_a_lone_learner_is_explained_and_not_waited_for(kvraft, cluster):
     cluster.drop("n2")
     cluster.drop("n3")
