@@ -80,7 +80,7 @@ def test_add_waits_for_all_and_tells_each_reason_once(kvraft, node):
     assert (result.exit_code, result.stdout) == (0, "n4 is a voter, n5 is a voter\n")
     start, _, *reasons = result.stderr.splitlines()
     assert start.endswith("--peer-listen n4.test:4380 --join n1.test:4380")
-    assert reasons == ["kvraft: n5 waits: its node", "kvraft: n5 waits: the log"]
+    assert reasons == ["kvraft: n5 waits for its node", "kvraft: n5 waits for the log"]
 
 
 def test_add_without_waiting(kvraft):
@@ -128,6 +128,15 @@ def test_the_wait_ends_if_the_learner_is_removed(kvraft, cluster, node):
     assert "removed meanwhile" in result.stderr
 
 
+def test_a_node_at_another_address_is_not_taken_for_the_new_one(kvraft, node):
+    at_each_look(node, {"name": "n3"})
+
+    result = kvraft("member", "replace", "n3", "n3=new.test:4380")
+
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "has joined from n3.test:4380" in result.stderr
+
+
 def test_a_lone_learner_is_explained_and_not_waited_for(kvraft, cluster):
     cluster.drop("n2")
     cluster.drop("n3")
@@ -150,6 +159,8 @@ def test_a_lone_learner_is_explained_and_not_waited_for(kvraft, cluster):
         ("replace", "n3", f"{N4},{N5}"),
         ("replace", "n3", "n2=n3.test:4380"),
         ("replace", "n3", "n3=n2.test:4380"),
+        ("replace", "n3", "n3=n2.test:4379"),
+        ("replace", "n3", "n3=0.0.0.0:4380"),
         ("replace", "n3", "nö=n3.test:4380"),
     ],
     ids=" ".join,
@@ -207,7 +218,7 @@ def test_what_is_in_the_way_is_removed_first_and_only_once(kvraft, cluster, new)
 
     first = kvraft("member", "replace", "n3", new, "--wait", "0")
     cluster.record(name, peer_address=address)
-    again = kvraft("member", "replace", "n3", new)
+    again = kvraft("member", "replace", "n3", new, "--wait", "0")
 
     assert f"kvraft member add {new}" in first.stderr
     assert again.exit_code == 0
