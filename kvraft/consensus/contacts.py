@@ -37,6 +37,7 @@ class Contacts:
         self._book = AddressBook(shared.name, self._settings, membership.identity.standing.given)
         self._dialled: dict[str, str] = {}
         """Every contact, with the address of its next dial; empty: none is known."""
+        self._since: dict[str, int] = {}
         self._unlisted: set[str] = set()  # contacts that were no members at the last look
         self._is_reached = False  # whether a peer reaches this node at its own address
         self._is_started = self._is_joining = False
@@ -54,7 +55,12 @@ class Contacts:
 
     def reconfigure(self) -> None:
         """Dial who is new, or has another address."""
-        self._book.recorded = self._configurations.addresses
+        listed = self._configurations.listed
+        self._book.recorded = {name: member.address for name, member in listed.items()}
+        for name, member in listed.items():
+            if self._since.get(name, member.since) != member.since and name in self._dialled:
+                self._forget(name)  # the name is used again, and this may be who had it before
+            self._since[name] = member.since
         if self._is_started:
             for peer in sorted(self._listed() | self._dialled.keys()):
                 self._dial(peer)

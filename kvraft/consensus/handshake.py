@@ -133,6 +133,8 @@ class Handshake:
         mine = self._shared.name
         if hello.name == mine:
             return f"it says it is {mine}, which is this node"
+        if self._was_removed(hello):
+            return REMOVED.format(hello.name)
         is_listed = hello.name in self._membership.configurations.names
         if not is_listed and (why := self._unlisted(hello)):
             return why
@@ -155,19 +157,29 @@ class Handshake:
             )
         return None
 
+    def _was_removed(self, hello: Hello) -> bool:
+        """Return whether a node is a member by its table, and its name has been free since."""
+        membership, name = self._membership, hello.name
+        configurations = membership.configurations
+        if name in configurations.names:
+            free_at = configurations.listed[name].since if name in configurations.listed else 0
+        else:
+            free_at = self._shared.syncobj.applied
+        return (
+            0 < hello.members_index <= free_at
+            and hello.is_disk(hello.members.get(name))
+            and self.is_of_cluster(hello)
+            and not membership.committed_history.differs(hello)
+        )
+
     def _unlisted(self, hello: Hello) -> str | None:
         """Return why a node is refused that is no member here; None: this node may just lag."""
-        shared, membership, name = self._shared, self._membership, hello.name
-        lists_us = hello.is_configured and shared.name in hello.members
-        was_member = hello.is_disk(hello.members.get(name))
-        if not self.is_of_cluster(hello):
-            if lists_us and hello.cluster_id:
-                membership.saw_stranger(hello)
-        elif hello.members_index > shared.syncobj.applied:
-            if lists_us:
+        shared, name = self._shared, hello.name
+        if hello.is_configured and hello.cluster_id and shared.name in hello.members:
+            if not self.is_of_cluster(hello):
+                self._membership.saw_stranger(hello)
+            elif hello.members_index > shared.syncobj.applied:
                 return None
-        elif was_member and not membership.committed_history.differs(hello):
-            return REMOVED.format(name)  # by an entry that is applied here, and not there
         if not shared.configuration.voters:
             shared.doors.dial_now(ANY_MEMBER)
             return f"{shared.name} knows no members yet: it asks {ANY_MEMBER} for them"

@@ -67,7 +67,13 @@ class Inbox:
         self._sender = sender
         self._reads = reads
         self._follows = follows
-        self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
+        self._routes = self._route(renewal, contacts)
+
+    def _route(
+        self, renewal: Renewal, contacts: Contacts
+    ) -> dict[type[m.Message], Callable[[str, Any], None]]:
+        elections, reads, links = self._elections, self._reads, self._links
+        return {
             m.Append: self._append,
             m.Heartbeat: self._heartbeat,
             m.SnapshotChunk: self._chunk,

@@ -167,6 +167,7 @@ class Links:
         """Close the connections of a peer for good, and drop what it has said."""
         link = self._of[peer]
         link.hello = link.inbound_hello = link.refusal = None
+        link.outbound = link.inbound = False
         self._shared.doors.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:

@@ -221,11 +221,7 @@ class Membership:
         """Entries in the log that change the member table and are not applied yet."""
         for entry in shared.journal.entries:
             self.on_add(entry)
-        self._asked_at = self._told_at = float("-inf")
-        # A new cluster needs a moment before there is anything to report.
-        if not identity.rejoining:
-            first_after_ms = shared.timing.rejoin_report_ms - shared.timing.greet_again_ms
-            self._told_at = shared.doors.now() - first_after_ms / 1000
+        self._asked_at, self._told_at = float("-inf"), self._as_if_told_at()
         self._doubted = False
         self._ends_at = 0.0  # when to stop, after a member has contradicted the history
         vote = shared.journal.vote
@@ -247,6 +243,12 @@ class Membership:
         if identity.rejoining and vote.rejoined:
             self._persist(shared.journal.members.cluster_id, rejoining=False)
         self.committed_history.check_log()
+
+    def _as_if_told_at(self) -> float:
+        """Return a time that makes the first report come soon; a new cluster needs a moment."""
+        timing = self._shared.timing
+        since_s = (timing.rejoin_report_ms - timing.greet_again_ms) / 1000
+        return float("-inf") if self.identity.rejoining else self._shared.doors.now() - since_s
 
     def _restore_table(self, identity: Identity) -> None:
         """Take the member table that was stored with this disk's identity, if it is newer."""

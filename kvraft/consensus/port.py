@@ -224,11 +224,24 @@ class Listed(Protocol):
     """A member in a configuration."""
 
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """Its name."""
+        ...
+
     @property
-    def address(self) -> str: ...
+    def address(self) -> str:
+        """Where other nodes reach it; empty: unknown."""
+        ...
+
     @property
-    def is_learner(self) -> bool: ...
+    def is_learner(self) -> bool:
+        """Whether it has no vote yet."""
+        ...
+
+    @property
+    def since(self) -> int:
+        """The log index that was applied when it was added."""
+        ...
 
 
 class Application(Protocol):

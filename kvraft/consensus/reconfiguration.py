@@ -17,14 +17,13 @@ class _Change(NamedTuple):
     log_index: int
     term: int
     configuration: Configuration
-    addresses: Mapping[str, str]
+    members: Sequence[Listed]
 
 
 def _change(index: int, term: int, members: Sequence[Listed]) -> _Change:
     voters = frozenset(each.name for each in members if not each.is_learner)
     learners = frozenset(each.name for each in members if each.is_learner)
-    addresses = {each.name: each.address for each in members}
-    return _Change(index, term, Configuration(voters, learners), addresses)
+    return _Change(index, term, Configuration(voters, learners), members)
 
 
 class Configurations:
@@ -32,11 +31,11 @@ class Configurations:
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
-        self._applied = _Change(0, 0, shared.configuration, {})
+        self._applied = _Change(0, 0, shared.configuration, ())
         self._was_recorded = False
         self.unapplied: list[_Change] = []
-        self.addresses: Mapping[str, str] = {}
-        """The newest address of each of `names`."""
+        self.listed: Mapping[str, Listed] = {}
+        """What the log says last of each of `names`."""
         self.names = shared.configuration.members
         """The members of all these configurations: any of them may be the next leader's."""
         self.on_change: Callable[[], None] = lambda: None
@@ -73,7 +72,7 @@ class Configurations:
         shared = self._shared
         self.unapplied = [*filter(self._is_ahead, self.unapplied)]
         changes = [self._applied, *self.unapplied]
-        self.addresses = {name: at for each in changes for name, at in each.addresses.items()}
+        self.listed = {member.name: member for each in changes for member in each.members}
         self.names = frozenset().union(*(each.configuration.members for each in changes))
         newest = changes[-1 if shared.switches.members_on_append else 0].configuration
         shared.configuration, shared.peers = newest, newest.others(shared.name)

@@ -464,6 +464,8 @@ class Peer:
     address: str = ""
     """Where other nodes reach it; empty: unknown."""
     is_learner: bool = False
+    since: int = 0
+    """The log index that was applied when it was added. Who had its name by then was removed."""
 
 
 @value
@@ -605,7 +607,7 @@ MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
 CONFIGURATION = layout(
     Configure,
     generation=INT64,
-    peers=many(U8, layout(Peer, is_learner=FLAG, name=TEXT_8, address=TEXT_8)),
+    peers=many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8)),
 )
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
 """All but the newer ones, which stand behind it in a state."""

@@ -101,8 +101,7 @@ class State:
         """Make an empty state, or one from the parts of a snapshot."""
         counters = counters or Counters(0, EMPTY_REVISION, 0, 1, 1, 1, EMPTY_REVISION, 1)
         self.index, self.revision = counters.applied_index, counters.revision
-        self.cluster_time_ms = counters.cluster_time_ms
-        self.next_token = counters.next_token
+        self.cluster_time_ms, self.next_token = counters.cluster_time_ms, counters.next_token
         self.cluster_id, self.cluster_name = cluster_id, cluster_name
         self.limits = limits or ApplyLimits()
         self.version = self._next_version = version
@@ -113,8 +112,7 @@ class State:
         """The revisions of the last entry that have events."""
         self.lock_changes: list[LockChange] = []
         """The changes of the last entry to places, in order."""
-        self._members: dict[str, Member] = dict(members or {})
-        self._configuration = configuration
+        self._members, self._configuration = dict(members or {}), configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
         self._identities = identities or Identities(counters.next_session_id)

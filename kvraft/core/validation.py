@@ -892,6 +892,7 @@ def _configuration(command: Configure) -> Refused | None:
     return (
         not_within("members", len(names), MEMBERS_MAX)
         or below(1, "generation", command.generation)
+        or next(filter(None, (below(0, "since", peer.since) for peer in command.peers)), None)
         or next(filter(None, map(_name, texts)), None)
     )
 

@@ -199,7 +199,11 @@ class Reconfiguration:
         return replace(wanted, peers=tuple(peers))
 
     def _propose(self, machine: StateMachine, wanted: Configure, done: Done) -> None:
-        wanted, before = self._with_addresses(wanted), machine.configuration
+        peers = tuple(
+            peer if peer.name in machine.members else replace(peer, since=machine.index)
+            for peer in self._with_addresses(wanted).peers
+        )
+        wanted, before = replace(wanted, peers=peers), machine.configuration
 
         def answered(outcome: Answer | Denied) -> None:
             self._membership.is_configuring = False

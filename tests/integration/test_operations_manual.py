@@ -29,7 +29,7 @@ from kvraft_client import Client
 pytestmark = pytest.mark.timeout(300)  # clusters and commands, on a machine that others use too
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = "operations", "nodes", "tls", "recovery", "monitoring"
+PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring"
 MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
 ELSEWHERE = {"Locks and contention"}
 """Sections whose commands `test_readme.py` takes."""
@@ -62,6 +62,12 @@ RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL
 (DOCKER,) = shown("In a container")
 (LIMITS,) = shown("Limits")
 (SAVE_COPY,) = shown("Moving and copying")
+(JOINING,) = shown("Grow", "toml")
+GROW, LIST = shown("Grow")[0].splitlines()
+(REPLACE_MACHINE,) = shown("Replace a machine")
+(SHRINK,) = shown("Shrink")
+(MOVE,) = shown("Move")
+SERVE_FIRST, BEGIN_FIRST, GROW_FIRST = shown("From one node to three")[0].splitlines()
 (CERTIFICATES,) = shown("Certificates")
 (TLS_SETTINGS,) = shown("Nodes", "toml")
 (WITH_TLS,) = shown("Clients")
@@ -83,14 +89,14 @@ def test_every_section_with_commands_has_a_test():
 
 
 class Site:
-    """Machines 10.0.0.1 to 10.0.0.4, and a shell on each."""
+    """Machines 10.0.0.1 to 10.0.0.5, and a shell on each."""
 
     def __init__(self, folder):
         self.folder = folder
         self.nodes = {}
         self.old = {}
         """The environments of machines with another release."""
-        numbers = "1234"
+        numbers = "12345"
         ports = iter(free_ports(2 * len(numbers)))
         self.addresses = {
             f"10.0.0.{number}:{port}": f"127.0.0.1:{next(ports)}"
@@ -170,6 +176,14 @@ class Site:
             run = ForkedNode if environment is None else subprocess.Popen
             with (self.folder / number / "log").open("a") as log:
                 self.nodes[number] = run(words, cwd=self.folder, stderr=log, env=environment)
+
+    def join(self, numbers):
+        """Start new machines with the settings that the page shows for them."""
+        for number in numbers:
+            text = JOINING.replace("n4", f"n{number}").replace("10.0.0.4", f"10.0.0.{number}")
+            self.settings(number).parent.mkdir(exist_ok=True)
+            self.settings(number).write_text(self.here(text, number))
+            self.start(number)
 
     def begin(self, command="kvraft begin"):
         """Begin the store, once all nodes have heard each other."""
@@ -396,17 +410,10 @@ def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     assert site.run("kvraft get bad")[0] == 2
 
 
-def test_a_node_moves_with_its_disk_while_the_cluster_is_written_to(site):
-    def moved(number):
-        site.change(number, 'n1 = "10.0.0.1:4380"', 'n1 = "10.0.0.4:4380"')
-
+def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     site.start()
     site.begin()
-    site.done("kvraft transfer n3")
-    site.stop("2")
-    moved("2")
-    site.start("2")
-    site.serves("2")
+    until(lambda: site.addresses["10.0.0.1:4380"] in site.done(LIST), LIMIT_S)
     site.stop("1")
     site.done("kvraft put while n1-moves")
     site.settings("1").parent.rename(site.folder / "4")
@@ -415,14 +422,39 @@ def test_a_node_moves_with_its_disk_while_the_cluster_is_written_to(site):
     site.settings("4").write_text(text)
     site.change("4", "10.0.0.1:4379", "10.0.0.4:4379")
     site.change("4", "10.0.0.1:4380", "10.0.0.4:4380")
-    site.start("4")
-    site.done("kvraft transfer n2")
-    site.serves("4")
+
+    site.type(MOVE, "4")
+
+    until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST), LIMIT_S)
     site.stop("3")
-    site.done("kvraft put while n3-restarts")
-    moved("3")
-    site.start("3")
-    site.serves("3")
+    site.done("kvraft put without n3")
+    until(lambda: "the log differs from the settings, and says: n1 is at" in site.log("2"), LIMIT_S)
+
+
+def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
+    site.start("1", SERVE_FIRST)
+    until(lambda: site.run(BEGIN_FIRST)[0] == 0, LIMIT_S)
+    site.done("kvraft put k v")
+    site.join("2345")
+    assert "n2 is a voter, n3 is a voter" in site.done(GROW_FIRST)
+    assert "n4 is a voter, n5 is a voter" in site.done(GROW)
+
+    for line in SHRINK.splitlines():
+        site.done(line)
+    assert [site.nodes.pop(number).wait(LIMIT_S) for number in "45"] == [4, 4]
+    site.start("4")
+    assert site.nodes.pop("4").wait(LIMIT_S) == 4
+    assert "cannot start" in site.log("4")
+    shutil.rmtree(site.data("4"))
+    site.start("4")
+    assert "n4 is a voter; n1 is removed" in site.done(REPLACE_MACHINE)
+    assert site.nodes.pop("1").wait(LIMIT_S) == 4
+
+    shutil.rmtree(site.data("1"))
+    site.start("1", SERVE_FIRST)
+    until(lambda: "n1 waits, as its data directory is empty" in site.log("1"), LIMIT_S)
+    site.stop("2", signal.SIGKILL)
+    assert "v" in site.done("kvraft get k")
 
 
 def test_a_cluster_of_the_first_release_is_upgraded(site, tmp_path):

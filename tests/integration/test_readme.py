@@ -24,7 +24,7 @@ README = (ROOT / "README.md").read_text()
 CONDITIONS = (ROOT / "docs/conditions.md").read_text()
 MONITORING = (ROOT / "docs/monitoring.md").read_text()
 PERFORMANCE = (ROOT / "docs/performance.md").read_text()
-MANUAL = ("operations", "nodes", "tls", "recovery", "monitoring")
+MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring")
 COMMANDS = "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start"
 """That the manual shows with options."""
 DEFAULT_ENDPOINTS = "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"

@@ -449,8 +449,7 @@ class Process:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
         # A node that rejoins with another disk must not take part in decisions yet.
-        is_outside = self.engine._membership.outside  # noqa: SLF001 - as `_inside`
-        if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
+        if isinstance(said, _COUNTING) and self.engine._membership.outside:  # noqa: SLF001 - as `_inside`
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
 
     def flush(self) -> None:

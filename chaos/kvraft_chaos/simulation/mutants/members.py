@@ -203,3 +203,14 @@ def empty_node_dialled_back() -> Patch:
         return bool(hello.name)
 
     return replaced(Handshake, "is_of_cluster", anybody)
+
+
+@mutant("a_name_is_added_again_while_its_removed_node_runs", "removed-disk-votes")
+def removed_disk_takes_its_name_back() -> Patch:
+    """A removed node counts as the new one once its name is added again."""
+    was_removed = Handshake._was_removed  # noqa: SLF001 - the mistake is made there
+
+    def only_unlisted(self: Handshake, hello: Hello) -> bool:
+        return hello.name not in self._membership.configurations.names and was_removed(self, hello)
+
+    return replaced(Handshake, "_was_removed", only_unlisted)

@@ -393,6 +393,15 @@ def a_removal_is_taken_back(world: World) -> Findings:
     return findings(does_not_serve=not _serves(world))
 
 
+@schedule(size=3, settings=REAL)
+def a_name_is_added_again_while_its_removed_node_runs(world: World) -> Findings:
+    cluster = _begin(world, "ABC")
+    cluster.shrink("C")
+    cluster.add("A", "C")
+    world.run(SETTLE_S)
+    return findings(removed_disk_votes="C" in cluster.voters or world["C"].process is not None)
+
+
 # -- Moving
 
 
