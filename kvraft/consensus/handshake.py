@@ -133,10 +133,7 @@ class Handshake:
         mine = self._shared.name
         if hello.name == mine:
             return f"it says it is {mine}, which is this node"
-        if self._was_removed(hello):
-            return REMOVED.format(hello.name)
-        is_listed = hello.name in self._membership.configurations.names
-        if not is_listed and (why := self._unlisted(hello)):
+        if why := self._no_member(hello):
             return why
         if hello.protocol_max < PROTOCOL_MIN or hello.protocol_min > PROTOCOL_MAX:
             return (
@@ -172,9 +169,13 @@ class Handshake:
             and not membership.committed_history.differs(hello)
         )
 
-    def _unlisted(self, hello: Hello) -> str | None:
+    def _no_member(self, hello: Hello) -> str | None:
         """Return why a node is refused that is no member here; None: this node may just lag."""
         shared, name = self._shared, hello.name
+        if self._was_removed(hello):
+            return REMOVED.format(name)
+        if name in self._membership.configurations.names:
+            return None
         if hello.is_configured and hello.cluster_id and shared.name in hello.members:
             if not self.is_of_cluster(hello):
                 self._membership.saw_stranger(hello)

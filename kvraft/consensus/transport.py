@@ -665,6 +665,8 @@ class Dialer:
         if not self.failure:
             self.failing_since = asyncio.get_running_loop().time()
         text = f"cannot reach {self._peer} at {self._address}: {failure.reason}"
+        if self._peer == ANY_MEMBER:
+            text += " (it must be a member's port for peers, with TLS on both sides or on none)"
         self.failure = text if failure.by_peer is None else ""
         if not failure.refused:  # a refusal was reported already
             if self._plane.tls_optional:  # try the other way at this address next time

@@ -1,19 +1,14 @@
 """Nodes of the first release are replaced one at a time, under traffic, in any order."""
 
-import time
-from itertools import count
-from threading import Event, Thread
-
 import pytest
 from machines import Machine, Machines
 from released import environment_of
+from traffic import Traffic
 from waiting import until
 
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft_client import Client, KvraftError, UpgradePending
-from kvraft_client.testing import History, assert_linearizable
+from kvraft_client import UpgradePending
 
-CALLERS = 16
 SWITCHED_WITHIN_S = 30.0
 """After the last node has started. It takes two seconds; a busy machine may take longer."""
 
@@ -26,44 +21,6 @@ def first_release(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("KVRAFT_CLUSTER", "shop")
         yield environment_of(tmp_path_factory.mktemp("released"))
-
-
-class Traffic:
-    """Clients of the present release that count with compare-and-set, and note what they saw."""
-
-    def __init__(self, endpoints: str) -> None:
-        self._endpoints = endpoints
-        self._ended = Event()
-        self.history = History()
-        self.errors: list[BaseException] = []
-        self.acknowledged = [0] * CALLERS
-        self._threads = [Thread(target=self._count, args=(each,)) for each in range(CALLERS)]
-        for thread in self._threads:
-            thread.start()
-
-    def _count(self, caller: int) -> None:
-        key, shared = f"own/{caller}", f"shared/{caller % 4}"
-        with Client(self._endpoints, timeout=60) as kv:
-            try:
-                for number in count(1):
-                    if self._ended.is_set():
-                        return
-                    assert kv.put(key, str(number)).version == number, "lost, or applied twice"
-                    self.acknowledged[caller] = number
-                    value = f"{caller} {number}"
-                    with self.history.call("put", shared, {"value": value}) as call:
-                        call.result = {"mod_revision": kv.put(shared, value).mod_revision}
-                    with self.history.call("get", shared) as call:
-                        entry = kv.get(shared)
-                        call.result = {"value": entry.value, "mod_revision": entry.mod_revision}
-                    time.sleep(0.02)  # thousands of operations are enough, and judged in seconds
-            except (AssertionError, KvraftError) as error:
-                self.errors.append(error)
-
-    def end(self) -> None:
-        self._ended.set()
-        for thread in self._threads:
-            thread.join()
 
 
 @pytest.fixture
@@ -128,12 +85,7 @@ def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, first_release, t
     until(lambda: all((each.data / "cluster").exists() for each in order), SWITCHED_WITHIN_S)
     with order[0].client() as kv:
         assert next(each for each in kv.set_limits({"leases": 30_000}) if each.name == "leases")
-        traffic.end()
-        assert traffic.errors == []
-        stored = [int(kv.get(f"own/{caller}").value) for caller in range(CALLERS)]
-        assert stored == traffic.acknowledged
-        assert kv.state_hash().is_equal
-    assert_linearizable(traffic.history)
+        traffic.judge(kv)
 
 
 def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
@@ -142,6 +94,8 @@ def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
         kv.put("k", "v")
     for name in ("n1", "n2"):
         replace(machines, machines[name], None)
+    with machines["n1"].client() as kv, pytest.raises(UpgradePending, match="n3 runs kvraft"):
+        kv.add_members({"n4": "127.0.0.1:1"})
     lost = machines["n3"]
     lost.stop()
     lost.data.rename(lost.data.with_name("lost"))
@@ -154,3 +108,8 @@ def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
         assert kv.get("k").value == b"v"
         (status,) = kv.status()
         assert status.role in ("leader", "follower")
+        new = machines.add("n4", "n4")
+        new.join(lost)
+        kv.add_members({"n4": new.peer})
+    with new.client() as kv:  # it reads the log of the first release
+        assert kv.get("k").value == b"v"

@@ -33,10 +33,18 @@ class Machine:
 
     def start(self, peers: Sequence["Machine"], *extra: str, name: str | None = None) -> None:
         """Run `kvraft serve` with these members."""
-        assert self.process is None or self.process.poll() is not None, f"{self.name} runs"
         members = ",".join(f"{each.name}={each.peer}" for each in peers)
+        self.serve("--peers", members, *extra, name=name)
+
+    def join(self, member: "Machine", *extra: str) -> None:
+        """Run `kvraft serve --join`."""
+        self.serve("--join", member.peer, *extra)
+
+    def serve(self, *extra: str, name: str | None = None) -> None:
+        """Run `kvraft serve` with its own name, directory and ports."""
+        assert self.process is None or self.process.poll() is not None, f"{self.name} runs"
         command = [sys.executable, "-m", "kvraft", "serve", "--name", name or self.name]
-        command += ["--data-dir", str(self.data), "--peers", members, *extra]
+        command += ["--data-dir", str(self.data), *extra]
         command += ["--listen", self.endpoint, "--peer-listen", self.peer]
         run = ForkedNode if self.environment is None else subprocess.Popen
         with self.log_file.open("ab") as log:

@@ -56,6 +56,9 @@ class Recorder:
     def on_outbound_up(self, peer: str, ack: Hello) -> None:
         self._record("out up", peer, ack.boot_id)
 
+    def on_introduced(self, hello: Hello) -> None:
+        self._record("introduced", hello.name)
+
     def on_outbound_down(self, peer: str) -> None:
         self._record("out down", peer)
 
@@ -181,12 +184,15 @@ class Node:
         return self.transport.counters
 
 
-def make(name: str, addresses: dict[str, Address], *, recorder=None, **options) -> Node:
-    """Return a node that is not started; `options` go to its transport."""
+def make(name: str, addresses: dict[str, Address], *, recorder=None, dial=None, **options) -> Node:
+    """Return a node that is not started; `options` go to its transport.
+
+    `dial`: other addresses of some peers.
+    """
     recorder = recorder or Recorder(name)
     peers = {peer: at for peer, at in addresses.items() if peer != name}
     options.setdefault("event", recorder.note)
-    return Node(recorder, PeerTransport(addresses[name], peers, **options))
+    return Node(recorder, PeerTransport(addresses[name], peers | (dial or {}), **options))
 
 
 @contextlib.asynccontextmanager

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.consensus.connection import MAX_BODY_BYTES, MAX_ENDPOINT_BYTES, encode_hello
+from kvraft.consensus.connection import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
 from kvraft.consensus.port import Hello
 from kvraft.open_disk import open_disk
 from kvraft.storage.errors import WrongDirectory
@@ -21,7 +21,7 @@ THREE = ["--name", "n1", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:
 def test_it_needs_only_a_directory():
     config = load(["--single", "--data-dir", "d", "--listen", "127.0.0.1:4380"], {})
 
-    assert (config.is_single, config.name, [*config.peers]) == (True, "n1", ["n1"])
+    assert (config.is_single, config.name, config.peer_listen) == (True, "n1", None)
     assert load(["--data-dir", "d"], {"KVRAFT_SINGLE": "true", "KVRAFT_NAME": "a"}).name == "a"
 
 
@@ -30,8 +30,10 @@ def test_it_needs_only_a_directory():
     [
         (["--name", "n1"], "--peers is missing .* only --single"),
         (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "a store of one node needs --single"),
-        (["--single", *THREE], "--single and --peers: a store of one node has no peers"),
-        (["--single", "--peer-listen", "127.0.0.1:1"], "--single and --peer-listen"),
+        (["--single", *THREE], "--single and --peers: a store of one node begins without peers"),
+        (["--single", "--join", "127.0.0.1:1"], "--single and --join"),
+        (["--single", "--dial", "n2=127.0.0.1:1"], "--single and --dial: without --peer-listen"),
+        (["--single", "--peer-listen", "0.0.0.0:1"], "--peer-advertise: 0.0.0.0:1 leads a node"),
     ],
 )
 def test_forgotten_or_needless_peers_are_refused(words, told):
@@ -44,11 +46,23 @@ def test_forgotten_or_needless_peers_are_refused(words, told):
 def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now, cluster_id):
     config = load([*before, "--data-dir", str(tmp_path / "d")], {})
     with closing(open_disk(config)) as opened:
-        opened.save_standing(Standing(members=dict.fromkeys(config.peers, 1)))
+        opened.save_standing(Standing(members=dict.fromkeys(config.peers or ["n1"], 1)))
         opened.save_identity(cluster_id, rejoining=False)
 
     with pytest.raises(WrongDirectory, match=r"a cluster of n1.*as before, with --.*--restore"):
         open_disk(load([*now, "--data-dir", str(tmp_path / "d")], {}))
+
+
+def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
+    where = ["--data-dir", str(tmp_path / "d")]
+    with closing(open_disk(load(["--single", *where], {}))) as opened:
+        grown = dict.fromkeys(("n1", "n4", "n5"), "h:1")
+        opened.save_standing(Standing(members={"n1": 1}, addresses=grown))
+
+    with pytest.raises(WrongDirectory, match="a cluster of n1, n4, n5"):
+        open_disk(load(["--single", *where], {}))
+    for words in (["--single", "--peer-listen", "127.0.0.1:1"], THREE):
+        open_disk(load([*words, *where], {})).close()
 
 
 def test_what_a_rejoining_node_has_received_so_far_is_refused(tmp_path):
@@ -76,7 +90,7 @@ def test_the_names_of_seven_members_fit_into_a_hello():
         1, 1, config.name, 1, 1, 1, 1, 4, endpoint, members=members, cluster_name="c" * 64
     )
 
-    assert len(encode_hello(hello)) < MAX_BODY_BYTES - 100, "with room for its history"
+    assert len(encode_hello(hello)) < OLD_BODY_BYTES - 100, "with room for its history"
     with pytest.raises(ConfigError, match="with 7 members a name has at most 32"):
         seven(33)
 

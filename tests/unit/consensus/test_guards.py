@@ -69,9 +69,11 @@ def test_an_exception_in_apply_stops_the_node(world, monkeypatch):
     assert "KeyError" in stopped(world, "B")
 
 
-def test_an_even_cluster_is_refused():
-    with World(2) as world, pytest.raises(ValueError, match="odd number of different names"):
-        world.boot()
+def test_a_name_twice_is_refused():
+    with World(3) as world:
+        world["A"].peers = ("A", "B", "B", "C")
+        with pytest.raises(ValueError, match="members have different names"):
+            world.boot()
 
 
 def test_an_entry_larger_than_an_append_is_refused(world):

@@ -57,6 +57,10 @@ hellos = st.builds(
     committed=st.none() | st.builds(Committed, st.integers(1, 2**64 - 1), u64, u64),
     members=st.dictionaries(st.text("abc-ä", min_size=1, max_size=32), u64, max_size=5),
     next_disk_id=u64,
+    is_configured=st.just(True),
+    is_learner=st.booleans(),
+    address=st.text("abc.:1", max_size=255),
+    meant_for=st.text("abc-", max_size=64),
     cluster_name=st.text("abc-", max_size=63),
 )
 
@@ -114,7 +118,7 @@ def body(name=b"n1", name_size=None, endpoint_size=0):
         (encode_refused(HelloRefused("no")), "kind 3"),
         (encode_hello(HELLO) + b"x", "bytes behind"),
         (encode_hello(HELLO)[:-1] + b"\x00", "wrong checksum"),
-        (codec._framed(1, bytes(1_025)), "handshake of 1025 bytes; at most 1024"),
+        (codec._framed(1, bytes(2_049)), "handshake of 2049 bytes; at most 2048"),
         (codec._framed(1, b""), "HELLO of 0 bytes; at least 50"),
         (codec._framed(1, body(name_size=3)), "shorter than it says"),
         (codec._framed(1, body(endpoint_size=1)), "shorter than it says"),
@@ -193,3 +197,15 @@ def test_added_fields_that_end_early_are_malformed(cut):
     if cut < len(codec._added(HELLO, 1_000)):
         with pytest.raises(ProtocolError, match="shorter than it says"):
             HelloReader(answer=False).feed(codec._framed(1, body[:-cut]))
+
+
+def test_what_an_older_node_may_have_to_read_fits_its_limit():
+    members = dict.fromkeys((letter * 64 for letter in "abcde"), 1)
+    long = replace(HELLO, endpoint="e" * 400, members=members, address="a" * 255, meant_for="n2")
+
+    def read(hello):
+        return HelloReader(answer=False).feed(encode_hello(hello))
+
+    assert len(encode_hello(long)) <= codec._PRELUDE.size + codec.OLD_BODY_BYTES
+    assert (read(long).address, read(long).members) == ("", members)
+    assert read(replace(long, is_configured=True)).address == long.address

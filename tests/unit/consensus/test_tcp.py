@@ -9,7 +9,7 @@ import pytest
 from peer_plane import Recorder, Relay, free_addresses, make, pair, running
 
 from kvraft.consensus.connection import Address, PeerListenError, cause
-from kvraft.consensus.port import ProtocolError
+from kvraft.consensus.port import ANY_MEMBER, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport import PeerTransport
 
@@ -294,19 +294,39 @@ async def test_a_refusal_by_a_peer_is_no_second_warning():
         assert failure.startswith("cannot reach c at ")
 
 
-async def test_an_unknown_node_and_the_wrong_node_are_refused_by_name():
+async def test_the_wrong_node_is_named_and_keeps_the_connection_that_is_meant_for_it():
     addresses = dict(zip("abc", free_addresses(3), strict=True))
-    a = make("a", addresses, dial={"b": addresses["c"]})
-    c = make("c", {name: addresses[name] for name in "bc"})
-    async with running(a, c):
-        refusal = "b refuses us: a is no member of this cluster, which is b, c"
+    a, c = make("a", addresses, dial={"b": addresses["c"]}), make("c", addresses)
+    async with running(c, a):
+        refusal = "b refuses us: c answers at its address in --peers of a; correct that"
         await a.saw.until(lambda: refusal in a.saw.lines)
-        assert c.saw.links("a") == []
-    c = make("c", addresses)
-    async with running(a := make("a", addresses, dial={"b": addresses["c"]}), c):
-        await a.saw.until(lambda: any("correct that" in line for line in a.saw.lines))
-        assert "b refused: c answers at its address in --peers of a; correct that" in a.saw.lines
-        assert a.saw.count("out up", "b") == 0
+        await c.saw.until_up("a")
+        assert (a.saw.count("out up", "b"), c.saw.count("in up", "a")) == (0, 1)
+
+
+async def test_a_peer_is_dialled_elsewhere_and_then_no_more():
+    addresses = dict(zip("abc", free_addresses(3), strict=True))
+    a, b = make("a", {"a": addresses["a"]}), make("b", {name: addresses[name] for name in "ab"})
+    async with running(a, b):
+        a.transport.dial_at("b", str(addresses["c"]))
+        await a.saw.until(lambda: a.saw.count("dial failed", "b"))
+        a.transport.dial_at("b", str(addresses["b"]))
+        await a.saw.until_up("b")
+        a.transport.forget("b")
+        await a.saw.until(lambda: a.saw.count("out down", "b") and a.saw.count("in down", "b"))
+        await a.saw.until(lambda: a.saw.count("in up", "b") == 2)  # b still dials
+        assert a.saw.count("out up", "b") == 1
+        a.transport.dial_at("b", "no address")
+        assert "cannot dial b: expected HOST:PORT, got 'no address'" in a.saw.lines
+
+
+async def test_any_member_introduces_itself():
+    addresses = dict(zip("ab", free_addresses(2), strict=True))
+    a, b = (make(name, {name: addresses[name]}) for name in "ab")
+    async with running(a, b):
+        a.transport.dial_at(ANY_MEMBER, str(addresses["b"]))
+        await a.saw.until(lambda: a.saw.count("introduced", "b"))
+        assert a.saw.count("out up") == 0
 
 
 async def test_a_newer_connection_replaces_the_older():
@@ -409,10 +429,8 @@ async def test_a_port_in_use_is_one_clear_error():
         await other.close()
 
 
-async def test_impossible_settings_are_refused():
+async def test_nothing_is_sent_before_the_start():
     at = Address("127.0.0.1", 0)
-    with pytest.raises(ValueError, match="dial overrides name no peer: c, d"):
-        PeerTransport(at, {"b": at}, dial={"c": at, "d": at}, event=print)
     unstarted = PeerTransport(at, {"b": at}, event=print)
     assert not unstarted.send("b", b"x", bulk=False)
     assert set(unstarted.counters.values()) == {0}

@@ -42,7 +42,12 @@ def chunks(draw):
     return SnapshotChunk(term, draw(u64), snapshot_term, offset, total, draw(u64), data)
 
 
-FIELDS = {"int": u64, "bool": st.booleans(), "bytes": st.binary(max_size=300)}
+FIELDS = {
+    "str": st.text("aä:.1", min_size=1),
+    "int": u64,
+    "bool": st.booleans(),
+    "bytes": st.binary(max_size=300),
+}
 SIMPLE = [
     kind
     for kind in vars(messages).values()
@@ -70,7 +75,7 @@ any_message = st.one_of(appends(), chunks(), simple())
 
 
 def test_every_kind_of_message_is_tested():
-    assert len(SIMPLE) == 18
+    assert len(SIMPLE) == 19
 
 
 @given(any_message)

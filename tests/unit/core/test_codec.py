@@ -11,6 +11,7 @@ from kvraft.core.commands import (
     Action,
     ActionKind,
     CompareAndSet,
+    Configure,
     Delete,
     Entry,
     Expect,
@@ -23,6 +24,7 @@ from kvraft.core.commands import (
     LeaseGrant,
     Member,
     MemberDisk,
+    Peer,
     Put,
     Reason,
     Release,
@@ -34,9 +36,9 @@ from kvraft.core.commands import (
     assemble_entry,
     decode_command,
     decode_entry,
-    disks_in,
     encode_command,
     encode_entry,
+    members_in,
 )
 from kvraft.core.conditions import Clause, Not, Operator, Target
 from kvraft.core.layouts import INT64, CodecError, UnknownCommandError, layout
@@ -109,10 +111,16 @@ def test_an_entry_is_assembled_of_encoded_commands():
     assert assemble_entry(9, frames) == encode_entry(Entry(9, commands))
 
 
-def test_the_disks_of_new_members_can_be_read_from_an_entry():
+def test_changes_of_members_can_be_read_from_an_entry():
     commands = (HashMarker(3), MemberDisk(Member("n", 7)))
-    assert disks_in(memoryview(encode_entry(Entry(1, commands)))) == {"n": 7}
-    assert disks_in(memoryview(encode_entry(Entry(1, commands[:1])))) == {}
+    peers = (Peer("n", "h:1"),)
+
+    def read(*given):
+        return members_in(memoryview(encode_entry(Entry(1, given))))
+
+    assert read(*commands) == ({"n": 7}, ())
+    assert read(Configure(1, peers)) == ({}, peers)
+    assert read(commands[0]) is None
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from kvraft.core.commands import (
     Bootstrap,
     Command,
     CompareAndSet,
+    Configure,
     Confirm,
     Delete,
     DeleteRange,
@@ -34,6 +35,7 @@ from kvraft.core.commands import (
     Member,
     MemberDisk,
     NameCluster,
+    Peer,
     Put,
     Reason,
     Release,
@@ -125,6 +127,11 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
         (Upgrade(3), "19", "0300"),
         (SetLimits((Limit("leases", 5),)), "1a", "01" + "06" + b"leases".hex() + Q(5)),
         (NameCluster("shop"), "1b", "04" + b"shop".hex()),
+        (
+            Configure(2, (Peer("a", "h:1", is_learner=True, since=7),)),
+            "1d",
+            Q(2) + "01" + "01" + Q(7) + "0161" + "03" + b"h:1".hex(),
+        ),
         (DetachingUpdate(b"k", ()), "1c", "00" + Q(0) + Q(0) + "01006b" + "0000"),
         (
             Update(
@@ -203,7 +210,7 @@ CLAUSE_HEX = "010705" + "01006b" + "0000" + "01000000" + "03f401000000000000"
 def test_the_layout_of_a_command_stays(command, kind, body):
     raw = encode_command(command)
     size = (len(body) // 2).to_bytes(4, "little").hex()
-    version = {"19": "03", "1a": "03", "1b": "04", "1c": "04"}.get(kind, "02")
+    version = {"19": "03", "1a": "03", "1b": "04", "1c": "04", "1d": "04"}.get(kind, "02")
     assert raw.hex() == kind + version + "00" + size + body  # type, version, flags, length
     assert decode_command(raw) == command
 

@@ -144,6 +144,7 @@ def test_every_field_of_the_machine_is_in_the_encoding():
 def test_every_slot_of_the_machine_is_accounted_for():
     assert StateMachine.__slots__ == ()
     assert set(State.__slots__) == {
+        "_configuration",
         "_ended",
         "_ending_leases",  # of the entry that is being applied: no state
         "_ending_places",  # the same

@@ -110,6 +110,12 @@ class FakeConsensus:
     def quorum_reachable(self) -> bool:
         return self.reachable
 
+    def set_configuration(self, members, *, is_recorded: bool) -> None:
+        pass
+
+    def addresses(self):
+        return {}
+
     def set_members(self, cluster_id: int, disks, version: int = 0, name: str = "") -> None:
         self.members = (cluster_id, dict(disks))
         self.cluster_name = name

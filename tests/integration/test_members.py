@@ -1,0 +1,152 @@
+"""Members come and go on real nodes."""
+
+import time
+from itertools import pairwise
+from threading import Event, Thread
+
+import pytest
+import trustme
+from machines import LIMIT_S, Machines
+from peer_plane import free_addresses
+from traffic import Traffic
+from waiting import until
+
+from kvraft_client import Client, InvalidRequest, KvraftError
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+@pytest.fixture
+def machines(tmp_path):
+    found = Machines(tmp_path, "n1 n2 n3")
+    yield found
+    found.end()
+
+
+def voters(kv):
+    return {each.name for each in kv.members() if not each.is_learner}
+
+
+def grow(kv, machines, names, member, *extra):
+    new = [machines.get(name) or machines.add(name, name) for name in names.split()]
+    kv.add_members({each.name: each.peer for each in new})
+    for machine in new:
+        machine.join(machines[member], *extra)
+    until(lambda: voters(kv) >= set(names.split()), LIMIT_S)
+
+
+def remove(kv, machine):
+    kv.remove_member(machine.name)
+    assert machine.ended() == 4
+
+
+def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
+    """With `-s` it prints the longest gap between two writes."""
+    machines["n1"].serve("--single", "--rejoin", "false")
+    machines.serve("n1")
+    traffic = Traffic(machines["n1"].endpoint, discover=True, pause_s=0.5)
+    ended, written_at = Event(), []
+
+    def write(kv):
+        while not ended.wait(0.05):
+            kv.put("every-50-ms", str(len(written_at)))
+            written_at.append(time.monotonic())
+
+    with Client(machines["n1"].endpoint, discover=True, timeout=LIMIT_S) as kv:
+        writer = Thread(target=write, args=(kv,))
+        writer.start()
+        try:
+            grow(kv, machines, "n2 n3", "n1")
+            grow(kv, machines, "n4 n5", "n2")
+            for number in range(1, 6):
+                grow(kv, machines, f"m{number}", "n5")
+                remove(kv, machines[f"n{number}"])
+            for machine in machines.of("m1 m2"):
+                remove(kv, machine)
+        finally:
+            ended.set()
+            writer.join()
+            traffic.end()
+        assert voters(kv) == {"m3", "m4", "m5"}
+        assert kv.get("every-50-ms").version == len(written_at)
+        traffic.judge(kv)
+    print(f"longest gap: {max(b - a for a, b in pairwise(written_at)):.2f} s")  # noqa: T201
+
+
+def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines, tmp_path):
+    authority = trustme.CA()
+    issued = authority.issue_cert("node.example")
+    authority.cert_pem.write_to_path(tmp_path / "ca")
+    issued.cert_chain_pems[0].write_to_path(tmp_path / "cert")
+    issued.private_key_pem.write_to_path(tmp_path / "key")
+    tls = [f"--peer-tls-{part}={tmp_path / part}" for part in ("ca", "cert", "key")]
+    machines.begin(*tls, "--cluster", "shop")
+    new = machines.add("n4", "n4")
+    new.join(machines["n1"])
+    new.says("cannot reach the node of --join", "TLS on both sides or on none")
+    new.stop()
+    new.join(machines["n1"], *tls)
+    new.says(f"n4 waits to be added: run `kvraft member add n4={new.peer}`")
+    with new.client(2.0) as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
+        kv.begin_cluster()
+
+    with machines["n2"].client() as kv:
+        kv.put("k", "v")
+        kv.add_members({"n4": new.peer})
+        until(lambda: "n4" in voters(kv), LIMIT_S)
+        remove(kv, machines["n1"])
+    new.stop()
+    min((new.data / "wal").iterdir()).unlink()
+    new.join(machines["n1"], *tls)
+
+    new.says("its data is set aside")
+    with new.client() as kv:
+        assert (kv.get("k").value, kv.status()[0].cluster_name) == (b"v", "shop")
+
+
+def test_wrong_requests_are_refused_at_every_node(machines):
+    machines.begin()
+    n1, free = machines["n1"], str(free_addresses(1)[0])
+    with n1.client() as kv:
+        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+    wrong = [
+        ({"n1": free}, f"n1 is a member already, at {n1.peer}"),
+        ({"n4": n1.peer}, "is the address of n1"),
+        ({"n4": n1.endpoint}, "is where clients reach n1"),
+        ({"n4": free, "n5": free}, "is the address of n4"),
+        ({"n4": "0.0.0.0:4380"}, "no node can be reached"),
+        ({"n4": "nowhere"}, "expected HOST:PORT"),
+        ({"n,4": free}, "printable ASCII"),
+        ({f"m{port}": f"127.0.0.1:{port}" for port in range(1, 7)}, "that would be 9 members"),
+    ]
+    for machine in machines.values():
+        with machine.client() as kv:
+            for addresses, told in wrong:
+                with pytest.raises(InvalidRequest, match=told):
+                    kv.add_members(addresses)
+            kv.add_members({"n4": free})
+            kv.remove_member("n4")
+
+    with n1.client() as kv:
+        kv.transfer_leadership("n1")
+        remove(kv, n1)
+    with machines["n2"].client() as kv:
+        with pytest.raises(InvalidRequest, match="only n2 would vote"):
+            kv.remove_member("n3")
+        kv.remove_member("n3", allow_single=True)
+        kv.put("k", "v")
+
+
+def test_with_dial_no_other_address_is_tried(machines):
+    machines.begin()
+    n1, n2 = machines.of("n1 n2")
+    with n1.client() as kv:
+        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+    nowhere = free_addresses(1)[0]
+    n1.stop()
+    n1.start(list(machines.values()), "--dial", f"n2={nowhere}")
+
+    with n1.client() as kv:
+        until(lambda: f"cannot reach n2 at {nowhere}" in str(kv.status()[0].problems), LIMIT_S)
+        assert kv.status()[0].counters["dial_failures"] > 10
+    assert f"n2 at {n2.peer}" not in n1.log.rpartition("the data is in")[2]

@@ -1,0 +1,67 @@
+"""Members that change, in the simulator; the single rules are schedules."""
+
+from itertools import pairwise
+
+import pytest
+
+from kvraft.consensus.settings import Switches
+from kvraft_chaos.checkers.verdict import Verdict
+from kvraft_chaos.simulation.campaign import draw_settings
+from kvraft_chaos.simulation.members import MEMBERS, Cluster
+from kvraft_chaos.simulation.runs import run_seed
+from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_history
+from kvraft_chaos.simulation.world import World
+from kvraft_chaos.workloads.keys import Register
+
+CALLERS = 16
+
+
+def write_every_50_ms(world, written_at):
+    def done(_):
+        if len(world.acknowledged) > len(written_at):
+            written_at.append(world.now)
+
+    world.scheduler.after(0.05, lambda: write_every_50_ms(world, written_at))
+    done(None)
+    if leader := world.leader():
+        world.write(leader)
+
+
+def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(monkeypatch):
+    monkeypatch.setattr(Register, "clients", CALLERS)
+    monkeypatch.setattr("kvraft_chaos.simulation.workload_clients.PAUSE", (0.0, 0.5))
+    with World(10, 1, with_history(draw_settings(1, Switches()))) as world:
+        cluster, written_at = Cluster(world, "A"), []
+        clients = WorkloadClients(world, 1, 3_600.0, "register")
+        cluster.boot()
+        clients.start()
+        write_every_50_ms(world, written_at)
+
+        cluster.grow("B", "C")
+        cluster.grow("D", "E")
+        for old, new in zip("ABCDE", "FGHIJ", strict=True):
+            cluster.grow(new)
+            cluster.shrink(old)
+        for name in "FG":
+            cluster.shrink(name)
+        world.run(3.0)
+
+        assert [node.name for node in world.running()] == cluster.members == [*"HIJ"]
+        gaps = [later - earlier for earlier, later in pairwise([*written_at, world.now])]
+        assert max(gaps) < 1.0
+        assert world.lost() == []
+        for client in clients.clients:
+            client.stop()
+        world.until(lambda: all(client.over for client in clients.clients))
+        found = Register().check(clients.recorder.events)
+        assert {each.verdict for each in found} == {Verdict.VALID}
+        assert clients.done > 20 * CALLERS
+        assert world.violations == []
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3, 8])
+def test_random_changes_under_faults_break_nothing(seed):
+    run = run_seed(seed, workload=MEMBERS)
+
+    assert run.violations == []
+    assert run.counts["learners_added"] > 0

@@ -1,0 +1,80 @@
+"""Which addresses a node tries, and the settings that give them."""
+
+import pytest
+
+from kvraft.config import ConfigError, load
+from kvraft.consensus.addresses import AddressBook, Addresses
+
+RECORDED = {"a": "a:1", "b": "b:1", "c": "c:1"}
+JOINS = ["--name", "n4", "--data-dir", "d", "--join", "10.0.0.1:4380"]
+
+
+def book_of(settings, before=None):
+    book = AddressBook("a", settings, before or {})
+    book.recorded = RECORDED
+    return book
+
+
+def tried(book, peer="b"):
+    found = []
+    while book.address(peer) not in found:
+        found.append(book.address(peer))
+        book.failed(peer)
+    return found
+
+
+def test_what_a_peer_says_comes_first_then_the_settings_then_the_log():
+    book = book_of(Addresses("a:1", {"b": "b:0"}))
+    assert (tried(book), tried(book, "c"), tried(book, "x")) == (["b:0", "b:1"], ["c:1"], [""])
+
+    book.hear("b", "b:2")
+    assert tried(book) == ["b:2", "b:0", "b:1"]
+    book.failed("b")
+    book.hear("b", "b:2")
+    assert book.address("b") == "b:0", "what has failed is not tried first again"
+
+
+def test_dial_stands_above_all():
+    book = book_of(Addresses("a:1", {"b": "b:0"}, dial={"b": "proxy:1"}))
+    book.hear("b", "b:2")
+
+    assert tried(book) == ["proxy:1"]
+
+
+def test_a_copy_with_addresses_of_its_own_does_not_dial_the_original():
+    settings = Addresses("a:2", {"b": "b:2", "c": "c:2"})
+
+    assert tried(book_of(settings)) == ["b:2"]
+    assert tried(book_of(settings, before=settings.peers)) == ["b:2", "b:1"], "they are only old"
+
+
+def test_differences_are_named():
+    found = book_of(Addresses("a:1", {"b": "b:0", "x": "x:1"})).differences()
+
+    assert found == ["b is at b:1, not at b:0", "x is no member"]
+
+
+def test_a_joining_node_rejoins_and_tells_where_it_listens():
+    config = load([*JOINS, "--peer-listen", "10.0.0.4:4380", "--listen", "0.0.0.0:4379"], {})
+    anywhere = [*JOINS, "--peer-listen", "0.0.0.0:4380"]
+
+    assert (config.rejoin, config.is_single, config.advertise) == (True, False, "10.0.0.4:4379")
+    assert config.addresses == Addresses("10.0.0.4:4380", join="10.0.0.1:4380")
+    assert load(anywhere, {}).addresses.own == ""
+    assert load([*anywhere, "--peer-advertise", "n4:1"], {}).addresses.own == "n4:1"
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        ([], "--peer-listen is missing"),
+        (["--peer-listen", "10.0.0.1:4380"], "--join: 10.0.0.1:4380 is this node"),
+        (["--peer-listen", "h:1", "--rejoin", "false"], "--join and --rejoin false"),
+        (["--peer-listen", "h:1", "--restore", "f"], "--join and --restore"),
+        (["--peer-listen", "h:1", "--peer-advertise", "0.0.0.0:1"], "leads a node to its own"),
+        (["--peer-listen", "0.0.0.0:1", "--listen", "0.0.0.0:2"], "--advertise: 0.0.0.0:2"),
+    ],
+)
+def test_settings_with_which_no_node_can_join(words, told):
+    with pytest.raises(ConfigError, match=told):
+        load([*JOINS, *words], {})
