@@ -9,11 +9,13 @@ import logging
 import secrets
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from kvraft.config import ServerConfig
 from kvraft.consensus.addresses import AddressBook
+from kvraft.consensus.connection import Address, read_address
 from kvraft.consensus.log import JournalError
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello, HelloRefused
@@ -114,12 +116,18 @@ class _RollCall:
             cluster_name=config.cluster,
         )
         self.heard: dict[str, Hello] = {}
+        self._reached_at: dict[str, str] = {}
         self.news = asyncio.Event()
         for peer in self.others():
             self._dial(peer)
 
     def others(self) -> list[str]:
         return other_members(self._hello.name, self._known, self.heard)
+
+    def member(self) -> Address | None:
+        """Return where a voter has answered, if the cluster is one whose members can change."""
+        found = (name for name, it in self.heard.items() if it.is_configured and not it.is_learner)
+        return next((read_address(self._reached_at[name]) for name in found), None)
 
     def _dial(self, peer: str) -> None:
         if address := self._book.address(peer):
@@ -133,11 +141,13 @@ class _RollCall:
         return None
 
     def on_outbound_up(self, peer: str, ack: Hello) -> None:
-        self.heard[peer] = ack
+        self.heard[peer], self._reached_at[peer] = ack, self._book.address(peer)
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
         """Dial back a member of the cluster that has answered."""
+        if peer in self.heard:
+            return
         if hello.cluster_id and any(
             hello.cluster_id == it.cluster_id for it in self.heard.values()
         ):
@@ -156,8 +166,11 @@ class _RollCall:
     on_message = on_piece = on_writable = _ignore
 
 
-async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> None:
-    """Set the data aside; a StorageError says why that must not be done now."""
+async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> ServerConfig:
+    """Set the data aside; a StorageError says why that must not be done now.
+
+    Returns the settings to go on with: the members that they name may all have gone.
+    """
     roll_call = _RollCall(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:
         await transport.start(roll_call)
@@ -175,3 +188,4 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
         damage,
         folder,
     )
+    return replace(config, join=roll_call.member() or config.join)

@@ -66,7 +66,8 @@ GONE = (
 """Explanation for a node that ends because a file is missing."""
 NAMES_ADVICE = (
     "put these names back (a name can have a new address, and a machine that is gone is replaced "
-    "under its name, with --rejoin); once all nodes run this version, `kvraft member` changes them"
+    "under its name, with --rejoin); for other names, use `kvraft member` once all nodes run this "
+    "version, or save a backup and start a new cluster with --restore"
 )
 GROWING = "--single; to let it grow, add --peer-listen and run `kvraft member add`"
 
@@ -169,6 +170,8 @@ def open_disk(config: ServerConfig) -> OpenDisk:
         if config.join is None:
             names = config.peers or {config.name}
             check_members(disk, directory, names, has_port=config.peer_listen is not None)
+        else:
+            refuse_single(directory)
         if config.rejoin:
             prepare_rejoin(disk, directory)
         try:
@@ -280,6 +283,20 @@ def check_members(
         raise WrongDirectory(
             f"--peers names {', '.join(sorted(peers))}, but the members of this cluster are "
             f"{names}: {NAMES_ADVICE}"
+        )
+
+
+def refuse_single(directory: DataDirectory) -> None:
+    """Refuse to join with the data of a store of one node, which would go on serving by itself."""
+    standing = directory.facts.standing
+    if (
+        len(standing.members) == 1
+        and len(standing.addresses) <= 1
+        and not directory.identity.rejoining
+    ):
+        raise WrongDirectory(
+            f"--join: {directory.path} has the data of a store of one node; start that with "
+            "--single, or join with an empty directory"
         )
 
 

@@ -399,7 +399,6 @@ def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timin
     """Return the connections to the other members, not yet opened; without a port, never."""
     return PeerTransport(
         without_ipv6(config.peer_listen or config.listen),
-        {},
         event=log_event,
         timing=timing,
         tls=tls,
@@ -527,13 +526,13 @@ def _is_alone(config: ServerConfig) -> bool:
     return config.is_single and not has_grown
 
 
-def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> None:
+def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:
     """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
     damage = damage_in(error)
     if damage is None or not config.rejoin or _is_alone(config):
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)
-    asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
+    return asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
 
 
 def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
@@ -556,7 +555,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
         try:
             _serve(config, read_again, ceiling.stop)
         except (DamagedFile, JournalError) as error:
-            _set_aside(config, error)
+            config = _set_aside(config, error)
         else:
             return 0
         _serve(config, read_again, ceiling.stop)

@@ -250,6 +250,8 @@ def _add(
     """Add learners, and say how to start those that have not come yet."""
     with asking(kv, f"member list{settings.cluster_options}"):
         kv.add_members(new)
+    if not any(each.peer_address for each in found.values()):  # a new cluster had none recorded
+        found = _members(kv)
     added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
     found = {**added, **found}
     for name in new:

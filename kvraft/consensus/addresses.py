@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from kvraft.consensus.port import ANY_MEMBER
+
 
 @dataclass(frozen=True, slots=True)
 class Addresses:
@@ -17,12 +19,17 @@ class Addresses:
     join: str = ""
     """Some member, to ask for the others."""
 
+    @property
+    def given(self) -> dict[str, str]:
+        """The addresses of `peers` and of `join`."""
+        return {**self.peers, ANY_MEMBER: self.join} if self.join else {**self.peers}
+
 
 class AddressBook:
     """The address to dial for each peer: one is kept until it fails, then the next is tried."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before`: the addresses in `--peers` when this node last ran at its recorded one."""
+        """`before`: `Addresses.given` when this node last ran at its recorded one."""
         self._before = before
         self._name = name
         self._settings = settings
@@ -69,18 +76,24 @@ class AddressBook:
         settings = self._settings
         if peer in settings.dial:
             return [settings.dial[peer]]
-        given = settings.peers.get(peer)
-        recorded = None if given and self._is_elsewhere() else self.recorded.get(peer)
-        return [*dict.fromkeys(filter(None, (self._heard.get(peer), given, recorded)))]
+        recorded = None if self.is_elsewhere() else self.recorded.get(peer)
+        found = (self._heard.get(peer), settings.peers.get(peer), recorded)
+        return [*dict.fromkeys(filter(None, found))]
 
-    def _is_elsewhere(self) -> bool:
-        """Return whether the settings put this node and most members at new addresses.
+    def is_elsewhere(self) -> bool:
+        """Return whether the settings put this node, and most that they name, at new addresses.
 
         Then all have moved, and nobody is at the old ones; or these are copies of a cluster, which
         must not dial it.
         """
-        given = {**self._settings.peers, self._name: self._settings.own}
-        both = given.keys() & self.recorded.keys()
-        known = (self.recorded, self._before)
-        moved = {name for name in both if all(given[name] != it.get(name) for it in known)}
-        return self._name in moved and len(moved) > max(len(both) // 2, 1)
+        settings, recorded = self._settings, self.recorded
+        if not settings.own or recorded.get(self._name) in (None, "", settings.own):
+            return False
+        given = {
+            name: at
+            for name, at in settings.given.items()
+            if name == ANY_MEMBER or recorded.get(name)
+        }
+        known = {*recorded.values(), *self._before.values()}
+        new = [name for name, address in given.items() if address not in known]
+        return bool(new) and 2 * len(new) >= len(given)

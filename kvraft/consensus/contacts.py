@@ -85,7 +85,8 @@ class Contacts:
         would take the place of a member that is down.
         """
         is_recorded = hello.is_configured or self._configurations.is_recorded
-        if is_recorded and self._handshake.is_of_cluster(hello) and not self._is_up(hello.name):
+        has_data = self._handshake.is_of_cluster(hello) and not hello.rejoining
+        if is_recorded and has_data and not self._is_up(hello.name):
             self._book.hear(hello.name, hello.address)
         self._dial(hello.name)
 
@@ -123,9 +124,11 @@ class Contacts:
     def to_record(self) -> Mapping[str, str]:
         """Return the address that the log should have for each member.
 
-        One is replaced only by what the member says of itself, and a dial has confirmed.
+        One is replaced only by what the member says of itself, and a dial has confirmed. If the
+        cluster is elsewhere now, no old one stays.
         """
-        shared, recorded, own = self._shared, self._book.recorded, self._settings.own
+        shared, own = self._shared, self._settings.own
+        recorded = {} if self._book.is_elsewhere() else self._book.recorded
         known = {
             peer: recorded.get(peer) or self._settings.peers.get(peer, "") for peer in shared.peers
         }
@@ -195,6 +198,6 @@ class Contacts:
     def _tell_differences(self) -> None:
         found = self._book.differences()
         if found and found != self._told:
-            text = "; ".join(found)
-            self._shared.doors.event(f"the log differs from the settings, and says: {text}")
+            text = f"the log differs from the settings, and says: {'; '.join(found)}"
+            self._shared.doors.event(text, warning=True)
         self._told = found

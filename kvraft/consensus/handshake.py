@@ -165,6 +165,7 @@ class Handshake:
         return (
             0 < hello.members_index <= free_at
             and hello.is_disk(hello.members.get(name))
+            and not hello.is_disk(membership.members.disks.get(name))
             and self.is_of_cluster(hello)
             and not membership.committed_history.differs(hello)
         )

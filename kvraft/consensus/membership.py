@@ -381,8 +381,10 @@ class Membership:
         if self.counts(peer):
             return True
         hello, shared = self._links[peer].hello, self._shared
-        if hello is None or peer in shared.configuration.voters or peer in self._disks:
-            return False
+        is_voter = peer in shared.configuration.voters
+        known = self._disks.get(peer)
+        if hello is None or (family(hello.disk_id) == family(known) if known else is_voter):
+            return False  # a copy of a known disk, or one of those that may claim a lost place
         if hello.members_index > self.members.index and self._is_of_cluster(peer):
             return shared.switches.vote_for_newcomers
         self._ask_again(peer)
@@ -479,7 +481,7 @@ class Membership:
         addresses, standing = {each.name: each.address for each in members}, self.identity.standing
         settings = self.identity.addresses
         is_at_home = addresses.get(self._shared.name) == settings.own
-        given = settings.peers if is_at_home else standing.given
+        given = settings.given if is_at_home else standing.given
         noted = replace(standing, addresses=addresses, given=given)
         # After a restart, old entries are applied again.
         if is_recorded and noted != standing and index >= self.members.index:

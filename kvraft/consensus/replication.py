@@ -331,7 +331,7 @@ class Replication:
     def reconfigure(self) -> None:
         """Send to who is a member now, and to nobody else.
 
-        So a node never holds the entry that removes it, and never has to lead without a vote.
+        So a voter never holds the entry that removes it, and never has to lead without a vote.
         """
         shared = self._shared
         for peer in [each for each in self.followers if each not in shared.peers]:

@@ -13,6 +13,7 @@ import hashlib
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
+from itertools import count
 from pathlib import Path
 from typing import Any, Final, NoReturn, Self
 
@@ -32,8 +33,6 @@ TESTED_SHA256: Final = "e8bdf06797085d734df86e24ab4802fe87893dff77268565ec036f7a
 _NEVER_S: Final = 1e12
 _ALWAYS_S: Final = -1.0
 _UNLIMITED: Final = 1 << 60
-_NO_PEER: Final = 1 << 20
-"""A number that no peer gets."""
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 
 # SyncObj's pipe would cost two file descriptors a node and two system calls a command, to wake a
@@ -145,10 +144,11 @@ class SyncObjNode:
         on_state: Callable[[int, int], None],
     ) -> None:
         check_version()
-        self._nodes: dict[str, PeerNode] = {}
+        self._numbers = count(1)
+        self._nodes = {peer: PeerNode(next(self._numbers), peer) for peer in peers}
         self._journal = journal
-        self._snapshot_node = PeerNode(_NO_PEER, "(snapshot)")
-        self._quorum = PeerNode(_NO_PEER + 1, "(quorum)")
+        self._snapshot_node = PeerNode(next(self._numbers), "(snapshot)")
+        self._quorum = PeerNode(next(self._numbers), "(quorum)")
         self._outlet = _Outlet(send)
         self.state = FOLLOWER
         self._on_state = on_state
@@ -163,13 +163,13 @@ class SyncObjNode:
         self._send_until = self._look_at = 0.0
         self._machine = self._build(name)
         self._machine.on_entry = on_entry
-        for peer in peers:
-            self.add(peer)
+        for node in self._nodes.values():
+            self._outlet.serve(node)
 
     def add(self, peer: str) -> None:
         """Make a peer known, for good; nothing is sent to it before it is `connected`."""
         if peer not in self._nodes:
-            self._nodes[peer] = PeerNode(len(self._nodes) + 1, peer)
+            self._nodes[peer] = PeerNode(next(self._numbers), peer)
             self._outlet.serve(self._nodes[peer])
 
     def _build(self, name: str) -> _Machine:

@@ -700,7 +700,6 @@ class PeerTransport:
     def __init__(
         self,
         listen_on: Address,
-        peers: Mapping[str, Address],
         *,
         event: EventDoor,
         timing: Timing | None = None,
@@ -711,11 +710,10 @@ class PeerTransport:
     ) -> None:
         """Prepare; nothing is opened yet.
 
-        `peers` are dialled from the start. `tls_optional`: talk to peers without TLS too. `draw`
-        returns random numbers in [0, 1).
+        `tls_optional`: talk to peers without TLS too. `draw` returns random numbers in [0, 1).
         """
         self._listen_on = listen_on
-        self._addresses = {name: Address(*at) for name, at in peers.items()}
+        self._addresses: dict[str, Address] = {}
         self._event = event
         self._timing = timing or Timing()
         self._flow = flow or Flow()

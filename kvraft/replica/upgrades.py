@@ -157,7 +157,7 @@ def obstacles(
     for name, member in sorted(members.items()):
         known = (heard or {}).get(name, known_version(member.command_version))
         if member.disk_id == EMPTY_SLOT:
-            found.append(f"{name} has not joined")
+            found.append(f"{name} has not joined (start it, on an empty directory)")
         elif known < version:
             found.append(f"{name} runs kvraft {RELEASES.get(known, f'of version {known}')}")
     return found

@@ -59,7 +59,7 @@ class Standing:
     """The members with their addresses, once the log has them. For a start that has not read the
     log yet, or cannot; majorities are never counted by it."""
     given: Mapping[str, str] = field(default_factory=dict)
-    """The addresses in `--peers` when the node last ran at its recorded one."""
+    """The addresses in `--peers` and `--join` when the node last ran at its recorded one."""
     is_removed: bool = False
     """Whether its node was removed from the cluster."""
 

@@ -202,7 +202,9 @@ def scramble(message: Message, chance: random.Random, depth: int = 0) -> None:
         if chance.random() < 0.4 or (is_message and depth == DEPTH):
             continue
         if is_message and field.message_type.GetOptions().map_entry:
-            getattr(message, field.name)[chance.choice(["", "leases", "x" * 300])] = -1
+            is_text = field.message_type.fields_by_name["value"].cpp_type == field.CPPTYPE_STRING
+            key = chance.choice(["", "leases", "x" * 300])
+            getattr(message, field.name)[key] = "-1" if is_text else -1
             continue
         if is_repeated(field):
             for _ in range(chance.randrange(3) if is_message else 0):

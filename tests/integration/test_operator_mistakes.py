@@ -207,22 +207,26 @@ def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):
 
 
 @pytest.mark.parametrize("names", ["n1 n2 n4", "n1 n2 n3 n4 n5"], ids=["renamed", "grown"])
-def test_changed_names_in_peers_are_refused_with_the_difference(machines, names):
+def test_changed_names_in_peers_change_nothing_and_the_node_says_so(machines, names):
     machines.begin()
-    put(machines["n1"], "k")
+    until_recorded(machines["n1"])
     for name in names.split():
         if name not in machines:
             machines.add(name, name)
     machines["n1"].stop()
     machines["n1"].start(machines.of(names))
-    assert machines["n1"].ended() == 1
-    words = f"--peers names {', '.join(names.split())}, but the members of this cluster are n1, n2"
-    assert words in machines["n1"].log
-    put(machines["n2"], "k2")
+    machines["n1"].says("WARNING", "the log differs from the settings, and says: n4 is no member")
     machines["n4"].start(machines.of(names))
     machines["n4"].says("refuses us", "n4 is no member of this cluster, which is n1, n2, n3")
-    machines["n1"].start(machines.of("n1 n2 n3"))
-    assert value(machines["n1"], "k2") == b"x"
+    machines["n2"].stop()
+    put(machines["n1"], "k")
+    assert value(machines["n3"], "k") == b"x"
+
+
+def until_recorded(machine):
+    """Wait until the log has the members."""
+    with machine.client() as kv:
+        until(lambda: all(each.peer_address for each in kv.members()))
 
 
 def test_wrong_names_accepted_by_version_0_1_can_be_corrected(machines):
@@ -248,15 +252,16 @@ def test_wrong_names_accepted_by_version_0_1_can_be_corrected(machines):
     assert value(machines["n4"], "k") == b"x"
 
 
-def test_three_of_five_names_are_refused(tmp_path):
+def test_three_of_five_names_make_no_smaller_majority(tmp_path):
     machines = Machines(tmp_path, "n1 n2 n3 n4 n5")
     try:
         machines.begin()
+        until_recorded(machines["n2"])
         machines["n2"].stop()
         machines["n2"].start(machines.of("n1 n2 n3"))
-        assert machines["n2"].ended() == 1
-        assert "the members of this cluster are n1, n2, n3, n4, n5" in machines["n2"].log
-        put(machines["n1"], "k")
+        put(machines["n2"], "k")
+        with machines["n2"].client() as kv:
+            assert kv.status()[0].voters == tuple(machines)
     finally:
         machines.end()
 

@@ -15,6 +15,7 @@ from kvraft.core.commands import (
     BareCommand,
     Bootstrap,
     CompareAndSet,
+    Configure,
     Confirm,
     Delete,
     DeleteRange,
@@ -31,6 +32,7 @@ from kvraft.core.commands import (
     MemberDisk,
     Mutation,
     NameCluster,
+    Peer,
     Put,
     Release,
     Request,
@@ -84,6 +86,7 @@ BAD = (
     Upgrade(1),
     SetLimits((Limit("leases", 1_000),)),
     NameCluster("bad"),
+    Configure(1, tuple(map(Peer, "ABC"))),
 )
 """A command of each kind."""
 LIMIT = 5.0

@@ -34,6 +34,7 @@ class Node:
     commit_index: int = 0
     applied: list = field(default_factory=list)
     disk_lost: bool = False
+    voters: frozenset[str] = frozenset()
 
 
 def entries(*terms):

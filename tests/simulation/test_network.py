@@ -61,6 +61,9 @@ class FakeNode:
     def dials(self, target):
         return True
 
+    def address_of(self, target):
+        return ""
+
     def resolve(self, target):
         return target
 

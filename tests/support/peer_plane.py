@@ -192,7 +192,10 @@ def make(name: str, addresses: dict[str, Address], *, recorder=None, dial=None, 
     recorder = recorder or Recorder(name)
     peers = {peer: at for peer, at in addresses.items() if peer != name}
     options.setdefault("event", recorder.note)
-    return Node(recorder, PeerTransport(addresses[name], peers | (dial or {}), **options))
+    transport = PeerTransport(addresses[name], **options)
+    for peer, address in (peers | (dial or {})).items():
+        transport.dial_at(peer, str(Address(*address)))
+    return Node(recorder, transport)
 
 
 @contextlib.asynccontextmanager

@@ -65,6 +65,15 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
         open_disk(load([*words, *where], {})).close()
 
 
+def test_it_does_not_join_with_its_data(tmp_path):
+    where = ["--name", "n1", "--data-dir", str(tmp_path / "d"), "--peer-listen", "127.0.0.1:1"]
+    with closing(open_disk(load(["--single", *where], {}))) as opened:
+        opened.save_standing(Standing(members={"n1": 1}))
+
+    with pytest.raises(WrongDirectory, match="has the data of a store of one node"):
+        open_disk(load(["--join", "127.0.0.1:2", *where], {}))
+
+
 def test_what_a_rejoining_node_has_received_so_far_is_refused(tmp_path):
     where = ["--data-dir", str(tmp_path / "d"), "--rejoin"]
     with closing(open_disk(load([*THREE, *where], {}))) as opened:

@@ -46,6 +46,8 @@ def test_a_copy_with_addresses_of_its_own_does_not_dial_the_original():
 
     assert tried(book_of(settings)) == ["b:2"]
     assert tried(book_of(settings, before=settings.peers)) == ["b:2", "b:1"], "they are only old"
+    assert tried(book_of(Addresses("a:2", join="b:2"))) == [""]
+    assert tried(book_of(Addresses("a:2", join="b:1"))) == ["b:1"], "this one alone has moved"
 
 
 def test_differences_are_named():

@@ -422,7 +422,7 @@ async def test_close_delivers_what_was_sent_and_calls_no_handler():
 
 async def test_a_port_in_use_is_one_clear_error():
     async with pair() as (a, _):
-        other = PeerTransport(a.transport.address, {}, event=print)
+        other = PeerTransport(a.transport.address, event=print)
         text = f"cannot listen for peers on 127.0.0.1:{a.transport.address.port}: "
         with pytest.raises(PeerListenError, match=text + "Address already in use"):
             await other.start(Recorder("x"))
@@ -431,7 +431,8 @@ async def test_a_port_in_use_is_one_clear_error():
 
 async def test_nothing_is_sent_before_the_start():
     at = Address("127.0.0.1", 0)
-    unstarted = PeerTransport(at, {"b": at}, event=print)
+    unstarted = PeerTransport(at, event=print)
+    unstarted.dial_at("b", "127.0.0.1:1")
     assert not unstarted.send("b", b"x", bulk=False)
     assert set(unstarted.counters.values()) == {0}
     assert str(Address("::1", 5)) == "[::1]:5"

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+from kvraft.consensus.addresses import AddressBook
 from kvraft.consensus.configuration import Configuration
 from kvraft.consensus.contacts import Contacts
 from kvraft.consensus.engine import RaftEngine
@@ -199,10 +200,11 @@ def moves_not_passed_on() -> Patch:
 def empty_node_dialled_back() -> Patch:
     """Any node with a member's name is believed where that member is."""
 
-    def anybody(_: Handshake, hello: Hello) -> bool:
-        return bool(hello.name)
+    def believing(self: Contacts, hello: Hello) -> None:
+        self._book.hear(hello.name, hello.address)
+        self._dial(hello.name)
 
-    return replaced(Handshake, "is_of_cluster", anybody)
+    return replaced(Contacts, "on_dialled_by", believing)
 
 
 @mutant("a_name_is_added_again_while_its_removed_node_runs", "removed-disk-votes")
@@ -214,3 +216,9 @@ def removed_disk_takes_its_name_back() -> Patch:
         return hello.name not in self._membership.configurations.names and was_removed(self, hello)
 
     return replaced(Handshake, "_was_removed", only_unlisted)
+
+
+@mutant("copies_at_new_addresses_leave_the_originals_alone", "original-dialled")
+def copies_dial_recorded_addresses() -> Patch:
+    """Nodes try the addresses in the log, though their settings put all at other ones."""
+    return replaced(AddressBook, "is_elsewhere", lambda _: False)

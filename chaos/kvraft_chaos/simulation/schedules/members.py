@@ -185,6 +185,19 @@ def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
     return findings(does_not_serve=not _serves(world))
 
 
+@schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
+def one_that_lags_knows_the_candidates_name_with_another_disk(world: World) -> Findings:
+    cluster = _begin(world, "ABC")
+    world.crash("C")
+    cluster.grow("D")
+    cluster.shrink("B")
+    cluster.grow("B")
+    cluster.shrink("D")
+    world.crash("A", "D")
+    world.restart("C")
+    return findings(does_not_serve=not _serves(world))
+
+
 # -- Changes that are not committed
 
 
@@ -444,3 +457,19 @@ def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
     world.restart("C")
     world.run(SETTLE_S)
     return findings(place_taken=application(world["A"]).machine.members["C"].disk_id != disk_id)
+
+
+@schedule(size=5, settings=REAL)
+def copies_at_new_addresses_leave_the_originals_alone(world: World) -> Findings:
+    """A, B and D stand for copies; C and E are originals, at the addresses in the copies' logs."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D", "E")
+    world.crash(*"ABD")
+    at = {name: cluster.new_address(name) for name in "ABCD"}
+    for name in "AB":
+        world[name].addresses = Addresses(at[name], {it: at[it] for it in "ABC" if it != name})
+    world["D"].addresses = Addresses(at["D"], join=at["B"])
+    world.restart(*"ABD")
+    world.run(3 * SETTLE_S)
+    reached = [name for name in "CE" if world.network.is_up("A", name)]
+    return findings(original_dialled=reached, does_not_serve=not _serves(world))
