@@ -418,8 +418,9 @@ def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
     peers = parse_peers(_required(settings, "peers"), option="--peers")
     if name not in peers:
         raise ConfigError(f"--name: {name!r} is not among --peers ({', '.join(sorted(peers))})")
-    if len(peers) not in MEMBER_COUNTS[1:]:
-        alone = "; a store of one node needs --single instead" if len(peers) == 1 else ""
+    if len(peers) not in MEMBER_COUNTS[1:] and not settings.get("join"):
+        begun = "; it is the list to begin with, and need not follow `kvraft member`"
+        alone = "; a store of one node needs --single instead" if len(peers) == 1 else begun
         raise ConfigError(f"--peers: 3, 5 or 7 members, got {len(peers)}{alone}")
     longest = max(peers, key=lambda each: len(each.encode()))
     if len(peers) == MEMBER_COUNTS[-1] and len(longest.encode()) > NAME_BYTES_OF_SEVEN:
@@ -644,7 +645,7 @@ def _required(settings: Mapping[str, Any], option: str) -> str:
     value = settings.get(option)
     if not value:
         is_alone = option in ("name", "peers") and not {"peers", "single", "join"} & settings.keys()
-        hint = " (a store of one node needs only --single)" if is_alone else ""
+        hint = " (a new member needs --join, a store of one node only --single)" if is_alone else ""
         raise ConfigError(f"--{option.replace('_', '-')} is missing{hint}")
     return value if option == "peers" else str(value)
 

@@ -1,5 +1,6 @@
 """Commands for operators: hash, transfer, begin, resume, limits, upgrade."""
 
+from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -12,7 +13,8 @@ from kvraft.cli.options import Settings, client_command
 from kvraft.cli.output import print_done, print_json, print_table, printable
 from kvraft.cli.status import require_answer, warn
 from kvraft.cli.stopped_node import DataDir, read_directories
-from kvraft_client.values import NodeHash, StateHash
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.values import NodeHash, NodeStatus, StateHash
 
 
 def register(app: typer.Typer) -> None:
@@ -105,12 +107,26 @@ def begin(
     joins later, with an empty directory.
     """
     with settings.client() as kv:
+        _refuse_second_store(kv.status())
         kv.begin_cluster(without=names_in(without or ()), timeout=settings.timeout)
     print_done(
         settings,
         "a new store begins; it is empty, unless its nodes were restored from a backup",
         {"begins": True},
     )
+
+
+def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
+    """Refuse to begin with empty nodes beside a store that has removed or never had them."""
+    full = [each for each in statuses if each.cluster_id]
+    members = {name for each in full for name in (*each.voters, *each.learners)}
+    strangers = [each.name for each in statuses if each.name and each.name not in members]
+    if members and strangers:
+        raise InvalidRequest(
+            f"cannot begin: {full[0].endpoint} has a store already, of which "
+            f"{', '.join(strangers)} is no member. Add it (`kvraft member add`), or name only the "
+            "new store's endpoints"
+        )
 
 
 def resume(

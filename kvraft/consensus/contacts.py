@@ -62,8 +62,13 @@ class Contacts:
                 self._forget(name)  # the name is used again, and this may be who had it before
             self._since[name] = member.since
         if self._is_started:
-            for peer in sorted(self._listed() | self._dialled.keys()):
+            for peer in sorted(self._wanted() | self._dialled.keys()):
                 self._dial(peer)
+
+    def _wanted(self) -> set[str]:
+        """Return whom to dial unasked. A node that replays the log meets members that are gone."""
+        listed = self._listed()
+        return listed & {*self._settings.peers} if self._membership.identity.rejoining else listed
 
     def _listed(self) -> set[str]:
         """Return the other members; while they are unknown, those of the settings too."""
@@ -156,6 +161,8 @@ class Contacts:
             if not self._is_guest(peer):
                 self._forget(peer)
         self._unlisted = unlisted & self._dialled.keys()
+        for peer in sorted(self._wanted() - self._dialled.keys()):
+            self._dial(peer)
         if self._settings.join:
             self._join(now)
         if self._configurations.is_recorded:

@@ -10,7 +10,7 @@ from kvraft.consensus.links import Links
 from kvraft.consensus.log import FIRST_INDEX, Entry, Members, payload_of
 from kvraft.consensus.messages import Join, NextDisk
 from kvraft.consensus.naming import ClusterName
-from kvraft.consensus.port import Committed, Hello, Listed, TermStart
+from kvraft.consensus.port import ANY_MEMBER, Committed, Hello, Listed, TermStart
 from kvraft.consensus.reconfiguration import Configurations
 from kvraft.consensus.shared import Shared
 from kvraft.storage.standing import Standing
@@ -25,7 +25,9 @@ from kvraft.storage.standing import Standing
 JOIN_EMPTY: Final = (
     "check --data-dir and its volume; if the disk of this node was lost, start it with --rejoin"
 )
-JOIN_CHANGED: Final = "to return to it, start this node with --join and the address of a member"
+JOIN_CHANGED: Final = (
+    "to return to it, start this node with --join and the address of a present member"
+)
 JOIN_RESTORED: Final = (
     "to join it, start this node on an empty directory with --rejoin; to replace it by the backup, "
     "stop all nodes and restore on all"
@@ -245,10 +247,11 @@ class Membership:
         self.committed_history.check_log()
 
     def _as_if_told_at(self) -> float:
-        """Return a time that makes the first report come soon; a new cluster needs a moment."""
+        """Return a time that makes the first report come soon; what is new needs a moment."""
         timing = self._shared.timing
         since_s = (timing.rejoin_report_ms - timing.greet_again_ms) / 1000
-        return float("-inf") if self.identity.rejoining else self._shared.doors.now() - since_s
+        at_once = self.identity.rejoining and not self.identity.addresses.join
+        return float("-inf") if at_once else self._shared.doors.now() - since_s
 
     def _restore_table(self, identity: Identity) -> None:
         """Take the member table that was stored with this disk's identity, if it is newer."""
@@ -705,14 +708,28 @@ class Membership:
             "are lost on the way"
         )
 
+    def _cluster_unknown(self) -> str:
+        """Return why an empty node has not found the members, where they may have changed."""
+        name, addresses, stranger = (
+            self._shared.name,
+            self.identity.addresses,
+            self._beginning.stranger,
+        )
+        if self.identity.cluster_id:
+            return ""
+        if self._links[ANY_MEMBER].refusal is not None:
+            own = addresses.own or "HOST:PORT"
+            return f"{name} waits to be added: run `kvraft member add {name}={own}`"
+        if stranger is not None:
+            such_as = f", such as {stranger.address}" if stranger.address else ""
+            return f"{name} is empty, and {_data_of(stranger, name)}; {JOIN_CHANGED}{such_as}"
+        return f"{name} has not reached {ANY_MEMBER}, at {addresses.join}" if addresses.join else ""
+
     def _rejoining(self, leader: str | None) -> str:
         name = self._shared.name
         missing = [peer for peer in self._shared.peers if not self._links[peer].up]
-        if leader is None and not self._shared.configuration.voters:
-            address = self.identity.addresses.own or "HOST:PORT"
-            return f"{name} waits to be added: run `kvraft member add {name}={address}`"
-        if leader is None and (stranger := self._beginning.stranger) is not None:
-            return f"{name} is empty, and {_data_of(stranger, name)}; {JOIN_CHANGED}"
+        if leader is None and (unknown := self._cluster_unknown()):
+            return unknown
         if self.waits and leader is None and not self._beginning.with_data():
             absent = f"; not there yet: {', '.join(missing)}" if missing else ""
             return f"{name} waits, as its data directory is empty{absent}. {BEGIN_NEW}"

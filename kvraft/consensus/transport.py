@@ -40,7 +40,7 @@ from kvraft.consensus.port import (
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.listener import Listener
 
-_WRONG_NODE = "{} answers at its address in --peers of {}; correct that"
+_WRONG_NODE = "{} answers at its address in --peers of {}; correct that, or replace the member"
 
 # -- Inbound: a connection that a peer dialled
 

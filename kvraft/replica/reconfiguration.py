@@ -25,6 +25,7 @@ CONTACT_MS: Final = 300
 STEADY_S: Final = 1.0
 """A learner is promoted once it has been up to date for this long."""
 RETRY_MS: Final = 50
+NOT_THERE: Final = "start it with --join, or see its log"
 
 
 class Reconfiguration:
@@ -178,7 +179,8 @@ class Reconfiguration:
     ) -> str:
         if not any(peer.name == name and peer.connected for peer in status.peers):
             address = self._consensus.addresses().get(name)
-            return f"a connection: start it with --join, so that it answers at {address}"
+            refusal = next((it for it in status.problems if it.startswith(f"{name} refuses ")), "")
+            return f"a connection at {address}: {refusal or NOT_THERE}"
         if shortage := self._too_small(name):
             return f"more memory: {shortage}"
         if machine.members[name].disk_id == EMPTY_SLOT or now < self._steady_at.get(name, now + 1):
@@ -217,6 +219,6 @@ class Reconfiguration:
 
 def _described(configuration: Configure) -> str:
     return ", ".join(
-        f"{peer.name}={peer.address}{' (learner)' if peer.is_learner else ''}"
+        f"{peer.name}={peer.address}".rstrip("=") + (" (learner)" if peer.is_learner else "")
         for peer in configuration.peers
     )

@@ -448,8 +448,10 @@ class Process:
             if said.nonce in node.asked:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
-        # A node that rejoins with another disk must not take part in decisions yet.
-        if isinstance(said, _COUNTING) and self.engine._membership.outside:  # noqa: SLF001 - as `_inside`
+        # A node that rejoins with another disk must not take part in decisions yet. One that has
+        # joined can lose its place again while an ack waits for its disk.
+        is_outside = self.engine._membership.outside  # noqa: SLF001 - as `_inside`
+        if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
 
     def flush(self) -> None:

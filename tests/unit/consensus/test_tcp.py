@@ -299,7 +299,7 @@ async def test_the_wrong_node_is_named_and_keeps_the_connection_that_is_meant_fo
     a, c = make("a", addresses, dial={"b": addresses["c"]}), make("c", addresses)
     async with running(c, a):
         refusal = "b refuses us: c answers at its address in --peers of a; correct that"
-        await a.saw.until(lambda: refusal in a.saw.lines)
+        await a.saw.until(lambda: refusal in str(a.saw.lines))
         await c.saw.until_up("a")
         assert (a.saw.count("out up", "b"), c.saw.count("in up", "a")) == (0, 1)
 
