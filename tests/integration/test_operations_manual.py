@@ -452,9 +452,9 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
 
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
-    until(lambda: "n1 waits, as its data directory is empty" in site.log("1"), LIMIT_S)
+    until(lambda: "n1 waits, as its" in site.run("kvraft status")[1], LIMIT_S)
     status, told = site.run(BEGIN_FIRST)
-    assert (status, "has a store already, of which n1 is no member" in told) == (1, True)
+    assert (status, "has a store already, of which n1 is no member" in told) == (1, True), told
     site.stop("2", signal.SIGKILL)
     assert "v" in site.done("kvraft get k")
 
