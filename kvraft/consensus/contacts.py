@@ -161,14 +161,22 @@ class Contacts:
             if not self._is_guest(peer):
                 self._forget(peer)
         self._unlisted = unlisted & self._dialled.keys()
-        for peer in sorted(self._wanted() - self._dialled.keys()):
-            self._dial(peer)
+        self._dial_the_rest()
         if self._settings.join:
             self._join(now)
         if self._configurations.is_recorded:
             self._tell_moves()
             if is_led and not self._membership.silent:
                 self._tell_differences()
+
+    def _dial_the_rest(self) -> None:
+        """Dial whom this node had no reason to dial, or to believe, before it had joined."""
+        for peer in sorted(self._wanted() | self._dialled.keys()):
+            link = self._links[peer]
+            if link.inbound and not link.outbound and link.inbound_hello is not None:
+                self.on_dialled_by(link.inbound_hello)
+            elif peer not in self._dialled:
+                self._dial(peer)
 
     def _is_guest(self, peer: str) -> bool:
         link = self._links[peer]

@@ -59,7 +59,7 @@ def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(
         assert world.violations == []
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 8])
+@pytest.mark.parametrize("seed", [1, 2, 3, 16])
 def test_random_changes_under_faults_break_nothing(seed):
     run = run_seed(seed, workload=MEMBERS)
 

@@ -151,6 +151,7 @@ class Campaign:
         """`release`: what all nodes run at first; `horizon`: seconds with faults."""
         self._seed = seed
         self._horizon = HORIZON if horizon is None else horizon
+        self._quiet = QUIET
         self._workload = workload
         self._world = World(size, seed, self._settings(draw_settings(seed, switches)))
         self._scheduler = self._world.scheduler
@@ -230,7 +231,7 @@ class Campaign:
         if self._upgrade:
             self._upgrade.finish()
         nemesis.heal_everything()
-        world.run(QUIET)
+        world.run(self._quiet)
         self._judge(clients)
 
     def _let_faults_strike(self, nemesis: Nemesis, clients: Clients | WorkloadClients) -> None:

@@ -31,10 +31,12 @@ MEMBERS: Final = "members"
 """Its name among the workloads."""
 MACHINES: Final = 7
 COUNTED: Final = ("learners_added", "promotions", "removals", "moves", "removed_nodes_told")
-WITH_CLIENTS: Final = 8
+WITH_CLIENTS: Final = 16
 """One seed in so many has all clients."""
 PROBE_S: Final = 0.1
 """Average pause between two requests in the others."""
+LIGHT_HORIZON: Final = 12.0
+"""Their seconds with faults."""
 Change = Callable[[Configure], Configure | Refused]
 
 
@@ -165,6 +167,8 @@ class MemberNemesis(Nemesis):
     def __init__(self, world: World, cluster: Cluster, seed: int) -> None:
         super().__init__(world)
         self._cluster = cluster
+        self._machines = dict(world.nodes)
+        """All; at the end, the world keeps only the members."""
         self._chance = Chance(seed, "operator")
         self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
         self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
@@ -186,6 +190,9 @@ class MemberNemesis(Nemesis):
         names = iter(aimed)
         nodes = tuple(next(names) if each in self._world.nodes else each for each in fault.nodes)
         super()._begin(fault._replace(nodes=nodes))
+
+    def _node(self, fault: Fault) -> SimulatedNode:
+        return self._machines[fault.nodes[0]]
 
     def _start(self, node: SimulatedNode) -> None:
         if "was removed" in (node.refusal or ""):
@@ -298,10 +305,11 @@ class MemberNemesis(Nemesis):
 
     def heal_everything(self) -> None:
         """End every fault; machines that are not in use stay off."""
-        unused = {it: self._world.nodes.pop(it) for it in self._world.names}
-        self._world.nodes.update({it: unused[it] for it in unused if it in self._cluster.in_use})
+        for name in self._machines.keys() - self._cluster.in_use:
+            del self._world.nodes[name]
         super().heal_everything()
-        self._world.nodes.update(unused)
+        self._world.nodes.clear()
+        self._world.nodes.update(self._machines)
 
 
 class Probe:
@@ -333,13 +341,16 @@ class Probe:
 
 
 class MembersCampaign(Campaign):
-    """One run. Every eighth has all clients; the others have a light load, and take less time."""
+    """One run: with all clients or, to take less time, with a light load."""
 
     def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
-        super().__init__(seed, MACHINES, switches, plan, MEMBERS)
+        self._is_light = bool(seed % WITH_CLIENTS)
+        horizon = LIGHT_HORIZON if self._is_light else None
+        super().__init__(seed, MACHINES, switches, plan, MEMBERS, horizon=horizon)
+        if self._is_light:
+            self._quiet = DEADLINE  # for the operator's last request; `_judge` waits for the rest
         first = self._world.names[: Chance(seed, "size").pick((1, 3, 3, 3, 5))]
         self._cluster = Cluster(self._world, first)
-        self._is_light = bool(seed % WITH_CLIENTS)
 
     def _settings(self, drawn: Settings) -> Settings:
         return drawn
@@ -375,6 +386,7 @@ class MembersCampaign(Campaign):
         world.invariants.sweep(world.nodes)
         for name in sorted(world.nodes.keys() - {*cluster.members}):
             world.crash(name)
+            cluster.in_use.discard(name)
             del world.nodes[name]
         super()._judge(clients)
 

@@ -222,3 +222,9 @@ def removed_disk_takes_its_name_back() -> Patch:
 def copies_dial_recorded_addresses() -> Patch:
     """Nodes try the addresses in the log, though their settings put all at other ones."""
     return replaced(AddressBook, "is_elsewhere", lambda _: False)
+
+
+@mutant("a_learner_restarts_before_it_has_applied_anything", "never-joins")
+def early_dial_never_returned() -> Patch:
+    """A member that dials a joining node before that knows its cluster is never dialled back."""
+    return replaced(Contacts, "_dial_the_rest", _nothing)

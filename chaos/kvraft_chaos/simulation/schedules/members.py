@@ -6,7 +6,9 @@ from dataclasses import replace
 from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason
+from kvraft.storage.errors import DiskFailed
 from kvraft_chaos.simulation.client_process import application
+from kvraft_chaos.simulation.disk import Step
 from kvraft_chaos.simulation.members import Cluster
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, process, schedule
@@ -311,6 +313,28 @@ def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
     world.restart("A")
     world.until(lambda: world["A"].leads)
     return findings(leads_a_term_twice=world["A"].term == term)
+
+
+@schedule(size=4, settings=REAL)
+def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
+    """The leader dials it before the node of `--join` has said which cluster this is."""
+    cluster = _begin(world, "ABC")
+    cluster.join("D", "B")
+    cluster.add("A", "D")
+    world.restart("D")
+
+    def fail(step: Step) -> None:
+        if "identity" in step.path:
+            raise DiskFailed(step.path, step.operation, "Input/output error")
+
+    world["D"].disk.on_step = fail
+    world.until(lambda: world["D"].process is None)
+    world.cut("B", "D")
+    world.restart("D")
+    world.run(1.0)
+    world.heal()
+    world.run(SETTLE_S + 1.0)
+    return findings(never_joins="D" not in cluster.voters)
 
 
 @schedule(size=6, settings=REAL)
