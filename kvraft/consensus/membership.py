@@ -408,6 +408,7 @@ class Membership:
         """Return what this node says of itself."""
         identity, committed = self.identity, self.committed_history.newest
         known_to = committed.log_index if committed else 0
+        listed = self.configurations.listed.get(self._shared.name)
         return Hello(
             cluster_id=identity.cluster_id,
             origin=identity.origin or identity.standing.origin,
@@ -428,7 +429,7 @@ class Membership:
             next_disk_id=identity.next_disk_id,
             is_configured=self.configurations.is_recorded,
             is_learner=self._shared.name in self._shared.configuration.learners,
-            address=identity.addresses.own,
+            address=identity.addresses.own or (listed.address if listed else ""),
         )
 
     def _named(self) -> dict[str, int]:

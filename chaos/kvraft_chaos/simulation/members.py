@@ -94,7 +94,7 @@ class Cluster:
                 shared.count(what)
 
     def boot(self) -> None:
-        """Start the first members, and wait until all have data, and their addresses are recorded."""
+        """Start the first members; wait until all have data, and their addresses are recorded."""
         for name in self._first:
             self.world[name].start()
         self.world.until(lambda: all(self.world[it].ledger.state.cluster_id for it in self._first))

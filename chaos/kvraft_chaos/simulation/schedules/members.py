@@ -315,26 +315,31 @@ def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
     return findings(leads_a_term_twice=world["A"].term == term)
 
 
-@schedule(size=4, settings=REAL)
+@schedule(size=4, settings=replace(REAL, flow=Flow(append_bytes=2_500, window_appends=1)))
 def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
     """The leader dials it before the node of `--join` has said which cluster this is."""
     cluster = _begin(world, "ABC")
-    cluster.join("D", "B")
-    cluster.add("A", "D")
-    world.restart("D")
+    for _ in range(100):
+        world.write("A")
+        world.run(0.01)
+    cluster.grow("D")
+    cluster.shrink("C")
+    cluster.join("C", "D")
+    cluster.add("A", "C")
+    world.restart("C")
 
     def fail(step: Step) -> None:
         if "identity" in step.path:
             raise DiskFailed(step.path, step.operation, "Input/output error")
 
-    world["D"].disk.on_step = fail
-    world.until(lambda: world["D"].process is None)
-    world.cut("B", "D")
-    world.restart("D")
+    world["C"].disk.on_step = fail
+    world.until(lambda: world["C"].process is None)
+    world.cut("C", "D")
+    world.restart("C")
     world.run(1.0)
     world.heal()
     world.run(SETTLE_S + 1.0)
-    return findings(never_joins="D" not in cluster.voters)
+    return findings(never_joins="C" not in cluster.voters)
 
 
 @schedule(size=6, settings=REAL)
@@ -468,6 +473,21 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
     world.restart(*"ABCDE")
     world.run(3 * SETTLE_S)
     return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
+
+
+@schedule(size=5, settings=REAL)
+def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
+    """Its settings have no address for it, so it tells the one in the log."""
+    cluster = _begin(world, "ABC")
+    cluster.grow("D")
+    world.lead("D")
+    membership = process(world, "D").engine._membership  # noqa: SLF001 - the network needs its address
+    membership.identity = replace(membership.identity, addresses=Addresses())
+    cluster.join("E", "A")
+    world.restart("E")
+    cluster.add("A", "E")
+    world.run(SETTLE_S + 1.0)
+    return findings(never_joins="E" not in cluster.voters)
 
 
 @schedule(size=3, settings=REAL)
