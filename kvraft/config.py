@@ -493,7 +493,6 @@ def _build(settings: Mapping[str, Any]) -> ServerConfig:
     name, peers = _members(settings)
     dial = _dial(settings, name, peers)
     peer_listen, own = _for_peers(settings, peers.get(name))
-    # A store of one node in a container is reached through a published port.
     host = own or peers.get(name) or peer_listen or Address("127.0.0.1", PEER_PORT)
     listen, advertise = _for_clients(settings, host.host)
     http_listen = _optional_listen(settings, "http_listen")
