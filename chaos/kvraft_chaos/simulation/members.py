@@ -409,7 +409,8 @@ class MembersCampaign(Campaign):
         leader = world.leader()
         for peer in cluster.listed.peers:
             node = world[peer.name]
-            seeds = {*node.addresses.peers.values(), node.addresses.join}
+            join = node.addresses.join  # an empty node believes only this one, if it is given
+            seeds = {join} if join else {*node.addresses.peers.values()}
             is_led = any(world[name].addresses.own in seeds for name in cluster.voters)
             if leader is None or leader == peer.name:
                 continue
