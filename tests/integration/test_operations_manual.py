@@ -386,8 +386,8 @@ def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     site.done("kvraft put k v")
     assert site.run("kvraft put bad x --idempotency-key order-7")[0] != 0
     until(lambda: sum(node.poll() == 1 for node in site.nodes.values()) == 2, LIMIT_S)
-    stopped = next(number for number, node in site.nodes.items() if node.poll() is not None)
-    *_, last = site.log(stopped).splitlines()
+    ended = [number for number, node in site.nodes.items() if node.poll() is not None]
+    last, stopped = max((site.log(number).splitlines()[-1], number) for number in ended)  # by time
     index = FAILED.search(last)[1]
     assert "Traceback" in site.log(stopped)
 

@@ -286,6 +286,8 @@ class MemberNemesis(Nemesis):
         leader = world.leader()
         if leader is None or not self._is_settled() or chance.happens(0.6):
             return
+        if leader not in self._cluster.members:
+            return  # it was removed while it was cut off
         nodes = [world[name] for name in self._cluster.members]
         for node in nodes:
             self._relocate(node)

@@ -278,7 +278,8 @@ def member_table_goes_back() -> Patch:
     return replaced(Membership, "set_members", believes)
 
 
-@mutant("who_has_not_heard_of_a_new_disk_votes_for_it", "nobody-leads")
+# A newcomer's vote would hide it: that is granted for a newer table, whatever the log says.
+@mutant("who_has_not_heard_of_a_new_disk_votes_for_it", "nobody-leads", off="vote_for_newcomers")
 def disk_counts_once_applied() -> Patch:
     """Which disk counts for a name depends on the applied state, not on the log."""
     return replaced(Membership, "_disks", property(lambda self: self.members.disks))
