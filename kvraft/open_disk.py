@@ -263,7 +263,7 @@ def check_members(
     recorded, rejoins = facts.standing.addresses, directory.identity.rejoining
     has_had_peers = recorded and max(len(recorded), len(facts.standing.members)) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
-        return  # who rejoins may have got as far as any earlier list
+        return  # a rejoining node may have replayed the log only to an older list
     members = recorded or facts.standing.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:

@@ -29,7 +29,7 @@ class AddressBook:
     """The address to dial for each peer: one is kept until it fails, then the next is tried."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before`: `Addresses.given` when this node last ran at its recorded one."""
+        """`before`: `Addresses.given` of this node's last run at the address in the log."""
         self._before = before
         self._name = name
         self._settings = settings

@@ -54,12 +54,12 @@ class Contacts:
             self._join_at = self._shared.doors.now() + JOIN_PAUSE_S
 
     def reconfigure(self) -> None:
-        """Dial who is new, or has another address."""
+        """Dial new members, and those with a new address."""
         listed = self._configurations.listed
         self._book.recorded = {name: member.address for name, member in listed.items()}
         for name, member in listed.items():
             if self._since.get(name, member.since) != member.since and name in self._dialled:
-                self._forget(name)  # the name is used again, and this may be who had it before
+                self._forget(name)  # the name is reused: the connection may be to its old holder
             self._since[name] = member.since
         if self._is_started:
             for peer in sorted(self._wanted() | self._dialled.keys()):
@@ -154,7 +154,7 @@ class Contacts:
 
     # -- from time to time
     def look(self, now: float, *, is_led: bool) -> None:
-        """Let go of who is no member, ask `--join` if nobody answers, and tell of moves."""
+        """Drop non-members, dial `--join` if no peer answers, and report moved members."""
         self.look_at = now + LOOK_S
         unlisted = self._dialled.keys() - self._listed()
         for peer in sorted(unlisted & self._unlisted):
@@ -170,7 +170,7 @@ class Contacts:
                 self._tell_differences()
 
     def _dial_the_rest(self) -> None:
-        """Dial whom this node had no reason to dial, or to believe, before it had joined."""
+        """Dial the peers that were skipped, or not trusted, while this node was joining."""
         for peer in sorted(self._wanted() | self._dialled.keys()):
             link = self._links[peer]
             if link.inbound and not link.outbound and link.inbound_hello is not None:

@@ -66,7 +66,7 @@ class LeaderContact:
         self._count()
 
     def reconfigure(self) -> None:
-        """Count by who is a member now."""
+        """Count only the current members."""
         for peer in self._contact.keys() - {self._shared.name, *self._shared.peers}:
             self.forget(peer)
         self._count()

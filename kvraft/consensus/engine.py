@@ -350,7 +350,7 @@ class RaftEngine:
         """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
         self._contacts.on_dial_failed(peer)
-        # No leader sends to a removed node. Who says so while one does is late, or of a copy.
+        # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
         if refusal == REMOVED.format(self._shared.name) and not self._inbox.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")

@@ -76,7 +76,7 @@ class Laggards:
         self._commits.extend([0] * BEHIND_LOOKS)
 
     def reconfigure(self) -> None:
-        """Watch who is a member now."""
+        """Watch the current members."""
         self._followers = {
             peer: self._followers.get(peer) or _Laggard(self._position(peer))
             for peer in self._shared.peers

@@ -10,7 +10,7 @@ from enum import Enum, StrEnum
 from typing import Final, NamedTuple, NoReturn, Protocol
 
 ANY_MEMBER: Final = "the node of --join"
-"""Stands for a name in the dial that a node makes before it knows any."""
+"""The peer name under which `--join` is dialled, as the name of that node is unknown."""
 
 
 class Role(StrEnum):

@@ -329,7 +329,7 @@ class Replication:
             self.refresh(peer)
 
     def reconfigure(self) -> None:
-        """Send to who is a member now, and to nobody else.
+        """Replicate to the current members only.
 
         So a voter never holds the entry that removes it, and never has to lead without a vote.
         """

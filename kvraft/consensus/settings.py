@@ -207,6 +207,6 @@ class Switches:
     members_on_append: bool = True
     """A configuration counts from when it is in the log. Off: from when it is applied."""
     vote_for_newcomers: bool = True
-    """Who has become a voter by entries that are missing here gets a vote. Off: it gets none."""
+    """A candidate gets a vote even if this log lacks its promotion. Off: it gets none."""
     lone_vote_durable: bool = True
     """The only voter leads once its vote is on disk. Off: at once."""

@@ -465,7 +465,7 @@ class Peer:
     """Where other nodes reach it; empty: unknown."""
     is_learner: bool = False
     since: int = 0
-    """The log index that was applied when it was added. Who had its name by then was removed."""
+    """The applied index when it was added. Any earlier member of this name was removed by then."""
 
 
 @value

@@ -305,7 +305,7 @@ class StateMachine(State):
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def _configure(self, command: Configure) -> MemberResult:
-        """Take a new list of members; who is new has no disk yet."""
+        """Take a new list of members; new ones have no disk yet."""
         self._configuration = command
         self._members = {
             peer.name: self._members.get(peer.name) or Member(peer.name, EMPTY_SLOT)

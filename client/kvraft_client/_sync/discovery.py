@@ -106,14 +106,14 @@ class Discovery:
             if address is None:
                 return policy.Heard(hearsay=hearsay)
             tried.append(address)
-            for is_sure in (True, False):
-                request = cluster_pb2.MembersRequest(linearizable=is_sure)
+            for linearizable in (True, False):
+                request = cluster_pb2.MembersRequest(linearizable=linearizable)
                 answer = caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
                 if isinstance(answer, Failure):
                     if answer.reason is not None:
                         continue  # the node is there, and may know more than this client
                 elif answer.header.cluster_id == cluster_id:
-                    if is_sure:
+                    if linearizable:
                         return policy.Heard(_advertised(answer))
                     hearsay += filter(None, _advertised(answer).values())
                 break

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from kvraft_client.policy.retry import OTHER_CLUSTER, Failure
 
 REFRESH_S = 3.0
-"""Longest pause between two looks at the members. Replacing one takes more than a second, so one of
-three is still there.
+"""Longest pause between two looks at the members. Replacing a member takes over a second, so of
+three known members at least one is left at the next look.
 """
 PAUSE_MIN_S = 0.25
 """Shortest pause, however many calls fail: about one election."""

@@ -278,7 +278,7 @@ def member_table_goes_back() -> Patch:
     return replaced(Membership, "set_members", believes)
 
 
-# A newcomer's vote would hide it: that is granted for a newer table, whatever the log says.
+# With `vote_for_newcomers`, B would vote for C anyway, because C's member table is newer.
 @mutant("who_has_not_heard_of_a_new_disk_votes_for_it", "nobody-leads", off="vote_for_newcomers")
 def disk_counts_once_applied() -> Patch:
     """Which disk counts for a name depends on the applied state, not on the log."""
