@@ -127,8 +127,8 @@ def test_wrong_requests_are_refused_at_every_node(machines):
             kv.add_members({"n4": free})
             kv.remove_member("n4")
 
-    with n1.client() as kv:
-        kv.transfer_leadership("n1")
+    with Client([each.endpoint for each in machines.values()], timeout=LIMIT_S) as kv:
+        kv.transfer_leadership("n1")  # only the leader can, so the client must know it
         remove(kv, n1)
     with machines["n2"].client() as kv:
         with pytest.raises(InvalidRequest, match="only n2 would vote"):
