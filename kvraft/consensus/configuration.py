@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TypeVar
 
 Position = TypeVar("Position", int, float)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Configuration:
     """The members of a cluster, by name.
 
@@ -29,7 +30,7 @@ class Configuration:
         """Return all members but one, by name."""
         return tuple(sorted(self.members - {name}))
 
-    @property
+    @cached_property
     def majority(self) -> int:
         """How many voters are a majority."""
         return len(self.voters) // 2 + 1

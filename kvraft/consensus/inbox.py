@@ -163,11 +163,11 @@ class Inbox:
 
         An older ack proves nothing: entries may have been replaced since.
         """
-        shared = self._shared
-        if message.term > shared.term:
+        shared, term = self._shared, self._shared.term
+        if message.term > term:
             self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
             return False
-        if not shared.leads or (shared.switches.term_on_acks and request_term != shared.term):
+        if not shared.leads or (shared.switches.term_on_acks and request_term != term):
             shared.counters["stale_acks"] += 1
             return False
         return peer in self._replication.followers

@@ -294,7 +294,7 @@ class Membership:
     @property
     def _disks(self) -> Mapping[str, int]:
         """The member table with the changes that are in the log but not applied."""
-        disks = self.members.disks
+        disks = self._shared.journal.members.disks
         if self._unapplied and disks:
             for one in filter(self._is_ahead, self._unapplied):
                 disks = {**disks, **one[1]}

@@ -161,14 +161,15 @@ class Reads:
             self.restart()
 
     def _expire(self, now: float) -> None:
+        """Fail the barriers that are too old; in each group the oldest comes first."""
         horizon = now - self._shared.timing.election_max_ms / 1000
         state = self._state
         groups = [state.queued, *(attempt.barriers for attempt in state.applying)]
         if state.attempt is not None:
             groups.append(state.attempt.barriers)
         for group in groups:
-            old = [one for one in group if one.since <= horizon]
-            if old:
+            if group and group[0].since <= horizon:
+                old = [one for one in group if one.since <= horizon]
                 group[:] = [one for one in group if one.since > horizon]
                 for one in old:
                     if one.done is not None:

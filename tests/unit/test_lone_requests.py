@@ -41,8 +41,8 @@ class Cost(NamedTuple):
 
 
 MOST = {
-    "write": {"leader": Cost(6, 429), "follower": Cost(3, 193)},
-    "read": {"leader": Cost(6, 180), "follower": Cost(1, 33)},
+    "write": {"leader": Cost(6, 422), "follower": Cost(3, 191)},
+    "read": {"leader": Cost(6, 171), "follower": Cost(1, 32)},
 }
 """What each request costs. Lower it after a saving; raise it only for a call that is needed."""
 
