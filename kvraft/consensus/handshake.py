@@ -3,7 +3,7 @@
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
+from kvraft.consensus.membership import NO_MEMBER, PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
 from kvraft.consensus.port import ANY_MEMBER, Hello, HelloRefused
 from kvraft.consensus.shared import Shared
 
@@ -186,7 +186,7 @@ class Handshake:
             shared.doors.dial_now(ANY_MEMBER)
             return f"{shared.name} knows no members yet: it asks {ANY_MEMBER} for them"
         known = ", ".join(sorted(shared.configuration.members | {shared.name}))
-        return f"{name} is no member of this cluster, which is {known}"
+        return f"{NO_MEMBER.format(name)}, which is {known}"
 
     def _compares_names(self, hello: Hello) -> bool:
         """Return whether both nodes must have the same members: one may vote by its `--peers`."""

@@ -22,6 +22,8 @@ from kvraft.storage.standing import Standing
 # nodes, a disk that is in the record of a member which may vote may therefore vote too.
 
 
+NO_MEMBER: Final = "{} is no member of this cluster"
+"""Beginning of the refusal of a node that was not added, which recognises it by these words."""
 JOIN_EMPTY: Final = (
     "check --data-dir and its volume; if the disk of this node was lost, start it with --rejoin"
 )
@@ -718,7 +720,9 @@ class Membership:
         )
         if self.identity.cluster_id:
             return ""
-        if self._links[ANY_MEMBER].refusal is not None:
+        if (refusal := self._links[ANY_MEMBER].refusal) is not None:
+            if not refusal.startswith(NO_MEMBER.format(name)):
+                return f"{name} is refused by {ANY_MEMBER}, at {addresses.join}: {refusal}"
             own = addresses.own or "HOST:PORT"
             return f"{name} waits to be added: run `kvraft member add {name}={own}`"
         if stranger is not None:

@@ -104,6 +104,14 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
         assert (kv.get("k").value, kv.status()[0].cluster_name) == (b"v", "shop")
 
 
+def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machines):
+    n1, n2, n3 = machines.values()
+    n2.join(n1)
+    n3.join(n2)
+    n3.says(f"n3 is refused by the node of --join, at {n2.peer}: n2 knows no members yet")
+    assert "waits to be added" not in n3.log
+
+
 def test_wrong_requests_are_refused_at_every_node(machines):
     machines.begin()
     n1, free = machines["n1"], str(free_addresses(1)[0])
