@@ -140,8 +140,8 @@ class _RollCall:
         del hello
         return None
 
-    def on_outbound_up(self, peer: str, ack: Hello) -> None:
-        self.heard[peer], self._reached_at[peer] = ack, self._book.address(peer)
+    def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
+        self.heard[peer], self._reached_at[peer] = ack, address
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:

@@ -147,7 +147,7 @@ class Contacts:
             peer: hello.address
             for peer, hello in self._links.hellos().items()
             if hello.address
-            and (hello.address == self._dialled.get(peer) or peer in self._settings.dial)
+            and (hello.address == self._links[peer].address or peer in self._settings.dial)
             and self._links[peer].up
             and self._membership.counts(peer)
         }

@@ -299,10 +299,10 @@ class RaftEngine:
         return self._handshake.check(hello)
 
     @entry_point
-    def on_outbound_up(self, peer: str, ack: Hello) -> None:
+    def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
         """Handle our connection to the peer being accepted: messages can be sent."""
         restarted = self._greet(peer, ack)
-        waiting = self._links.outbound_up(peer, ack)
+        waiting = self._links.outbound_up(peer, ack, address)
         self._handshake.accepted_by(peer)
         self._handshake.reached(ack)
         if restarted:

@@ -39,6 +39,8 @@ class Link:
     """When the epoch changed."""
     hello: Hello | None = None
     """Newest HELLO of the process that our dial reached last."""
+    address: str = ""
+    """Where it reached it."""
     inbound_hello: Hello | None = None
     """HELLO of the process that dialled us last."""
     refusal: str | None = None
@@ -135,10 +137,10 @@ class Links:
                 self._shared.doors.send(held.peer, held.data, bulk=False)
 
     # -- connections
-    def outbound_up(self, peer: str, ack: Hello) -> list[bytes]:
+    def outbound_up(self, peer: str, ack: Hello, address: str) -> list[bytes]:
         """Note that our dial was accepted; return the messages that have waited for that."""
         link = self._of[peer]
-        link.hello, link.outbound = self.up_to_date(ack), True
+        link.hello, link.address, link.outbound = self.up_to_date(ack), address, True
         waiting = list(link.waiting) if link.is_reached else []
         link.waiting.clear()
         self._next_epoch(peer, link)

@@ -373,8 +373,8 @@ class LinkListener(Protocol):
         """May this peer's connection be accepted (or, for an answer, kept)?"""
         ...
 
-    def on_outbound_up(self, peer: str, ack: Hello) -> None:
-        """Our dial was acknowledged; messages may be sent."""
+    def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
+        """Our dial of this address was acknowledged; messages may be sent."""
         ...
 
     def on_introduced(self, hello: Hello) -> None:

@@ -202,10 +202,13 @@ class DialFailure:
 class OutboundConnection(asyncio.Protocol):
     """A connection that this node dialled: says HELLO, then sends. Every failure ends in `lost`."""
 
-    def __init__(self, plane: Plane, peer: str, boot_seen: Callable[[str, int], None]) -> None:
+    def __init__(
+        self, plane: Plane, peer: str, address: Address, boot_seen: Callable[[str, int], None]
+    ) -> None:
         loop = asyncio.get_running_loop()
         self._plane = plane
         self._peer = peer
+        self._address = address
         self._boot_seen = boot_seen
         self.handshake: asyncio.Future[DialFailure | None] = loop.create_future()
         self.lost: asyncio.Future[None] = loop.create_future()
@@ -343,7 +346,7 @@ class OutboundConnection(asyncio.Protocol):
         self._boot_seen(self._peer, answer.boot_id)
         self.handshake.set_result(None)
         self._up = True
-        self._plane.consensus.on_outbound_up(self._peer, answer)
+        self._plane.consensus.on_outbound_up(self._peer, answer, str(self._address))
 
     def _refuse(self, kind: str, text: str, by_peer: str | None = None) -> None:
         self._plane.count("hellos_refused")
@@ -607,7 +610,7 @@ class Dialer:
                 self._lookup.close()
                 self._address = self._next_address
                 self._lookup = Lookup(self._address, timing.lookup_ms)
-            connection = OutboundConnection(self._plane, self._peer, self._boot_seen)
+            connection = OutboundConnection(self._plane, self._peer, self._address, self._boot_seen)
             self.connection = connection
             failure = await self._dial(connection)
             if failure is None:

@@ -25,7 +25,7 @@ class Recorder:
     def check_hello(self, hello):
         return HelloRefused(self.refuse) if self.refuse else None
 
-    def on_outbound_up(self, peer, ack):
+    def on_outbound_up(self, peer, ack, address):
         self.heard.append(("out+", peer))
 
     def on_outbound_down(self, peer):

@@ -24,6 +24,7 @@ class Recorder:
         self.events: list[tuple] = []
         self.messages: list[tuple[str, bytes]] = []
         self.lines: list[str] = []
+        self.reached_at: dict[str, str] = {}
         self.react: Callable[[str, bytes], None] | None = None
         self._changed = asyncio.Event()
 
@@ -53,7 +54,8 @@ class Recorder:
             return None
         return HelloRefused(f"cluster {hello.cluster_id} is not cluster {self.cluster_id}")
 
-    def on_outbound_up(self, peer: str, ack: Hello) -> None:
+    def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
+        self.reached_at[peer] = address
         self._record("out up", peer, ack.boot_id)
 
     def on_introduced(self, hello: Hello) -> None:

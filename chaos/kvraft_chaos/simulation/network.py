@@ -532,6 +532,11 @@ class Network:
         """Whether the source has a connection, or waits for one."""
         return (source, target) in self._open
 
+    def dialled(self, source: str, target: str) -> str:
+        """Return the address of the connection that the source has or waits for; empty: none."""
+        connection = self._open.get((source, target))
+        return "" if connection is None else connection.address
+
     def is_up(self, source: str, target: str) -> bool:
         """Whether the source may send."""
         connection = self._open.get((source, target))
@@ -609,7 +614,7 @@ class Network:
         self._boot_seen(link.source, link.target, answer)
         connection.is_up = True
         connection.up_since = self._scheduler.now
-        source.engine().on_outbound_up(link.target, answer)
+        source.engine().on_outbound_up(link.target, answer, connection.address)
 
     def _boot_seen(self, name: str, peer: str, hello: Hello) -> None:
         """Note a newer process of `peer`, and ignore everything from the older one."""

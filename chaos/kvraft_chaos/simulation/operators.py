@@ -200,7 +200,7 @@ class Machine:
         self._names.hears(self, hello)
         return self._consensus.check_hello(hello)
 
-    def on_outbound_up(self, peer: str, ack: Hello) -> None:
+    def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
         """See `LinkListener`."""
         member = self._member_at(peer)
         if member is None:
@@ -208,7 +208,7 @@ class Machine:
         if member in self._inbound and self._inbound[member][1] != ack.boot_id:
             self._hang_up_inbound(member)
         self._outbound[member] = ack.boot_id
-        self._consensus.on_outbound_up(member, ack)
+        self._consensus.on_outbound_up(member, ack, address)
 
     def on_introduced(self, hello: Hello) -> None:
         """See `LinkListener`."""

@@ -173,7 +173,7 @@ def test_messages_of_an_older_boot_are_dropped(world):
     restart(world, "B")
     newer = ask(world, "B", lambda engine: engine.hello())
     ask(world, "A", lambda engine: engine.on_inbound_up("B", older))
-    ask(world, "A", lambda engine: engine.on_outbound_up("B", newer))
+    ask(world, "A", lambda engine: engine.on_outbound_up("B", newer, ""))
     before = status(world, "A").counters["messages_of_old_boots"]
     tell(world, "B", "A", HigherTerm(world["A"].term + 1))
     assert status(world, "A").counters["messages_of_old_boots"] == before + 1
@@ -203,7 +203,7 @@ def test_a_newcomer_with_other_committed_entries_is_refused(world, newcomer):
 def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcomer):
     silent = replace(newcomer, term_starts=())
     ask(world, "A", lambda engine: engine.on_inbound_up("B", silent))
-    ask(world, "A", lambda engine: engine.on_outbound_up("B", silent))
+    ask(world, "A", lambda engine: engine.on_outbound_up("B", silent, ""))
     term = world["A"].term + 1
     tell(world, "B", "A", messages.SnapshotChunk(term, 1000, term, 0, 1, 1000, b"x"))
     refused = ask(world, "A", lambda engine: engine.check_hello(silent))
@@ -214,7 +214,7 @@ def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcom
 def test_the_first_release_need_not_show_its_history(world, newcomer):
     old = replace(newcomer, term_starts=(), committed=None, members={})
     ask(world, "A", lambda engine: engine.on_inbound_up("B", old))
-    ask(world, "A", lambda engine: engine.on_outbound_up("B", old))
+    ask(world, "A", lambda engine: engine.on_outbound_up("B", old, ""))
     term = world["A"].term + 1
     tell(world, "B", "A", messages.SnapshotChunk(term, 1000, term, 0, 1, 1000, b"x"))
     assert ask(world, "A", lambda engine: engine.check_hello(old)) is None
@@ -223,7 +223,7 @@ def test_the_first_release_need_not_show_its_history(world, newcomer):
 def test_a_newcomer_need_not_show_its_history_if_a_known_member_names_its_disk(world, newcomer):
     silent = replace(newcomer, term_starts=())
     ask(world, "A", lambda engine: engine.on_inbound_up("B", silent))
-    ask(world, "A", lambda engine: engine.on_outbound_up("B", silent))
+    ask(world, "A", lambda engine: engine.on_outbound_up("B", silent, ""))
     known = replace(ask(world, "C", lambda engine: engine.hello()), members=newcomer.members)
     ask(world, "A", lambda engine: engine.on_inbound_up("C", known))
     term = world["A"].term + 1

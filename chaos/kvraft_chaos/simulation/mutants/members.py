@@ -196,6 +196,17 @@ def moves_not_passed_on() -> Patch:
     return replaced(Contacts, "_tell_moves", _nothing)
 
 
+@mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")
+def connected_where_the_next_dial_goes() -> Patch:
+    """A connection is taken to be at the address of the next dial."""
+    outbound_up = RaftEngine.on_outbound_up
+
+    def at_next(self: RaftEngine, peer: str, ack: Hello, _: str) -> None:
+        outbound_up(self, peer, ack, self._contacts._dialled.get(peer, ""))  # noqa: SLF001
+
+    return replaced(RaftEngine, "on_outbound_up", at_next)
+
+
 @mutant("an_empty_node_dials_while_its_namesake_is_down", "place-taken")
 def empty_node_dialled_back() -> Patch:
     """Any node with a member's name is believed where that member is."""

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from kvraft.consensus.addresses import Addresses
+from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason
 from kvraft.storage.errors import DiskFailed
@@ -457,6 +458,25 @@ def members_move_one_after_the_other(world: World) -> Findings:
         world.restart(name)
         world.run(2 * SETTLE_S)
     return findings(address_lost=not cluster.is_recorded("ABC"), does_not_serve=not _serves(world))
+
+
+@schedule(size=3, settings=REAL)
+def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Findings:
+    """The connection is made at another address than the next dial would go to."""
+    cluster = _begin(world, "ABC")
+    leader, old, new = world["A"], world["B"].addresses.own, cluster.new_address("B")
+    world.crash("B")
+    world["B"].addresses = replace(world["B"].addresses, own=new)
+    world.cut("B", "C")
+    world.network.cut("A", "B", noticed=False)
+    world.restart("B")
+    world.until(lambda: world.network.dialled("A", "B") == new)
+    late = encode(Moved(process(world, "A").engine.term, "B", old))
+    leader.post(lambda: leader.engine().on_message("C", late))
+    world.until(lambda: leader.address_of("B") == old)
+    world.heal()
+    world.run(SETTLE_S)
+    return findings(address_lost=not cluster.is_recorded("B"))
 
 
 @schedule(size=5, settings=REAL)
