@@ -1,6 +1,7 @@
 """Every mutant is detected by its schedule, and undone completely."""
 
 import sys
+from functools import cached_property
 from pathlib import Path
 from types import ModuleType
 
@@ -43,7 +44,7 @@ def product():
         f"{each!r}.{name}": id(value)  # two classes may have one name
         for each in classes
         for name, value in vars(each).items()
-        if callable(value) or isinstance(value, staticmethod | property)
+        if callable(value) or isinstance(value, staticmethod | property | cached_property)
     }
 
 

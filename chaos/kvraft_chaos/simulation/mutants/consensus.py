@@ -278,8 +278,7 @@ def member_table_goes_back() -> Patch:
     return replaced(Membership, "set_members", believes)
 
 
-# With `vote_for_newcomers`, B would vote for C anyway, because C's member table is newer.
-@mutant("who_has_not_heard_of_a_new_disk_votes_for_it", "nobody-leads", off="vote_for_newcomers")
+@mutant("a_replaced_disk_elects_nobody", "elected-with-a-replaced-disk")
 def disk_counts_once_applied() -> Patch:
     """Which disk counts for a name depends on the applied state, not on the log."""
     return replaced(Membership, "_disks", property(lambda self: self.members.disks))

@@ -41,14 +41,14 @@ def register(mutant: Mutant) -> None:
 
 
 def mutant(
-    schedule: str = "", finding: str = "", *, off: str = ""
+    schedule: str = "", finding: str = ""
 ) -> Callable[[Callable[[], Patch]], Callable[[], Patch]]:
     """Register a patch; its function's name and docstring become the mutant's."""
 
     def added(apply: Callable[[], Patch]) -> Callable[[], Patch]:
         name = getattr(apply, "__name__")  # noqa: B009 - a callable need not have one
         assert apply.__doc__, name
-        register(Mutant(name, apply.__doc__.strip(), apply, off, schedule, finding))
+        register(Mutant(name, apply.__doc__.strip(), apply, schedule=schedule, finding=finding))
         return apply
 
     return added

@@ -256,8 +256,14 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
     outcome = world.propose("A", replaced)
     world.until(lambda: world["B"].log.last_index > stored)
     world.crash("A")
-    world.run(5.0)
-    return findings(elected_with_a_replaced_disk=world.leader(), refused=outcome.failure)
+
+    def terms_led() -> int:
+        return sum(world[name].engine().status().counters["terms_led"] for name in "BC")
+
+    before = terms_led()
+    world.run(5.0)  # such a leader steps down when it applies the entry
+    has_led = terms_led() > before
+    return findings(elected_with_a_replaced_disk=has_led, refused=outcome.failure)
 
 
 @schedule()
