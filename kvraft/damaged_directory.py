@@ -154,9 +154,9 @@ class _RollCall:
             self._book.hear(peer, hello.address)
             self._dial(peer)
 
-    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
         del refusal
-        self._book.failed(peer)
+        self._book.failed(peer, address)
         self._dial(peer)
 
     def _ignore(self, *_: object, **__: object) -> None:

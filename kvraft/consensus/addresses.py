@@ -45,9 +45,9 @@ class AddressBook:
             self._chosen[peer] = candidates[0] if candidates else ""
         return self._chosen[peer]
 
-    def failed(self, peer: str) -> None:
-        """Go on to the next address."""
-        if address := self.address(peer):
+    def failed(self, peer: str, address: str) -> None:
+        """Go on to the next address, unless another one was chosen during the dial."""
+        if address and address == self.address(peer):
             candidates = self._candidates(peer)
             self._chosen[peer] = candidates[(candidates.index(address) + 1) % len(candidates)]
 

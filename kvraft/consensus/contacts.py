@@ -106,10 +106,10 @@ class Contacts:
             self._dial(hello.name)
             self._shared.doors.dial_now(hello.name)
 
-    def on_dial_failed(self, peer: str) -> None:
+    def on_dial_failed(self, peer: str, address: str) -> None:
         """Try the peer's next address."""
         if peer in self._dialled:
-            self._book.failed(peer)
+            self._book.failed(peer, address)
             self._dial(peer)
 
     def on_moved(self, peer: str, message: Moved) -> None:

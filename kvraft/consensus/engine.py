@@ -346,10 +346,10 @@ class RaftEngine:
         self._suspect(peer)
 
     @entry_point
-    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
         """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
-        self._contacts.on_dial_failed(peer)
+        self._contacts.on_dial_failed(peer, address)
         # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
         if refusal == REMOVED.format(self._shared.name) and not self._inbox.leader_alive:
             self._membership.removed()

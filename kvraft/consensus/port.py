@@ -408,7 +408,7 @@ class LinkListener(Protocol):
         """A link that was full has room for bulk again."""
         ...
 
-    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
         """A dial was refused, closed or timed out (the fast path of an election waits for this).
 
         `refusal`: why the peer does not want to talk to this node.

@@ -675,7 +675,7 @@ class Dialer:
             if self._plane.tls_optional:  # try the other way at this address next time
                 self._without_tls ^= {self._address}
             self._plane.events.say(f"unreachable {self._peer}", text)
-        self._plane.consensus.on_dial_failed(self._peer, failure.by_peer)
+        self._plane.consensus.on_dial_failed(self._peer, str(self._address), failure.by_peer)
 
     async def _pause(self, pause_ms: int) -> None:
         pause_ms += int(pause_ms * self._plane.random() / 2)  # so that peers do not dial in step

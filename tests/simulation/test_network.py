@@ -48,7 +48,7 @@ class Recorder:
     def on_writable(self, peer):
         self.heard.append(("room", peer))
 
-    def on_dial_failed(self, peer, refusal=None):
+    def on_dial_failed(self, peer, address, refusal=None):
         self.heard.append(("failed", peer))
 
 

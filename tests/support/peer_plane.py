@@ -25,6 +25,7 @@ class Recorder:
         self.messages: list[tuple[str, bytes]] = []
         self.lines: list[str] = []
         self.reached_at: dict[str, str] = {}
+        self.failed_at: dict[str, str] = {}
         self.react: Callable[[str, bytes], None] | None = None
         self._changed = asyncio.Event()
 
@@ -82,7 +83,8 @@ class Recorder:
     def on_writable(self, peer: str) -> None:
         self._record("writable", peer)
 
-    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+        self.failed_at[peer] = address
         self._record("dial failed", peer)
 
     def links(self, peer: str) -> list[tuple]:

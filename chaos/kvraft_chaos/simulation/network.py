@@ -394,7 +394,8 @@ class Network:
             if refused is None:
                 engine.on_introduced(answer)
             else:
-                engine.on_dial_failed(ANY_MEMBER, None if refused.yet else refused.reason)
+                reason = None if refused.yet else refused.reason
+                engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), reason)
 
         delay = self.streams.delay(self.links[member.name, host.name])
         self._scheduler.after(delay, lambda: host.post(arrive))
@@ -646,7 +647,7 @@ class Network:
         source = self.hosts[link.source]
         source.note(f"dial of {link.target} failed: {reason}")
         told = reason if refused and by_peer else None
-        source.post(lambda: source.engine().on_dial_failed(link.target, told))
+        source.post(lambda: source.engine().on_dial_failed(link.target, connection.address, told))
         timing = self._timing
         self._redial(link, timing.refused_redial_ms if refused else timing.redial_ms)
 
@@ -711,7 +712,7 @@ class Network:
         if name == link.source and connection.source_open:
             was_up = connection.is_up
             self._drop_end(connection, name)
-            told = partial(self._tell_source, link, was_up=was_up)
+            told = partial(self._tell_source, connection, was_up=was_up)
             host.post(told)
             lived = (self._scheduler.now - connection.up_since) * 1000.0
             held = was_up and lived > self._timing.refused_redial_ms
@@ -719,12 +720,13 @@ class Network:
         elif name == link.target and connection.target_open:
             host.post(partial(self._tell_target, connection))
 
-    def _tell_source(self, link: Link, *, was_up: bool) -> None:
+    def _tell_source(self, connection: Connection, *, was_up: bool) -> None:
+        link = connection.link
         engine = self.hosts[link.source].engine()
         if was_up:
             engine.on_outbound_down(link.target)
         else:
-            engine.on_dial_failed(link.target)
+            engine.on_dial_failed(link.target, connection.address)
 
     def _tell_target(self, connection: Connection) -> None:
         if connection.target_open:

@@ -254,11 +254,11 @@ class Machine:
         if member is not None:
             self._consensus.on_writable(member)
 
-    def on_dial_failed(self, peer: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
         """See `LinkListener`."""
         member = self._member_at(peer)
         if member is not None:
-            self._consensus.on_dial_failed(member, refusal)
+            self._consensus.on_dial_failed(member, address, refusal)
 
     def _hang_up_outbound(self, member: str) -> None:
         machine = self.addresses[member]

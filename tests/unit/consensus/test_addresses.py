@@ -19,7 +19,7 @@ def tried(book, peer="b"):
     found = []
     while book.address(peer) not in found:
         found.append(book.address(peer))
-        book.failed(peer)
+        book.failed(peer, found[-1])
     return found
 
 
@@ -29,9 +29,18 @@ def test_what_a_peer_says_comes_first_then_the_settings_then_the_log():
 
     book.hear("b", "b:2")
     assert tried(book) == ["b:2", "b:0", "b:1"]
-    book.failed("b")
+    book.failed("b", "b:2")
     book.hear("b", "b:2")
     assert book.address("b") == "b:0", "what has failed is not tried first again"
+
+
+def test_an_address_that_is_heard_during_a_failing_dial_is_tried_next():
+    book = book_of(Addresses("a:1", {"b": "b:0"}))
+    dialled = book.address("b")
+    book.hear("b", "b:2")
+    book.failed("b", dialled)
+
+    assert book.address("b") == "b:2"
 
 
 def test_dial_stands_above_all():

@@ -312,6 +312,7 @@ async def test_a_peer_is_dialled_elsewhere_and_then_no_more():
         await a.saw.until(lambda: a.saw.count("dial failed", "b"))
         a.transport.dial_at("b", str(addresses["b"]))
         await a.saw.until_up("b")
+        assert a.saw.failed_at == {"b": str(addresses["c"])}
         assert a.saw.reached_at == {"b": str(addresses["b"])}
         a.transport.forget("b")
         await a.saw.until(lambda: a.saw.count("out down", "b") and a.saw.count("in down", "b"))

@@ -467,14 +467,14 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     leader, old, new = world["A"], world["B"].addresses.own, cluster.new_address("B")
     world.crash("B")
     world["B"].addresses = replace(world["B"].addresses, own=new)
-    world.cut("B", "C")
     world.network.cut("A", "B", noticed=False)
     world.restart("B")
     world.until(lambda: world.network.dialled("A", "B") == new)
     late = encode(Moved(process(world, "A").engine.term, "B", old))
-    leader.post(lambda: leader.engine().on_message("C", late))
-    world.until(lambda: leader.address_of("B") == old)
     world.heal()
+    for _ in range(100):  # until the dial has got through, as B and C tell the new one again
+        leader.post(lambda: leader.engine().on_message("C", late))
+        world.run(0.001)
     world.run(SETTLE_S)
     return findings(address_lost=not cluster.is_recorded("B"))
 
