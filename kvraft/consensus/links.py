@@ -40,7 +40,7 @@ class Link:
     hello: Hello | None = None
     """Newest HELLO of the process that our dial reached last."""
     address: str = ""
-    """Where it reached it."""
+    """The address at which our dial reached that process."""
     inbound_hello: Hello | None = None
     """HELLO of the process that dialled us last."""
     refusal: str | None = None
@@ -103,6 +103,14 @@ class Links:
     def refusals(self) -> dict[str, str]:
         """Return why peers refuse this node."""
         return {peer: link.refusal for peer, link in self._of.items() if link.refusal is not None}
+
+    def one_way(self, since: float) -> list[str]:
+        """Return the peers that have answered our dial by that time, and do not dial us."""
+        return sorted(
+            peer
+            for peer, link in self._of.items()
+            if link.outbound and not link.inbound and link.changed_at <= since
+        )
 
     # -- sending
     def send(self, peer: str, message: Message) -> bool:

@@ -697,18 +697,14 @@ class Membership:
 
     def _undialled(self, for_ms: int = 0) -> str:
         """Return which peers answer this node and do not dial it, as if they had an old address."""
-        links = {peer: self._links[peer] for peer in self._shared.peers}
-        since = self._shared.doors.now() - for_ms / 1000
-        peers = [
-            peer
-            for peer, link in links.items()
-            if link.outbound and not link.inbound and link.changed_at <= since
-        ]
+        peers = ", ".join(self._links.one_way(self._shared.doors.now() - for_ms / 1000))
         if not peers:
             return ""
+        where, advice = f"in --peers of {peers}", ""
+        if self.configurations.is_recorded or self.identity.addresses.join:
+            where, advice = f"at {peers}", " (see `kvraft member list`, and its --peer-advertise)"
         return (
-            f"its address in --peers of {', '.join(peers)} does not lead here, or their packets "
-            "are lost on the way"
+            f"its address {where} does not lead here{advice}, or their packets are lost on the way"
         )
 
     def _cluster_unknown(self) -> str:
@@ -728,6 +724,8 @@ class Membership:
         if stranger is not None:
             such_as = f", such as {stranger.address}" if stranger.address else ""
             return f"{name} is empty, and {_data_of(stranger, name)}; {JOIN_CHANGED}{such_as}"
+        if addresses.join and (lost := self._undialled()):
+            return f"{name} is added, but {lost}"
         return f"{name} has not reached {ANY_MEMBER}, at {addresses.join}" if addresses.join else ""
 
     def _rejoining(self, leader: str | None) -> str:

@@ -69,6 +69,7 @@ def test_a_client_follows_a_store_that_grows_and_leaves_its_first_node(site: Sit
     ):
         site.follow_hints(site.member("add", *new, "--no-wait"))
         assert site.member("add", *new, "--wait", "60").stdout == "n2 is a voter, n3 is a voter\n"
+        until(lambda: len(kv.status()) == 3, 30)  # the client has discovered them
 
         site.follow_hints(site.member("replace", "n1", site.named("n4"), "--wait", "0"))
         replaced = site.member("replace", "n1", site.named("n4"), "--wait", "60")

@@ -58,6 +58,8 @@ def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(
         try:
             grow(kv, machines, "n2 n3", "n1")
             grow(kv, machines, "n4 n5", "n2")
+            discovering = (kv, *traffic.clients)
+            until(lambda: all(len(each.status()) == 5 for each in discovering), LIMIT_S)
             for number in range(1, 6):
                 grow(kv, machines, f"m{number}", "n5")
                 remove(kv, machines[f"n{number}"])
@@ -87,7 +89,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     new.stop()
     new.join(machines["n1"], *tls)
     new.says(f"n4 waits to be added: run `kvraft member add n4={new.peer}`")
-    with new.client(2.0) as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
+    with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
         kv.begin_cluster()
 
     with machines["n2"].client() as kv:
@@ -112,11 +114,21 @@ def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machi
     assert "waits to be added" not in n3.log
 
 
+def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines):
+    n1, n2, _ = machines.values()
+    n1.serve("--single", "--rejoin", "false")
+    with n1.client() as kv:
+        kv.add_members({"n2": str(free_addresses(1)[0])})
+    n2.join(n1)
+    n2.says("n2 is added, but its address at n1 does not lead here", "`kvraft member list`")
+
+
 def test_wrong_requests_are_refused_at_every_node(machines):
     machines.begin()
     n1, free = machines["n1"], str(free_addresses(1)[0])
-    with n1.client() as kv:
-        until(lambda: all(each.peer_address for each in kv.members()), LIMIT_S)
+    for machine in machines.values():
+        with machine.client() as kv:
+            until(lambda: all(it.peer_address and it.endpoint for it in kv.members()), LIMIT_S)
     wrong = [
         ({"n1": free}, f"n1 is a member already, at {n1.peer}"),
         ({"n4": n1.peer}, "is the address of n1"),

@@ -14,8 +14,8 @@ class Traffic:
     """Clients of the present release that count with compare-and-set, and note what they saw."""
 
     def __init__(self, endpoints: str, *, discover: bool = False, pause_s: float = 0.02) -> None:
-        self._discover, self._pause_s = discover, pause_s
-        self._endpoints = endpoints
+        self._pause_s = pause_s
+        self.clients = [Client(endpoints, timeout=60, discover=discover) for _ in range(CALLERS)]
         self._ended = Event()
         self.history = History()
         self.errors: list[BaseException] = []
@@ -26,7 +26,7 @@ class Traffic:
 
     def _count(self, caller: int) -> None:
         key, shared = f"own/{caller}", f"shared/{caller % 4}"
-        with Client(self._endpoints, timeout=60, discover=self._discover) as kv:
+        with self.clients[caller] as kv:
             try:
                 for number in count(1):
                     if self._ended.is_set():
