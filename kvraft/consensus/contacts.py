@@ -142,15 +142,20 @@ class Contacts:
         return {**known, **self._confirmed(), shared.name: own}
 
     def _confirmed(self) -> dict[str, str]:
-        """Return the members that this node reaches where they say that they are."""
+        """Return the members that are reached where they say that they are, or by an alias."""
         return {
             peer: hello.address
             for peer, hello in self._links.hellos().items()
             if hello.address
-            and (hello.address == self._links[peer].address or peer in self._settings.dial)
+            and (hello.address == self._links[peer].address or self._is_aliased(peer))
             and self._links[peer].up
             and self._membership.counts(peer)
         }
+
+    def _is_aliased(self, peer: str) -> bool:
+        """Return whether the settings lead to a peer by an address that is not for the log."""
+        by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
+        return by_join or peer in self._settings.dial
 
     # -- from time to time
     def look(self, now: float, *, is_led: bool) -> None:

@@ -34,7 +34,10 @@ class NodeHost(Protocol):
         ...
 
     def address_of(self, target: str) -> str:
-        """Return where its process dials a peer, or with its own name, where it listens."""
+        """Return where its process dials a peer, or with its own name, where it listens.
+
+        An address in capitals is an alias of the one in small letters.
+        """
         ...
 
     def resolve(self, target: str) -> str:
@@ -375,7 +378,7 @@ class Network:
         host = self.hosts[source]
         if not host.dials(ANY_MEMBER):
             return
-        engine, wanted = host.engine(), host.address_of(ANY_MEMBER)
+        engine, wanted = host.engine(), host.address_of(ANY_MEMBER).lower()
         for name, other in self.hosts.items():
             is_there = other.address_of(name) == wanted and other.reach() is Reach.SERVING
             if is_there and name != source and self.is_whole(source, name):
@@ -559,7 +562,7 @@ class Network:
             return
         target = self.hosts[link.target]
         reach = target.reach()
-        if connection.address != target.address_of(link.target):  # it has moved
+        if connection.address.lower() != target.address_of(link.target):  # it has moved
             reach = Reach.SILENT if self._chance.happens(0.5) else Reach.REFUSING
         if link.cut or reach is Reach.SILENT:  # retried, as TCP repeats its SYN
             again = partial(self._on_dial_arrives, connection, hello)

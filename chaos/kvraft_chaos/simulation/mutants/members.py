@@ -207,6 +207,12 @@ def connected_where_the_next_dial_goes() -> Patch:
     return replaced(RaftEngine, "on_outbound_up", at_next)
 
 
+@mutant("all_members_move_and_join_by_an_alias", "address-lost")
+def aliased_member_not_recorded() -> Patch:
+    """A member's address is recorded only if it was dialled in the same spelling."""
+    return replaced(Contacts, "_is_aliased", _nothing)
+
+
 @mutant("an_empty_node_dials_while_its_namesake_is_down", "place-taken")
 def empty_node_dialled_back() -> Patch:
     """Any node with a member's name is believed where that member is."""

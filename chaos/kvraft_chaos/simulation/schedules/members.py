@@ -495,6 +495,19 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
     return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
 
 
+@schedule(size=3, settings=REAL)
+def all_members_move_and_join_by_an_alias(world: World) -> Findings:
+    """The leader reaches a member at another address than that one tells."""
+    cluster = _begin(world, "ABC")
+    world.crash(*"ABC")
+    at = {name: cluster.new_address(name) for name in "ABC"}
+    for name, member in ("AB", "BA", "CB"):
+        world[name].addresses = Addresses(at[name], join=at[member].upper())
+    world.restart(*"ABC")
+    world.run(2 * SETTLE_S)
+    return findings(address_lost=not cluster.is_recorded(at), does_not_serve=not _serves(world))
+
+
 @schedule(size=5, settings=REAL)
 def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
     """Its settings have no address for it, so it tells the one in the log."""
