@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import combinations, pairwise
+from typing import Any
 
 from kvraft.consensus.settings import Timing
 from kvraft_chaos.checkers.verdict import Finding, Verdict
@@ -76,7 +77,7 @@ def longest_silence(plan: Plan, events: Iterable[Event], marks: Sequence[Mark]) 
     """
     if not _is_measured(marks):
         return None
-    successes = [event for event in events if _shows_service(event)]
+    successes = list(_successes(events))
     times = [event.time_ns for event in successes]
     found: list[tuple[int, int, int, int]] = []
     for begun, ended in _majorities(plan, marks):
@@ -95,11 +96,20 @@ def _is_measured(marks: Iterable[Mark]) -> bool:
     return any(mark.type == "back" for mark in marks)
 
 
-def _shows_service(event: Event) -> bool:
-    """Whether it is a success that needs the store."""
-    if event.type != "ok":
-        return False
+def _successes(events: Iterable[Event]) -> Iterator[Event]:
+    """Yield the successes that show that the cluster serves."""
+    arguments: dict[int, Any] = {}
+    for event in events:
+        if event.type == "invoke":
+            arguments[event.process] = event.value
+        elif event.type == "ok" and _needs_majority(event, arguments.get(event.process)):
+            yield event
+
+
+def _needs_majority(event: Event, argument: Any) -> bool:
     match event.f:
+        case "list":  # any node answers a read at a revision by itself
+            return not (argument or {}).get("revision")
         case "pause" | "hold":
             return False
         case "watch":

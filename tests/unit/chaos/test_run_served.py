@@ -133,9 +133,23 @@ def test_only_what_the_store_answered_shows_that_it_serves():
         Event(0, 7_000 * MS, 1, "ok", "watch", value={"from": 2, "events": [], "through": 2}),
         Event(0, 8_000 * MS, 1, "ok", "release", value={"held": True, "released": None}),
         Event(0, 9_000 * MS, 1, "fail", "get", error="Unavailable"),
+        Event(0, 9_500 * MS, 1, "invoke", "list", value={"revision": 2}),
+        Event(0, 9_600 * MS, 1, "ok", "list", value={"entries": []}),
     ]
 
     assert silent_ms(plan, [events[0], *local, events[-1]], marks) == END_MS
+
+
+def test_a_listing_of_the_present_shows_that_it_serves():
+    plan, events, marks = run(answers=[])
+    listed = [
+        Event(0, 1_000 * MS, 1, "invoke", "list", value={"revision": 2}),
+        Event(0, 2_000 * MS, 1, "ok", "list", value={"entries": []}),
+        Event(0, 3_000 * MS, 1, "invoke", "list"),
+        Event(0, 4_000 * MS, 1, "ok", "list", value={"entries": []}),
+    ]
+
+    assert silent_ms(plan, [events[0], *listed, events[-1]], marks) == END_MS - 4_000
 
 
 def test_runs_from_before_this_was_measured_keep_their_verdict():
