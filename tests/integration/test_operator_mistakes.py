@@ -287,7 +287,7 @@ def test_a_copied_cluster_with_one_address_of_production_harms_nothing(machines)
     until(lambda: len(writer.acknowledged) > 20)
     staging = [machines.add(f"s{name}", name) for name in ("n1", "n2")]
     for original, copy in zip(everyone, staging, strict=False):
-        original.stop()  # or its log could be older than what it says was committed
+        original.stop()
         original.copy_to(copy)
         original.start(everyone)
         machines.serve("n1 n2 n3")

@@ -1,5 +1,6 @@
 """Machines set up by hand, with any directory, `--peers` and order."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -91,9 +92,17 @@ class Machine:
             return bool(status.error is None and status.quorum_reachable)
 
     def copy_to(self, other: "Machine") -> None:
-        """Copy the data directory like `cp -r`, even while it is in use."""
+        """Copy the data directory at one moment, like a snapshot of its volume.
+
+        A running node is suspended meanwhile: a torn copy would be refused as damaged.
+        """
+        assert self.process is not None
         shutil.rmtree(other.data, ignore_errors=True)
+        if self.process.poll() is None:
+            self.process.send_signal(signal.SIGSTOP)
+            os.waitpid(self.process.pid, os.WUNTRACED)
         shutil.copytree(self.data, other.data)
+        self.process.send_signal(signal.SIGCONT)
 
 
 class Machines(dict[str, Machine]):
