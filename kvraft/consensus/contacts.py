@@ -153,7 +153,7 @@ class Contacts:
         }
 
     def _is_aliased(self, peer: str) -> bool:
-        """Return whether the settings lead to a peer by an address that is not for the log."""
+        """Return whether a peer is reached via `--dial`, or a `--join` that the log lacks."""
         by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 

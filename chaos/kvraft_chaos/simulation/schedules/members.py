@@ -472,7 +472,7 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     world.until(lambda: world.network.dialled("A", "B") == new)
     late = encode(Moved(process(world, "A").engine.term, "B", old))
     world.heal()
-    for _ in range(100):  # until the dial has got through, as B and C tell the new one again
+    for _ in range(100):  # repeated during the dial, as B and C keep telling the new address
         leader.post(lambda: leader.engine().on_message("C", late))
         world.run(0.001)
     world.run(SETTLE_S)

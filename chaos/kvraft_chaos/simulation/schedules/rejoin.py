@@ -261,7 +261,7 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
         return sum(world[name].engine().status().counters["terms_led"] for name in "BC")
 
     before = terms_led()
-    world.run(5.0)  # such a leader steps down when it applies the entry
+    world.run(5.0)  # count terms: a wrongly elected leader steps down once it applies the entry
     has_led = terms_led() > before
     return findings(elected_with_a_replaced_disk=has_led, refused=outcome.failure)
 
