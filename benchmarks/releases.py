@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASES = {"0.1": "2904a27", "0.2": "a96bc7b"}
+RELEASES = {"0.1": "2904a27", "0.2": "a96bc7b", "0.3": "b4288447"}
 """The commit of each version, the newest last."""
 LAST_RELEASE = list(RELEASES)[-1]
 

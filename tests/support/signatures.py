@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import re
 import sys
 from importlib import import_module
 
@@ -34,9 +35,14 @@ def _public(module):
     return [each for each in own if getattr(each[1], "__module__", "") == module.__name__]
 
 
+def _shown(default):
+    """Return the repr without memory addresses, which differ between processes."""
+    return re.sub(r" at 0x[0-9a-f]+", "", repr(default))
+
+
 def _parameters(function):
     return {
-        each.name: [each.kind.name, None if each.default is each.empty else repr(each.default)]
+        each.name: [each.kind.name, None if each.default is each.empty else _shown(each.default)]
         for each in inspect.signature(function).parameters.values()
     }
 
