@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke quick versions lint coverage chaos calls bench simulate protos clean
+.PHONY: help up down test smoke quick frameworks versions lint coverage chaos calls bench simulate protos clean
 
 BIN := .venv/bin
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
@@ -22,7 +22,7 @@ test: ## everything: lint, types, layers, tests, simulation, the smoke part of c
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
-	@$(BIN)/pytest -q -n 4 --dist worksteal tests
+	@$(BIN)/pytest -q -n 4 --dist worksteal --ignore tests/frameworks tests
 
 smoke: ## the smoke part of chaos
 	@scripts/bootstrap.sh dev
@@ -40,6 +40,10 @@ lint: ## ruff, mypy, import contracts
 quick: ## the fast tests only
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q -n 2 -m "not slow" tests/unit tests/property
+
+frameworks: ## the integrations with real web servers, PostgreSQL and workers of the last release
+	@scripts/bootstrap.sh dev,frameworks
+	@$(BIN)/pytest -q -n 2 --dist worksteal tests/frameworks
 
 versions: ## quick tests on the newest and oldest versions of the dependencies, and on every Python here
 	@scripts/versions.sh

@@ -46,7 +46,11 @@ if [ -d .venv ] && ! { [ -x .venv/bin/python ] && grep -qsF "$(pwd -P)/.venv" .v
 fi
 
 wanted=$(cat pyproject.toml constraints.txt | cksum | tr -d ' ')
-for have in "$extra" dev; do  # dev holds all the others
+case $extra in
+    *frameworks*) larger=$extra ;;
+    *) larger="dev dev,frameworks" ;;  # dev includes every extra except frameworks
+esac
+for have in "$extra" $larger; do
     [ "$(cat ".venv/.kvraft-$have" 2>/dev/null || true)" = "$wanted" ] && exit 0
 done
 
