@@ -9,18 +9,21 @@ from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import Comparing
 from kvraft_client._sync.leases import LOOK_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
+from kvraft_client._pickling import ProcessLocal
 from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError
 from kvraft_client.requests import Data, as_bytes, as_key, as_ttl_ms
 
 _LOG = logging.getLogger("kvraft_client")
 
 
-class Announcement:
+class Announcement(ProcessLocal):
     """`with kv.announce("workers/7", "up", ttl=10.0):` keeps a key while its body runs.
 
     The key is deleted at the end of the block, or `ttl` seconds after the program has died. If the
     cluster was out of reach for longer than that, the key is written again.
     """
+
+    _instead_of_pickling = "Pass announcement.key instead, which other processes can read or watch"
 
     def __init__(
         self,
