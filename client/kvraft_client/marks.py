@@ -9,11 +9,11 @@ import json
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from kvraft_client.arguments import plain_bytes, plain_json
 from kvraft_client.config import check_timeout
-from kvraft_client.errors import InvalidRequest, KvraftError, NotApplied
+from kvraft_client.errors import InvalidRequest, KeyReused, KvraftError, NotApplied
 from kvraft_client.fences import Fencing
 from kvraft_client.lock_values import JobState
 from kvraft_client.operations import Operation
@@ -57,6 +57,10 @@ class Mark:
     answer: Any = None
     lacks: str = ""
     """Why there is no answer to repeat, though the work is done."""
+    fingerprint: str = ""
+    """See `Digests`. Release 0.3.0 neither writes nor reads this field and the following ones."""
+    arguments: str = ""
+    """See `Digests`."""
 
     @property
     def text(self) -> bytes:
@@ -89,6 +93,28 @@ def mark_from(marker: Entry) -> Mark:
         return Mark(**{"token": 0, **known, "state": found["state"]})
     except (ValueError, TypeError, LookupError) as error:
         raise InvalidRequest(f"{marker.key!r} is no marker of a job: {error}") from error
+
+
+class Digests(NamedTuple):
+    """What a call must have in common with the recorded call under its key."""
+
+    request: str = ""
+    """A hash of the request, as release 0.3.0 computes it."""
+    fingerprint: str = ""
+    """A digest of the objects and secrets whose text does not identify them, if there are any."""
+    arguments: str = ""
+    """A hash of arguments for which `request` can differ although they are equal."""
+
+    def check(self, marker: bytes, recorded: Mark) -> None:
+        """Raise KeyReused unless this call repeats the recorded one."""
+        if self.fingerprint and recorded.fingerprint not in ("", self.fingerprint):
+            raise KeyReused(
+                f"{marker!r}: the key was used with another object or secret that has the same "
+                "text. Use a key whose text is unique, such as the object's ID"
+            )
+        has_equal_arguments = self.arguments and self.arguments == recorded.arguments
+        if self.request != recorded.request and not has_equal_arguments:
+            raise KeyReused(f"{marker!r}: the key was used for another request")
 
 
 def new_mark(token: int, by: bytes, *, lock: str = "", run: int = 0, request: str = "") -> Mark:
@@ -223,6 +249,10 @@ class Plan:
     repeat: bool = False
     wait: float | None = None
     keep: float | None = None
+    fingerprint: str = ""
+    """See `Digests`."""
+    arguments: str = ""
+    """See `Digests`."""
 
 
 class Running(Fencing, Protocol):

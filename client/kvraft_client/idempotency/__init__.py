@@ -7,14 +7,8 @@ The middleware in `asgi` and `wsgi` does the same for HTTP requests with an `Ide
 cluster is found by `KVRAFT_ENDPOINTS`, unless you give `endpoints`.
 """
 
-import json
 from collections.abc import Callable, Sequence
-from dataclasses import fields, is_dataclass
-from datetime import date, time, timedelta
-from decimal import Decimal
-from enum import Enum
 from functools import cached_property, partial, wraps
-from hashlib import sha256
 from inspect import (
     Parameter,
     isasyncgenfunction,
@@ -22,18 +16,17 @@ from inspect import (
     isgeneratorfunction,
     signature,
 )
-from pathlib import PurePath
 from typing import Any, ParamSpec, TypeVar, cast, get_type_hints
-from uuid import UUID
 
 from kvraft_client import shared
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
-from kvraft_client.arguments import plain_json
 from kvraft_client.errors import InvalidRequest, KeyReused
+from kvraft_client.idempotency.fingerprints import digests_of
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
+    Digests,
     Job,
     Plan,
     Running,
@@ -94,8 +87,9 @@ def idempotent(
         read = _Reader(function, key, ignore)
 
         def plan(*given: Any, **named: Any) -> Plan:
-            found, request = read(*given, **named)
-            return Plan(store, found, request, harmless, retry is True, wait_s, keep_s)
+            found, (request, fingerprint, arguments) = read(*given, **named)
+            options = harmless, retry is True, wait_s, keep_s
+            return Plan(store, found, request, *options, fingerprint, arguments)
 
         @wraps(function)
         def call(*given: Arguments.args, **named: Arguments.kwargs) -> Any:
@@ -152,18 +146,20 @@ class _Reader:
             if parameters[each].kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
                 raise TypeError(f"{each!r} is no single argument: give a function as key=")
 
-    def __call__(self, *given: Any, **named: Any) -> tuple[str, str]:
+    def __call__(self, /, *given: Any, **named: Any) -> tuple[str, Digests]:
         bound = self._signature.bind(*given, **named)
         bound.apply_defaults()
         if self._make is not None:
-            key = text_of("the key", self._make(*given, **named))
+            values = [self._make(*given, **named)]
+            key = text_of("the key", values[0])
         else:
+            values = [bound.arguments[each] for each in self._keys]
             parts = [text_of(each, bound.arguments[each]) for each in self._keys]
             key = parts[0] if len(parts) == 1 else "/".join(map(_without_slash, parts))
         others = {
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
-        return key, fingerprint(others)
+        return key, digests_of(values, others)
 
     def answer(self, kept: Any) -> Any:
         """Return an answer as the model that the function is annotated to return, if it is one."""
@@ -180,37 +176,3 @@ class _Reader:
 
 def _without_slash(part: str) -> str:
     return part.replace("%", "%25").replace("/", "%2F")
-
-
-def fingerprint(arguments: dict[str, Any]) -> str:
-    """Hash arguments, alike in every process. TypeError: one has no value that can be compared."""
-    found = sha256()
-    for name, value in sorted(arguments.items()):
-        try:
-            text = json.dumps(value, default=_plain, sort_keys=True)
-        except (TypeError, ValueError, RecursionError) as error:
-            raise TypeError(
-                f"the argument {name!r} cannot be compared with that of a repeated call ({error}): "
-                f"if it may differ, add it to ignore="
-            ) from error
-        found.update(f"{name}={text}\n".encode())
-    return found.hexdigest()[:32]
-
-
-_WITH_TEXT = (Decimal, UUID, date, time, timedelta, PurePath)
-
-
-def _plain(value: object) -> Any:
-    """Return what `json.dumps` accepts instead."""
-    if isinstance(value, _WITH_TEXT):
-        return str(value)
-    if isinstance(value, bytes | bytearray):
-        return value.hex()
-    if isinstance(value, Enum):
-        return value.name
-    if isinstance(value, set | frozenset):
-        return sorted(json.dumps(each, default=_plain, sort_keys=True) for each in value)
-    if is_dataclass(value):
-        return {each.name: getattr(value, each.name) for each in fields(value)}
-    dump = getattr(value, "model_dump", None)  # pydantic's, as FastAPI gives them
-    return dump(mode="json") if callable(dump) else plain_json(value)

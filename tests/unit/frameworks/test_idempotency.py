@@ -337,8 +337,9 @@ def test_arguments_are_compared_by_value(node):
     assert charge(1, "x/y", Decimal("1.50")) == 2
     assert charge(1, "x/y", cents=Decimal("1.50"), tags={"b", "a"}) == 2
     assert charge("1/x", "y", Decimal(9)) == 2
+    assert charge(1, "x/y", Decimal("1.5")) == 2
     with pytest.raises(KeyReused):
-        charge(1, "x/y", Decimal("1.5"))
+        charge(1, "x/y", Decimal("1.51"))
     with pytest.raises(TypeError, match=r"'cents' cannot be compared .* add it to ignore="):
         charge(1, "x/y", object())
 

@@ -1,0 +1,267 @@
+"""Digests that tell whether a call repeats an earlier one. They are equal in every process.
+
+A record is named by the text of its key, and different objects can have the same text: two
+customers with one name, or any two secrets. A fingerprint in the record tells them apart.
+"""
+
+import json
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import fields, is_dataclass
+from datetime import date, time, timedelta
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
+from enum import Enum
+from functools import cached_property
+from hashlib import sha256
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from numbers import Number
+from pathlib import PurePath
+from typing import Any
+from uuid import UUID
+
+from kvraft_client.arguments import plain_json
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.marks import Digests
+
+_WITH_TEXT = (Decimal, UUID, date, time, timedelta, PurePath)
+_BUFFERS = (bytes, bytearray, memoryview)
+_ADDRESSES = (IPv4Address, IPv4Network, IPv6Address, IPv6Network)
+_PLAIN = (str, Number, Enum, type(None), *_BUFFERS, *_WITH_TEXT, *_ADDRESSES)
+"""Types whose text identifies the value."""
+_EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
+"""Removes the trailing zeros of a decimal without rounding it."""
+_OBJECTS_MAX = 1_000
+"""A key that refers to more objects than this holds a part of the program, such as a client."""
+
+
+def fingerprint_of(*parts: object) -> str:
+    """Return a digest of the objects in a key, for `Plan.fingerprint`.
+
+    `parts` are the values whose text makes up the key. The result is empty if the text identifies
+    all of them. A Django or SQLAlchemy model counts by its primary key, a secret by its value, and
+    any other object by its class and attributes.
+
+    Raises InvalidRequest if the state of an object cannot be read.
+    """
+    found = {}
+    for position, part in enumerate(parts):
+        if _is_plain(part):
+            continue
+        try:
+            found[position] = _KeyContent().of(part)
+        except (TypeError, RecursionError) as error:
+            raise InvalidRequest(
+                f"a {part.__class__.__name__} cannot be told from another one with the same text "
+                f"({error}): give its ID instead"
+            ) from error
+    return _digest(found) if found else ""
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) in (tuple, list):  # a subclass may print only some of its items
+        return all(map(_is_plain, value))
+    return isinstance(value, _PLAIN)
+
+
+def _digest(content: object) -> str:
+    return sha256(json.dumps(content).encode()).hexdigest()[:32]
+
+
+def is_secret(value: object) -> bool:
+    """Return whether a value hides its content when printed, like pydantic's `SecretStr`."""
+    return hasattr(value.__class__, "get_secret_value")
+
+
+def is_model(value: object) -> bool:
+    """Return whether a value is an instance of a pydantic model, without importing pydantic."""
+    return hasattr(value.__class__, "model_fields") and hasattr(value.__class__, "model_dump")
+
+
+def fields_of(model: Any) -> dict[str, Any]:
+    """Return the fields of a pydantic model, including the excluded and the extra ones."""
+    declared = {name: getattr(model, name, None) for name in model.__class__.model_fields}
+    return declared | (model.model_extra or {})
+
+
+class _Content:
+    """Converts a value to JSON data that is the same for equal values."""
+
+    def __init__(self) -> None:
+        self.secrets: list[str] = []
+        """The digests of the secrets that were found."""
+        self.has_variants = False
+        """Whether a set or a decimal was found: equal ones can print differently."""
+        self._parents: list[int] = []
+        self._objects = 0
+
+    def of(self, value: Any) -> Any:
+        """Return the content. TypeError: the state of an object cannot be read."""
+        if isinstance(value, _PLAIN):
+            return self._of_plain(value)
+        if id(value) in self._parents:
+            return ["cycle", self._parents.index(id(value))]
+        self._parents.append(id(value))
+        try:
+            return self._of_compound(value)
+        finally:
+            self._parents.pop()
+
+    def _of_plain(self, value: Any) -> Any:
+        if isinstance(value, Enum):
+            return ["enum", str(value.name)]
+        if value is None or isinstance(value, str | int | float):
+            return value
+        if isinstance(value, Decimal):
+            self.has_variants = True
+            return str(value.normalize(_EXACT))
+        return value.hex() if isinstance(value, _BUFFERS) else str(value)
+
+    def _of_compound(self, value: Any) -> Any:
+        if isinstance(value, list | tuple):
+            return ["list", *map(self.of, value)]
+        if isinstance(value, set | frozenset):
+            self.has_variants = True
+            return ["set", *self._sorted(value)]
+        if isinstance(value, Mapping):
+            return ["dict", *self._sorted(value.items())]
+        if is_secret(value):
+            self.secrets.append(digest := _digest(self.of(value.get_secret_value())))
+            return ["secret", digest]
+        return self._of_object(value)
+
+    def _sorted(self, items: Iterable[object]) -> list[str]:
+        return sorted(_digest(self.of(each)) for each in items)
+
+    def _of_object(self, value: Any) -> Any:
+        # `__class__`, unlike `type`, sees through proxies such as Django's `request.user`.
+        return [value.__class__.__name__, self.of(self._state_of(value))]
+
+    def _state_of(self, value: Any) -> object:
+        if is_model(value):
+            return fields_of(value)
+        if is_dataclass(value.__class__):
+            return {each.name: getattr(value, each.name) for each in fields(value)}
+        if hasattr(value, "__qualname__"):  # a class or a function
+            return value.__qualname__
+        self._objects += 1
+        if self._objects > _OBJECTS_MAX:
+            raise RecursionError(f"it refers to more than {_OBJECTS_MAX} objects")
+        return _pickled_state(value)
+
+
+class _KeyContent(_Content):
+    """The content of a key, in which a database row stays the same when its columns change."""
+
+    def _of_object(self, value: Any) -> Any:
+        row = _django_row(value) or _sqlalchemy_row(value)
+        if row is not None:
+            table, primary_key, columns = row
+            if None in primary_key:
+                return [table, self.of(columns)]
+            return [table, *map(str, primary_key)]
+        try:
+            return super()._of_object(value)
+        except TypeError:
+            if len(self._parents) == 1:
+                raise
+            return value.__class__.__name__  # a lock or a connection identifies nothing
+
+    def _state_of(self, value: Any) -> object:
+        if is_model(value):
+            return [fields_of(value), value.__pydantic_private__]
+        if is_dataclass(value.__class__):
+            return {each.name: getattr(value, each.name) for each in fields(value) if each.compare}
+        return super()._state_of(value)
+
+
+def _pickled_state(value: Any) -> object:
+    """Return what `copy` and `pickle` would take from an object, without cached properties."""
+    reduced = value.__reduce_ex__(4)
+    if isinstance(reduced, str):  # the name of a singleton
+        return reduced
+    _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    if isinstance(state, dict):
+        state = {
+            name: each
+            for name, each in state.items()
+            if not isinstance(getattr(value.__class__, str(name), None), cached_property)
+        }
+    return [arguments, state, list(items or ()), list(pairs or ())]
+
+
+_Row = tuple[str, tuple[object, ...], dict[str, object]]
+"""The table, the primary key and, for a row that has none yet, the loaded columns."""
+
+
+def _django_row(value: Any) -> _Row | None:
+    models = sys.modules.get("django.db.models")
+    if models is None or not isinstance(value, models.Model):
+        return None
+    options = value._meta  # noqa: SLF001 - Django's documented Model _meta API
+    columns = {each.attname: vars(value).get(each.attname) for each in options.concrete_fields}
+    return options.db_table, value.pk if isinstance(value.pk, tuple) else (value.pk,), columns
+
+
+def _sqlalchemy_row(value: Any) -> _Row | None:
+    orm = sys.modules.get("sqlalchemy.orm")
+    state = orm and sys.modules["sqlalchemy"].inspect(value, raiseerr=False)
+    if orm is None or not isinstance(state, orm.InstanceState):
+        return None
+    mapper = state.mapper
+    columns = {each.key: state.dict.get(each.key) for each in mapper.column_attrs}
+    primary_key = state.identity or mapper.primary_key_from_instance(value)
+    return mapper.base_mapper.class_.__name__, tuple(primary_key), columns
+
+
+# -- Arguments
+
+
+def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
+    """Return the digests of a call, from the parts of its `key` and its other `arguments`.
+
+    Raises InvalidRequest as `fingerprint_of` does, and TypeError as `fingerprint` does.
+    """
+    request, objects, content = fingerprint(arguments), fingerprint_of(*key), _Content()
+    try:
+        values = content.of(arguments)
+    except (TypeError, RecursionError):  # a field that only its model's serializer can read
+        return Digests(request, objects)
+    if content.secrets:  # `request` covers only their asterisks
+        objects = _digest([objects, *sorted(content.secrets)])
+    return Digests(request, objects, _digest(values) if content.has_variants else "")
+
+
+def fingerprint(arguments: dict[str, Any]) -> str:
+    """Return the hash of a call's arguments, for `Mark.request`.
+
+    Workers of 0.3.0 compare it with their own, so it must never change.
+
+    Raises TypeError if an argument has no value that can be compared.
+    """
+    found = sha256()
+    for name, value in sorted(arguments.items()):
+        try:
+            text = json.dumps(value, default=_plain, sort_keys=True)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise TypeError(
+                f"the argument {name!r} cannot be compared with that of a repeated call ({error}): "
+                f"if it may differ, add it to ignore="
+            ) from error
+        found.update(f"{name}={text}\n".encode())
+    return found.hexdigest()[:32]
+
+
+def _plain(value: object) -> Any:
+    """Return what `json.dumps` accepts instead."""
+    if isinstance(value, _WITH_TEXT):
+        return str(value)
+    if isinstance(value, bytes | bytearray):
+        return value.hex()
+    if isinstance(value, Enum):
+        return value.name
+    if isinstance(value, set | frozenset):
+        return sorted(json.dumps(each, default=_plain, sort_keys=True) for each in value)
+    if is_dataclass(value):
+        return {each.name: getattr(value, each.name) for each in fields(value)}
+    dump = getattr(value, "model_dump", None)  # pydantic's, as FastAPI gives them
+    return dump(mode="json") if callable(dump) else plain_json(value)
