@@ -6,11 +6,11 @@ import binascii
 import json
 import re
 from base64 import b64decode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvraft.cli.output import printable
 from kvraft.core.limits import RequestLimits
@@ -21,7 +21,8 @@ _BLANKS = re.compile(r"[\s\x00]*")
 _LISTS = ("kvs", "entries", "keys")
 """Where a file has its keys: etcd's, kvraft's, and those of kvraft's HTTP interface."""
 _LIMITS = RequestLimits()
-_LEASES = ("lease", "lease_id", "leaseid")
+_LEASES = ("lease", "lease_id", "leaseid", "session")
+"""Fields that tie a key to a lease, or to a session of Consul."""
 _SHOWN = 60
 """Characters of a wrong file's text in its error."""
 
@@ -41,6 +42,14 @@ class _Form(Enum):
     """Both as text, or as `key_base64` and `value_base64`."""
 
 
+class _Entry(NamedTuple):
+    """A key that was read."""
+
+    key: bytes
+    may_lack_value: bool
+    """Whether its value may have been left out: etcd writes an empty value in the same way."""
+
+
 @dataclass
 class Export:
     """The keys of a file, and what is noteworthy about it."""
@@ -52,6 +61,8 @@ class Export:
     """Keys that had flags, as Consul has them."""
     is_partial: bool = False
     """Whether there were more keys than the file has."""
+    valueless: set[bytes] = field(default_factory=set)
+    """Keys that may come from `etcdctl get --keys-only`; `values` has them as empty."""
 
 
 def read(path: Path) -> Export:
@@ -67,8 +78,13 @@ def read(path: Path) -> Export:
     if _BLANKS.fullmatch(text):
         raise ExportError("it is empty: has the command that wrote it failed?")
     export = Export()
-    for document in _documents(text):
-        _add_all(export, document)
+    listings = [_add_all(export, document) for document in _documents(text)]
+    whole_file = [entry for listing in listings for entry in listing]
+    # A single value shows that a listing includes values. A listing of one key cannot show that,
+    # so it is judged together with the rest of the file.
+    for listing in (whole_file, *(each for each in listings if len(each) > 1)):
+        if all(entry.may_lack_value for entry in listing):
+            export.valueless.update(entry.key for entry in listing)
     return export
 
 
@@ -86,24 +102,27 @@ def _documents(text: str) -> Iterator[Any]:
         yield document
 
 
-def _add_all(export: Export, document: Any) -> None:
+def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
     """Take the keys of one document: a list of entries, a list within an object, or an entry."""
     within = None
     entries = document
     if isinstance(document, dict):
         within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
         if within is None and set(document) <= {"header", "count"} and document:
+            if document.get("count") not in (None, 0, "0"):
+                raise ExportError("it has only the number of keys: export them without count_only")
             entries = []  # etcd found no key
         else:
             entries = [document] if within is None else document[within]
-        export.is_partial |= bool(document.get("more") or document.get("next"))
+        export.is_partial |= any(document.get(name) for name in ("more", "next", "folders"))
     if not isinstance(entries, list):
         raise ExportError(f"{_quoted(json.dumps(document))} is no list of keys: {_ways()}")
-    for entry in entries:
-        _add(export, entry, within)
+    return [_add(export, entry, within) for entry in entries]
 
 
-def _add(export: Export, entry: Any, within: str | None) -> None:
+def _add(export: Export, entry: Any, within: str | None) -> _Entry:
+    if isinstance(entry, str):
+        raise ExportError(f"it lists only the names of keys, such as {_quoted(entry)}: {_ways()}")
     form = _form_of(entry, within)
     if form is None:
         raise ExportError(f"{_quoted(json.dumps(entry))} is no key with its value: {_ways()}")
@@ -114,11 +133,16 @@ def _add(export: Export, entry: Any, within: str | None) -> None:
         given = fields.get("key")
         key = _text("a key", given) if form is _Form.CONSUL else _decoded("a key", given)
         value = _decoded(f"the value of {printable(key)}", fields.get("value") or "")
+    if not key:
+        raise ExportError("a key is empty or missing")
+    if value is None or fields.get("value_omitted") or fields.get("valueomitted"):
+        raise ExportError(f"{printable(key)} has no value in it: list the keys with their values")
     _check_size(key, value)
     if export.values.setdefault(key, value) != value:
         raise ExportError(f"{printable(key)} is in it twice, with different values")
-    export.leased += any(fields.get(name) not in (None, 0, "0") for name in _LEASES)
+    export.leased += any(fields.get(name) not in (None, 0, "0", "") for name in _LEASES)
     export.flagged += bool(fields.get("flags"))
+    return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
 
 
 def _form_of(entry: Any, within: str | None) -> _Form | None:
@@ -134,14 +158,11 @@ def _form_of(entry: Any, within: str | None) -> _Form | None:
     return _Form.ETCD if "mod_revision" in entry else None
 
 
-def _part(fields: dict[str, Any], name: str) -> bytes:
-    """Return the key or the value of an entry as `kvraft list -o json` writes it."""
+def _part(fields: dict[str, Any], name: str) -> bytes | None:
+    """Return the key or the value of an entry of `kvraft list -o json`; None if it is missing."""
     if f"{name}_base64" in fields:
         return _decoded(f"a {name}", fields[f"{name}_base64"])
-    if name in fields and not (name == "value" and fields.get("value_omitted")):
-        return _text(f"a {name}", fields[name])
-    entry = "an entry" if name == "key" else printable(_part(fields, "key"))
-    raise ExportError(f"{entry} has no {name} in it: list the keys with their values")
+    return _text(f"a {name}", fields[name]) if name in fields else None
 
 
 def _text(what: str, given: Any) -> bytes:
@@ -162,8 +183,6 @@ def _decoded(what: str, given: Any) -> bytes:
 
 def _check_size(key: bytes, value: bytes) -> None:
     """Refuse what the store would refuse, before anything is loaded."""
-    if not key:
-        raise ExportError("a key is empty")
     for what, size, most in (
         (f"the key {_quoted(printable(key))}", len(key), _LIMITS.key_bytes),
         (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),

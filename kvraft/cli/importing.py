@@ -1,7 +1,7 @@
 """import: load the keys of a file that another store, or this one, has written."""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
@@ -11,7 +11,7 @@ import typer
 
 from kvraft.cli.arguments import Fences, fences_in, path_of
 from kvraft.cli.exit_status import INTERRUPTED, note, telling
-from kvraft.cli.exports import ExportError, read
+from kvraft.cli.exports import Export, ExportError, read
 from kvraft.cli.options import Settings, client_command
 from kvraft.cli.output import bytes_json, count_of_keys, print_json, printable
 from kvraft_client.conditions import All, exists
@@ -44,6 +44,10 @@ Overwrite = Annotated[
 SkipExisting = Annotated[
     bool, typer.Option("--skip-existing", help="Leave keys that have another value here.")
 ]
+AllowEmpty = Annotated[
+    bool,
+    typer.Option("--allow-empty", help="Load an etcd listing that has no values as empty values."),
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -58,6 +62,7 @@ def import_keys(
     dry_run: DryRun = False,
     overwrite: Overwrite = False,
     skip_existing: SkipExisting = False,
+    allow_empty: AllowEmpty = False,
     fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
 ) -> None:
     """Load the keys of a file that Consul, etcd or kvraft has written.
@@ -68,11 +73,17 @@ def import_keys(
     """
     if overwrite and skip_existing:
         raise typer.BadParameter("give --overwrite or --skip-existing, not both")
-    values = _values_in(file)
+    export = _read(file)
+    valueless = set() if allow_empty else export.valueless
+    if len(valueless) > 1:
+        raise typer.BadParameter(_no_values(file, valueless))
     with settings.client() as kv:
         loading = Loading(
-            kv, values, overwrite=overwrite, skips=skip_existing, fence=fences_in(fence)
+            kv, export.values, overwrite=overwrite, skips=skip_existing, fence=fences_in(fence)
         )
+        if overwrite and valueless.intersection(loading.different):
+            raise typer.BadParameter(_no_values(file, valueless))
+        _note_losses(file, export, valueless)
         if not (dry_run or loading.is_refused):
             with _resumable(loading), _progress(len(loading.writes)) as advance:
                 loading.load(advance)
@@ -169,22 +180,36 @@ class Loading:
         return new, different
 
 
-def _values_in(file: str) -> dict[bytes, bytes]:
-    """Read the file; remark what cannot be carried over."""
+def _read(file: str) -> Export:
+    """Read the file, or standard input for `-`."""
     if file == "-" and sys.stdin is not None and sys.stdin.isatty():
         note("paste the keys, then Ctrl-D")
     try:
-        export = read(STDIN if file == "-" else path_of(file))
+        return read(STDIN if file == "-" else path_of(file))
     except ExportError as error:
         raise typer.BadParameter(f"{file}: {error}") from error
+
+
+def _no_values(file: str, keys: Collection[bytes]) -> str:
+    """Return the error message for keys whose values may have been left out of the file."""
+    subject = f"{len(keys)} keys have" if len(keys) > 1 else f"{printable(min(keys))} has"
+    return (
+        f"{file}: {subject} no value, as in the output of `etcdctl get --keys-only`: "
+        "export again with values, or pass --allow-empty if the values are really empty"
+    )
+
+
+def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> None:
+    """Report what the file lacks, and what cannot be carried over."""
+    for key in valueless:
+        note(f"{printable(key)} has no value in {file}: it is empty, or --keys-only left it out")
     if export.is_partial:
-        note(f"{file} has only a part of the keys: the command that wrote it had a limit")
+        note(f"{file} has only a part of the keys: it was listed with a limit or a delimiter")
     if export.leased:
         count = count_of_keys(export.leased)
         note(f"leases are not loaded: {count} had one, and would stay here until deleted")
     if export.flagged:
         note(f"flags are not loaded: {count_of_keys(export.flagged)} had some")
-    return export.values
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 import itertools
 import sys
+from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -102,7 +103,9 @@ def list_entries(
             tell_if_old(kv)
         entries = itertools.islice(found, limit)
         if settings.as_json:
-            print_json({"entries": [entry_json(entry) for entry in entries]})
+            # Without `value_omitted`, `kvraft import` would load the missing values as empty ones.
+            marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)
+            print_json({"entries": [entry_json(entry) for entry in marked]})
         elif keys_only:
             for entry in entries:
                 typer.echo(printable(entry.key))

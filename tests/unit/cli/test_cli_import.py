@@ -77,7 +77,10 @@ BAD = {
     "key\nvalue\n": "'key.*' is no JSON: import reads what `consul kv export`",
     FILES["consul kv export"][:90]: "its JSON is broken or cut off",
     '{"a": 1}': "is no key with its value",
-    '["a"]': "is no key with its value",
+    '["app/a"]': "it lists only the names of keys, such as 'app/a'",  # Consul's ?keys
+    '{"header": {}, "count": "3"}': "it has only the number of keys",  # etcd's count_only
+    '{"entries": [{"key": "YQ==", "modRevision": "5", "valueOmitted": true}]}': "a has no value",
+    '{"keys": [{"key": "b", "mod_revision": 5}]}': "b has no value",  # kvraft's HTTP API
     "7": "'7' is no list of keys",
     '[{"key": "a", "flags": 0, "value": "no base64!"}]': "the value of a is not in base64",
     '[{"key": "a", "flags": 0, "value": 7}]': "the value of a is no text: '7'",
@@ -96,6 +99,95 @@ def test_a_wrong_file_is_refused_with_its_reason(kvraft, node, text, tmp_path):
     done = kvraft("import", str(tmp_path / "f"))
     assert (done.exit_code, done.stdout, node.store.entries) == (1, "", {})
     assert len(done.stderr.splitlines()) == 1
+
+
+NAMES = [{name: each[name] for name in each.keys() - {"value"}} for each in ETCD[1:3]]
+KEYS_ONLY = {
+    "etcdctl": [{"header": {}, "kvs": NAMES, "count": 2}],
+    "with a limit": [{"header": {}, "kvs": NAMES, "more": True, "count": 9}],
+    "key by key": [{"header": {}, "kvs": [each], "count": 1} for each in NAMES],
+    "jq .kvs": [NAMES],
+    "jq .kvs[]": NAMES,
+    "with default fields": [{"kvs": [each | {"value": ""} for each in NAMES]}],
+    "after a listing with values": [{"kvs": ETCD[3:]}, {"kvs": NAMES}],
+}
+
+
+@pytest.fixture
+def imported(kvraft, tmp_path):
+    """Import a file of JSON documents with the given options."""
+
+    def run(documents, *options):
+        (tmp_path / "f").write_text("\n".join(map(json.dumps, documents)))
+        return kvraft("import", str(tmp_path / "f"), *options)
+
+    return run
+
+
+def values_of(node):
+    return {key.decode(): entry.value for key, entry in node.store.entries.items()}
+
+
+@pytest.mark.parametrize("form", KEYS_ONLY)
+def test_a_listing_without_values_is_loaded_only_on_request(imported, node, form):
+    node.store.put(b"app/name", b"needed")
+    for options in ((), ("--overwrite",), ("--skip-existing",), ("--overwrite", "--dry-run")):
+        refused = imported(KEYS_ONLY[form], *options)
+        assert (refused.exit_code, values_of(node)) == (1, {"app/name": b"needed"})
+        assert re.search("2 keys have no value.*--keys-only.*--allow-empty", refused.stderr)
+
+    assert imported(KEYS_ONLY[form], "--overwrite", "--allow-empty").exit_code == 0
+    assert values_of(node).items() >= {"app/name": b"", "app/bin": b""}.items()
+
+
+def test_a_single_key_without_a_value_is_created_but_replaces_nothing(imported, node):
+    listing = [{"header": {}, "kvs": NAMES[1:], "count": 1}]
+    created = imported(listing, "--overwrite")
+    assert (created.exit_code, values_of(node)) == (0, {"app/name": b""})
+    assert "app/name has no value" in created.stderr
+
+    node.store.put(b"app/name", b"needed")
+    refused = imported(listing, "--overwrite")
+    assert (refused.exit_code, values_of(node)) == (1, {"app/name": b"needed"})
+    assert "--allow-empty" in refused.stderr
+
+    emptied = imported(listing, "--overwrite", "--allow-empty")
+    assert (emptied.exit_code, emptied.stderr, values_of(node)) == (0, "", {"app/name": b""})
+
+
+@pytest.mark.parametrize(
+    "documents",
+    [
+        [{"kvs": [*NAMES, ETCD[3]]}],
+        [{"kvs": [each]} for each in (*NAMES, ETCD[3])],
+        [[{"key": key, "flags": 0, "value": ""} for key in ("app/bin", "app/name")]],
+        [{"entries": [{"key": key, "value": ""} for key in ("app/bin", "app/name")]}],
+    ],
+    ids=["etcd, beside a value", "etcd, key by key", "Consul", "kvraft"],
+)
+def test_values_that_are_known_to_be_empty_are_loaded(imported, node, documents):
+    node.store.put(b"app/name", b"old")
+    done = imported(documents, "--overwrite")
+    assert (done.exit_code, done.stderr, values_of(node)["app/name"]) == (0, "", b"")
+
+
+def test_the_output_of_list_keys_only_is_refused(kvraft, imported, node):
+    node.store.put(b"app/name", b"needed")
+    listing = json.loads(kvraft("list", "--keys-only", "-o", "json").stdout)
+    refused = imported([listing], "--overwrite", "--allow-empty")
+    assert (refused.exit_code, values_of(node)) == (1, {"app/name": b"needed"})
+    assert "app/name has no value" in refused.stderr
+
+
+def test_a_consul_session_counts_as_a_lease(imported):
+    held = CONSUL_HTTP[2] | {"LockIndex": 1, "Session": "271f5df4-7f53-5a4c-bc7d-bafc2f46b32b"}
+    done = imported([[held, CONSUL_HTTP[1] | {"Session": ""}]])
+    assert "leases are not loaded: 1 key had one" in done.stderr
+
+
+def test_a_listing_with_folders_is_partial(imported):
+    done = imported([{"keys": [{"key": "a", "value": "1"}], "folders": ["app/"]}])
+    assert "has only a part of the keys" in done.stderr
 
 
 def test_what_is_not_carried_over_is_said(kvraft, tmp_path):
