@@ -125,7 +125,7 @@ def test_the_documented_caret_points_where_the_parser_does():
 def test_the_grammar_of_the_page_has_the_words_of_the_real_one():
     whole = (Path(conditions.__file__).parent / "text/grammar.lark").read_text()
     grammar = "\n".join(line for line in whole.splitlines() if ": /" not in line)
-    page = PAGE[PAGE.index("## Grammar") : PAGE.index("Strings are in")]
+    page = PAGE[PAGE.index("## Grammar") : PAGE.index("Instead of any string")]
     real = set(re.findall(r'"([^"]+)"', grammar)) - {"[", "]", "{", "}", ":"}
     scalars = {"true", "false", "null"}
     assert len(real) > 30

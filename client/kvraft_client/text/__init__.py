@@ -8,52 +8,11 @@ from typing import Any, NoReturn, assert_never
 
 from kvraft_client import actions, conditions
 from kvraft_client.actions import Action, Kind
-from kvraft_client.arguments import encoded, plain_bytes, plain_json, warn
+from kvraft_client.arguments import plain_bytes, plain_json, warn
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Operator, Scalar, Target
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import Values
-
-# -- Strings in the text form: UTF-8 in double quotes, with escapes for other bytes
-
-
-_ESCAPES = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b'"': b'"', b"\\": b"\\"}
-_NAMES = {value: name for name, value in _ESCAPES.items()}
-_ESCAPED = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
-
-
-class UnknownEscapeError(ValueError):
-    """A backslash before a character that cannot be escaped."""
-
-
-def unquote(token: str) -> bytes:
-    """Return the bytes that `"..."` or `b"..."` stands for; curly quotes are accepted."""
-    body = encoded(token.removeprefix("b")[1:-1])
-
-    def plain(match: re.Match[bytes]) -> bytes:
-        name = match[1]
-        if len(name) == 3:
-            return bytes([int(name[1:], 16)])
-        if name not in _ESCAPES:
-            raise UnknownEscapeError(f"unknown escape \\{name.decode(errors='replace')}")
-        return _ESCAPES[name]
-
-    return _ESCAPED.sub(plain, body)
-
-
-def quote(data: bytes) -> str:
-    """Return the shortest string that `unquote` converts to these bytes."""
-    text = data.decode(errors="surrogateescape")
-    return '"' + "".join(map(_quoted, text)) + '"'
-
-
-def _quoted(char: str) -> str:
-    raw = char.encode(errors="surrogateescape")
-    if raw in _NAMES:
-        return "\\" + _NAMES[raw].decode()
-    if len(raw) == 1 and (raw < b" " or raw >= b"\x7f"):
-        return f"\\x{raw[0]:02x}"
-    return char
-
+from kvraft_client.text.strings import UnknownEscapeError, quote, unquote
 
 # -- Parsing; an error points at the wrong character
 

@@ -1,9 +1,10 @@
 """The text form of conditions and actions: one grammar, read and written."""
 
+import json
 from contextlib import suppress
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvraft_client import MisleadingUse, actions
@@ -86,6 +87,13 @@ MISTAKES = {
     "version./a = 1": (0, "pointer"),
     "count < 5": (0, 'count("...")'),
     'value = "a\\q"': (8, "escape"),
+    'value = "a\\\u00e4"': (8, "unknown escape \\\u00e4"),
+    'value = "\\u00e"': (8, "\\u needs four hexadecimal digits"),
+    'value = "\\x4"': (8, "\\x needs two hexadecimal digits"),
+    'value = "\\ud83d"': (8, "\\ud83d is a lone surrogate"),
+    'value = "\\udc80"': (8, "\\udc80 is a lone surrogate"),
+    'value = "\\ude00\\ud83d"': (8, "\\ude00 is a lone surrogate"),
+    'value./a = "\\ud83d\\u0041"': (11, "\\ud83d is a lone surrogate"),
     "value./~2 = 1": (5, "~0 and ~1"),
     'value."a" = 1': (6, "begins with"),
     'value./a = "\\xff"': (11, "UTF-8"),
@@ -121,6 +129,43 @@ def test_action_is_read_and_written(text):
     parsed = parse_action(text)
     assert parsed == ACTIONS[text]
     assert parse_action(format_action(parsed)) == parsed
+
+
+@given(st.text())
+@example("K\u00e4se \U0001f600 \b\f\0\x7f\u2028 \\u00e4 \\\u00e4")
+def test_a_string_from_json_dumps_means_the_text_it_was_made_from(text):
+    string = json.dumps(text)
+    assert parse_action(f"value = {string}") == actions.set(text)
+    assert parse_action(f"value .= {string}") == actions.append(text)
+    document = {text: [text]}
+    assert parse_action(f"value./a = {json.dumps(document)}") == actions.json_set("/a", document)
+    key = f"k{text}"
+    assert parse_condition(f"value({json.dumps(key)}) = {string}") == (c.value(key) == text)
+    assert parse_condition(f"value./a = {string}", KEY) == (c.json(KEY, "/a") == text)
+
+
+@pytest.mark.parametrize(
+    ("string", "data"),
+    [
+        (r'"a\/b"', b"a/b"),
+        (r'"\u00E4\uD83D\uDE00"', "\u00e4\U0001f600".encode()),
+        (r'b"\xff\u00ff"', b"\xff\xc3\xbf"),
+        (r'"\\u00e4"', rb"\u00e4"),
+        (r'"\u005cn"', rb"\n"),
+        ('"\udcff"', b"\xff"),  # a byte of a command-line argument that is not UTF-8
+    ],
+)
+def test_escapes_that_json_dumps_does_not_write(string, data):
+    assert parse_action(f"value = {string}") == actions.set(data)
+
+
+def test_an_unescaped_lone_surrogate_is_a_text_error():
+    with pytest.raises(TextError, match="ud83d is a lone surrogate"):
+        parse_action('value = "\ud83d"')
+
+
+def test_formatting_uses_only_escapes_that_every_release_reads():
+    assert format_action(actions.set("/\b\f\u00e4")) == 'value = "/\\x08\\x0c\u00e4"'
 
 
 @pytest.mark.parametrize(
