@@ -25,6 +25,8 @@ TYPES = f"it is {', '.join(EVENT_TYPES)}"
 
 MAX_EVENTS = 2_000_000
 """Largest history; more would exceed memory and the checkers' time."""
+SNIFFED_CHARACTERS = 65_536
+"""How much of a file is read to detect its format."""
 
 
 class HistoryError(Exception):
@@ -47,6 +49,12 @@ class Event:
     """The argument of an invoke, or the answer of an ok."""
     error: str | None = None
     node: str | None = None
+
+
+class JepsenEvent(Event):
+    """An event from one of Jepsen's files, to which the rules in `checkers.knossos` apply."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,10 +150,9 @@ def load(path: Path) -> list[Event]:
         if is_compressed(lines):
             raise HistoryError(f"{path}: compressed: unpack it first")
         try:
-            beginning = lines.buffer.peek(1)  # type: ignore[attr-defined]
-            is_jepsen = jepsen.wrote(beginning.decode(lines.encoding, "replace"))
-            decode = _from_jepsen if is_jepsen else decode_events
-            events = list(decode(lines, str(path)))
+            beginning = lines.readlines(SNIFFED_CHARACTERS)
+            decode = _from_jepsen if jepsen.wrote("".join(beginning)) else decode_events
+            events = list(decode(chain(beginning, lines), str(path)))
         except UnicodeDecodeError as error:
             raise HistoryError(f"{path}: not UTF-8: save it as such") from error
     operations(events)
@@ -158,7 +165,7 @@ def _from_jepsen(lines: Iterable[str], name: str) -> Iterator[Event]:
             if index >= MAX_EVENTS:
                 raise HistoryError(f"{name}: more than {MAX_EVENTS} events")
             process, kind, f, key, value, error = step
-            yield Event(index, index, process, cast("EventType", kind), f, key, value, error)
+            yield JepsenEvent(index, index, process, cast("EventType", kind), f, key, value, error)
     except jepsen.JepsenError as error:
         raise HistoryError(f"{name}: {error}") from error
 

@@ -1,26 +1,31 @@
 """Reads histories as Jepsen writes them: `history.edn`, `history.txt`, and the lines of its log.
 
-`read`, `write` and `cas` become the operations of a register; `acquire` and `release` of a lock are
-named alike. Others keep their names, so that they are reported as not judged.
+`read`, `write` and `cas` become the operations of a register; `acquire` and `release` are those of
+a mutex. Other operations keep their names, so that they are reported as not judged.
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-_MARKS = re.compile(r"\A\s*[\[(]?\s*(\{\s*:|#jepsen)|:invoke\s+:|\bjepsen[. ]")
-"""Something that only Jepsen's files have near their beginning, besides values in JSON."""
+from kvraft_chaos import edn
+
+_PREAMBLE = r"\A(?:[\s,\[(]|;.*|\#_)*+"
+_EDN = re.compile(_PREAMBLE + r"(?:\#[\w./-]+\s*)?\{[\s,]*[:;]")
+"""The beginning of `history.edn`: a map with keywords, perhaps after comments or in a vector."""
 _JSON = re.compile(r'\s*\[?\s*\{\s*"')
-_LINE = re.compile(r"(\S+)\s+:(invoke|ok|fail|info)\s+:(\S+)[ \t]*(.*)")
-"""An operation in `history.txt` or in a log: process, type, f and value."""
-_TOKEN = re.compile(
-    r"""(?P<blank>[\s,]+|;.*)|"(?P<text>(?:[^"\\]|\\.)*)"|(?P<open>\#?\{|[\[(])|(?P<close>[\])}])
-    |(?P<tag>\#[^\s,\[\](){}";]+)|(?P<word>[^\s,\[\](){}";]+)""",
-    re.VERBOSE,
+_MARKS = re.compile(r"\A[\s\[(]*;|:(?:invoke|ok|fail|info)\s+:|\bjepsen[. ]")
+"""A comment, an event on a line, or the name of a logger."""
+_LINE = re.compile(
+    r"(?<!\S)(?P<process>\S+)\s+:(?P<type>invoke|ok|fail|info)\s+:(?P<f>\S+)\s*(?P<rest>.*)"
 )
-_WORDS = {"nil": None, "true": True, "false": False}
+"""An event in `history.txt` or in a log. The rest is the value in EDN, then an error as text."""
+_TYPES = ("invoke", "ok", "fail", "info")
+_NAMES = {"read": "get", "write": "put", "cas": "cas", "acquire": "acquire", "release": "release"}
+"""The operations that are judged, with the names that the checkers use."""
 _SHOWN = 60
-"""Characters of a text in an error."""
+"""Characters of a value in an error message."""
 
 
 class JepsenError(ValueError):
@@ -28,7 +33,7 @@ class JepsenError(ValueError):
 
 
 class Step(NamedTuple):
-    """One event of a client, in the words of the checkers."""
+    """One event of a client, in the form that the checkers use."""
 
     process: int
     type: str
@@ -38,123 +43,169 @@ class Step(NamedTuple):
     error: str | None
 
 
+@dataclass(slots=True)
+class _Event:
+    """One event of a client, in Jepsen's form."""
+
+    process: int
+    type: str
+    f: str
+    value: Any = None
+    error: Any = None
+    key: str | None = None
+
+
 def wrote(beginning: str) -> bool:
     """Whether a text that begins like this is one of Jepsen's histories."""
-    return _MARKS.search(beginning) is not None and _JSON.match(beginning) is None
+    return not _JSON.match(beginning) and bool(_EDN.match(beginning) or _MARKS.search(beginning))
 
 
 def steps(text: str) -> Iterator[Step]:
-    """Yield the clients' events in their order; those of the nemesis are left out."""
-    events = [each for each in _events(text) if isinstance(each["process"], int)]
-    # With jepsen.independent, each value is a pair of a key and the value itself.
-    keyed = any(
-        each["type"] == "invoke" and each["f"] == "read" and isinstance(each["value"], list)
-        for each in events
-    )
-    for event in events:
-        key, value = None, event["value"]
-        if keyed:
-            key, value = _pair(event, value)
-        yield Step(
-            event["process"],
-            event["type"],
-            {"read": "get", "write": "put"}.get(event["f"], event["f"]),
-            None if key is None else str(key),
-            _value(event, value),
-            None if event["error"] is None else str(event["error"]),
-        )
+    """Yield the clients' events in their order; those of the nemesis are left out.
+
+    Raises JepsenError if the text is malformed or has no event of a client.
+    """
+    events = list(_from_edn(text) if _EDN.match(text) else _from_lines(text))
+    if not events:
+        raise JepsenError("the history has no operation of a client")
+    if any(map(_shows_independent_keys, events)):
+        _unwrap(events)
+    _complete(events)
+    for each in events:
+        error = None if each.error is None else str(each.error)
+        f = _NAMES.get(each.f, each.f)
+        yield Step(each.process, each.type, f, each.key, _value(each), error)
 
 
-def _events(text: str) -> Iterator[Mapping[str, Any]]:
-    """Yield each event with its five fields."""
-    lines = _LINE.findall(text)
-    for process, kind, f, said in lines:
-        value, error, *_ = [*parse(said), None, None]
-        if kind in ("fail", "info"):  # an error may stand alone, in the place of the value
-            value, error = None, error or value
-        yield {"process": _word(process), "type": kind, "f": f, "value": value, "error": error}
-    if lines:
-        return
-    for given in parse(text):
-        for each in given if isinstance(given, list) else [given]:
+# -- The two file formats
+
+
+def _from_edn(text: str) -> Iterator[_Event]:
+    try:
+        given = list(edn.values(text))
+    except edn.EdnError as error:
+        raise JepsenError(f"line {error.line}: {error}") from error
+    for value in given:
+        for each in value if isinstance(value, list) else [value]:
             if not isinstance(each, dict) or not {"process", "type", "f"} <= each.keys():
                 raise JepsenError(f"an event has :process, :type and :f, not {_shown(each)}")
-            yield {"value": None, "error": None, **each}
+            process, kind, f = each["process"], each["type"], str(each["f"])
+            if not _is_client(process, f):
+                continue
+            if kind not in _TYPES:
+                raise JepsenError(f"unknown event type {_shown(kind)}: it is {', '.join(_TYPES)}")
+            key = None if each.get("key") is None else str(each["key"])
+            yield _Event(process, kind, f, each.get("value"), each.get("error"), key)
 
 
-def _value(event: Mapping[str, Any], value: Any) -> Any:
-    """Return the argument or the answer as the checkers know it."""
-    f, kind = event["f"], event["type"]
-    if kind in ("fail", "info"):
-        return None
-    if f == "cas":
-        if kind == "ok":
-            return {"succeeded": True}
-        old, new = _pair(event, value)
-        return {"value": new, "expect": {"value": old}}
-    if f == "transfer":
-        raise JepsenError("Jepsen records no first balances: a bank needs an `open` with them")
-    if f in ("read", "write"):
-        return {"value": value} if (f, kind) in (("read", "ok"), ("write", "invoke")) else None
-    return None if f in ("acquire", "release") else value
+def _from_lines(text: str) -> Iterator[_Event]:
+    """Yield the events of `history.txt` or of a log.
 
-
-def _pair(event: Mapping[str, Any], value: Any) -> tuple[Any, Any]:
-    if not isinstance(value, list) or len(value) != 2:
-        if event["type"] in ("fail", "info"):
-            return None, None
-        raise JepsenError(f"the value of {event['f']} is a pair, not {_shown(value)}")
-    return value[0], value[1]
-
-
-def parse(text: str) -> list[Any]:
-    """Return the values of a text in EDN: maps as dictionaries, keywords and symbols as text."""
-    top: list[Any] = []
-    within = [top]
-    closes: list[str] = []
-    at = 0
-    while at < len(text):
-        found = _TOKEN.match(text, at)
-        if found is None:
-            raise JepsenError(f"no EDN: {_shown(text[at:])}")
-        at = found.end()
-        match found.lastgroup:
-            case "text":
-                within[-1].append(re.sub(r"\\(.)", _unescaped, found["text"]))
-            case "word":
-                within[-1].append(_word(found["word"]))
-            case "open":
-                within.append([])
-                closes.append(found["open"])
-            case "close":
-                if not closes:
-                    raise JepsenError(f"{found['close']} closes nothing")
-                items, kind = within.pop(), closes.pop()
-                within[-1].append(_map(items) if kind == "{" else items)
-    if closes:
-        raise JepsenError("it breaks off in the middle of an event")
-    return top
-
-
-def _unescaped(found: re.Match[str]) -> str:
-    return {"n": "\n", "t": "\t", "r": "\r"}.get(found[1], found[1])
-
-
-def _map(items: list[Any]) -> dict[Any, Any]:
-    keys = (str(key) if isinstance(key, list | dict) else key for key in items[::2])
-    return dict(zip(keys, items[1::2], strict=False))
-
-
-def _word(word: str) -> Any:
-    """Return a number, nil, true or false; anything else is text."""
-    if word in _WORDS:
-        return _WORDS[word]
-    for number in (int, float):
-        try:
-            return number(word.rstrip("NM"))
-        except ValueError:
+    Other lines are skipped: they are log messages, or continue an error of several lines.
+    """
+    in_error = False
+    for number, line in enumerate(text.split("\n"), 1):
+        found = _LINE.search(line)
+        if found is None or line.lstrip().startswith(";"):
             continue
-    return word.removeprefix(":")
+        # In history.txt an event starts its line; an error of several lines may quote another one.
+        starts_line = not line[: found.start()].strip()
+        if in_error and not starts_line:
+            continue
+        in_error = starts_line and found["type"] in ("fail", "info")
+        try:
+            yield from _from_line(found)
+        except (edn.EdnError, JepsenError) as error:
+            raise JepsenError(f"line {number}: {error}") from error
+
+
+def _from_line(line: re.Match[str]) -> Iterator[_Event]:
+    name, kind, f, rest = line.group("process", "type", "f", "rest")
+    process: Any = int(name) if re.fullmatch(r"-?[0-9]{1,18}", name) else name.removeprefix(":")
+    if not _is_client(process, f):
+        return
+    if kind in ("fail", "info"):  # old versions write the error in the place of the value
+        yield _Event(process, kind, f, error=rest.partition("\t")[2] or rest or None)
+    elif (kind, f, rest) == ("ok", "read", ""):
+        raise JepsenError("truncated: a read has no value")
+    else:
+        yield _Event(process, kind, f, next(edn.values(rest), None))
+
+
+def _is_client(process: Any, f: str) -> bool:
+    """Whether the event is a client's. Dropping a client's operation would change the verdict."""
+    if isinstance(process, int):
+        return True
+    if process != "nemesis" and f in _NAMES:
+        raise JepsenError(f"the process of a {f} is a number, not {_shown(process)}")
+    return False
+
+
+# -- Keys and values
+
+
+def _shows_independent_keys(event: _Event) -> bool:
+    """Whether the event proves that `jepsen.independent` wrapped each value as `[key value]`.
+
+    A write proves nothing, because the pair could be the value itself.
+    """
+    if event.type != "invoke" or not isinstance(event.value, list):
+        return False
+    if event.f == "cas":
+        return [isinstance(each, list) for each in event.value] == [False, True]
+    return event.f in ("read", "acquire", "release")
+
+
+def _unwrap(events: Sequence[_Event]) -> None:
+    """Split each `[key value]`. A completion whose value is not needed may lack the pair."""
+    for event in events:
+        is_needed = event.type == "invoke" or (event.type, event.f) == ("ok", "read")
+        if is_needed:
+            key, event.value = _pair(event)
+            event.key = str(key) if event.key is None else f"{event.key} {key}"
+        else:
+            event.key = None
+            event.value = event.value[1] if _is_pair(event.value) else None
+
+
+def _complete(events: Sequence[_Event]) -> None:
+    """Fill in what only one event of an operation states: its key, or the value that it wrote."""
+    invocations: dict[int, _Event] = {}
+    for event in events:
+        if event.type == "invoke":
+            invocations[event.process] = event
+        elif invocation := invocations.pop(event.process, None):
+            if event.key is None:
+                event.key = invocation.key
+            if (event.type, event.f, invocation.value) == ("ok", "write", None):
+                invocation.value = event.value
+
+
+def _value(event: _Event) -> Any:
+    """Return the argument or the result in the form that the checkers use."""
+    match event.f, event.type:
+        case _, "fail" | "info":
+            return None
+        case "cas", "invoke":
+            old, new = _pair(event)
+            return {"value": new, "expect": {"value": old}}
+        case "cas", "ok":
+            return {"succeeded": True}
+        case ("read", "ok") | ("write", "invoke"):
+            return {"value": event.value}
+        case "transfer", _:
+            raise JepsenError("Jepsen records no first balances: a bank needs an `open` with them")
+    return None if event.f in _NAMES else event.value
+
+
+def _is_pair(value: Any) -> bool:
+    return isinstance(value, list) and len(value) == 2
+
+
+def _pair(event: _Event) -> tuple[Any, Any]:
+    if not _is_pair(event.value):
+        raise JepsenError(f"the value of {event.f} is a pair, not {_shown(event.value)}")
+    return event.value[0], event.value[1]
 
 
 def _shown(given: Any) -> str:

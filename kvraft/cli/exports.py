@@ -23,6 +23,8 @@ _LISTS = ("kvs", "entries", "keys")
 _LIMITS = RequestLimits()
 _LEASES = ("lease", "lease_id", "leaseid", "session")
 """Fields that tie a key to a lease, or to a session of Consul."""
+_UNSET = (None, 0, "0", "")
+"""Values of a field that is not set; protobuf's JSON writes 64-bit integers as strings."""
 _SHOWN = 60
 """Characters of a wrong file's text in its error."""
 
@@ -109,7 +111,7 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
     if isinstance(document, dict):
         within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
         if within is None and set(document) <= {"header", "count"} and document:
-            if document.get("count") not in (None, 0, "0"):
+            if document.get("count") not in _UNSET:
                 raise ExportError("it has only the number of keys: export them without count_only")
             entries = []  # etcd found no key
         else:
@@ -140,8 +142,8 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
     _check_size(key, value)
     if export.values.setdefault(key, value) != value:
         raise ExportError(f"{printable(key)} is in it twice, with different values")
-    export.leased += any(fields.get(name) not in (None, 0, "0", "") for name in _LEASES)
-    export.flagged += bool(fields.get("flags"))
+    export.leased += any(fields.get(name) not in _UNSET for name in _LEASES)
+    export.flagged += fields.get("flags") not in _UNSET
     return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
 
 

@@ -1,8 +1,10 @@
 """verify: check the history of your own program or of a chaos run."""
 
+import json
+import math
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -40,6 +42,14 @@ As = Annotated[
         case_sensitive=False,
     ),
 ]
+Initial = Annotated[
+    str | None,
+    typer.Option(
+        "--initial",
+        help="The value of each register before the history: a number, a string, or nil.",
+        metavar="VALUE",
+    ),
+]
 
 
 class VerdictCommand(Page):
@@ -53,7 +63,7 @@ def register(app: typer.Typer) -> None:
     app.command("verify", cls=VerdictCommand, epilog=EXAMPLE)(reporting_command(verify))
 
 
-def verify(history: History, *, model: As, as_json: bool) -> None:
+def verify(history: History, *, model: As, initial: Initial = None, as_json: bool) -> None:
     """Check a history: does one order of its operations explain every answer?
 
     See docs/testing-your-program.md for how to record one and for the models.
@@ -61,9 +71,11 @@ def verify(history: History, *, model: As, as_json: bool) -> None:
     compared), 3 no verdict: bad input.
     """
     with told_as_no_verdict():
+        state = None if initial is None else _initial_state(initial)
         events = chaos_module("history").load(STDIN if history == Path("-") else history)
         models = chaos_module("checkers.models")
-        findings = models.judge(events, model.value) + models.not_compared(events, model.value)
+        findings = models.judge(events, model.value, initial=state)
+        findings += models.not_compared(events, model.value)
         strange = models.not_judged(events, model.value)
         verdicts = [each.verdict for each in findings]
         if models.not_judged(events, model.value, on_judged_keys=True):
@@ -85,3 +97,15 @@ def verify(history: History, *, model: As, as_json: bool) -> None:
             for f, times in strange.items():
                 typer.echo(f"  not judged: {times} of {f!r}, which is no word of a {model.value}")
     raise typer.Exit(STATUS[worst.value])
+
+
+def _initial_state(text: str) -> Any:
+    """Return the register that `--initial` describes, as JSON, a keyword, nil or a bare string."""
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        value = None if text == "nil" else text.removeprefix(":")
+    if isinstance(value, list | dict) or (isinstance(value, float) and math.isnan(value)):
+        problem = f"--initial is a number, a string or nil, not {text!r}"
+        raise chaos_module("history").HistoryError(problem)
+    return chaos_module("checkers.register").holding(value)

@@ -4,24 +4,30 @@ import difflib
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import count
 from types import UnionType
 from typing import Any, NamedTuple, cast
 
 from kvraft_chaos.checkers.effects import BANK, check_bank
+from kvraft_chaos.checkers.knossos import (
+    MUTEX_OPERATIONS,
+    check_mutex,
+    doubt_initial_value,
+    is_from_jepsen,
+)
 from kvraft_chaos.checkers.linearizability import (
     LINEARIZABILITY,
     check,
     linearizability_findings,
-    linearizable,
+    on_keys,
     ordered,
     shortened,
 )
 from kvraft_chaos.checkers.locks import EXCLUSION, check_exclusion, check_fences, check_tokens
 from kvraft_chaos.checkers.model import Model, State, Step, complaint, yes_or_no
-from kvraft_chaos.checkers.register import STEPS
+from kvraft_chaos.checkers.register import INITIAL, STEPS, Register, model_from
 from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError, Operation, operations, require_one_clock
@@ -149,18 +155,20 @@ def _snake_case(name: str) -> str:
 # -- Contradictions that something not compared may explain
 
 
-def excused(findings: Iterable[Finding], events: Sequence[Event], model: str) -> list[Finding]:
+def excused(
+    findings: Iterable[Finding], events: Sequence[Event], model: str, initial: Register | None
+) -> list[Finding]:
     """Return the findings; a contradiction is UNKNOWN if it may come from how it was recorded."""
     given = list(findings)
     if not any(each.verdict is Verdict.INVALID for each in given):
         return given
     reasons = {
         **_other_operations(events, model),
-        **_numbers_as_text(events, model),
+        **_numbers_as_text(events, model, initial),
         **_other_keys(events, model),
     }
     if model == "register":
-        given = [_unwritten(each, events) for each in given]
+        given = [_with_initial_value(each, events, initial) for each in given]
     return [_excused(each, reasons.get(each.key)) for each in given]
 
 
@@ -169,21 +177,41 @@ def _excused(finding: Finding, reason: str | None) -> Finding:
     in_doubt = finding.checker in (LINEARIZABILITY, EXCLUSION)
     if reason is None or not in_doubt or finding.verdict is not Verdict.INVALID:
         return finding
-    sentence = f"not certain, because {reason}: {finding.sentence}"
-    return replace(finding, verdict=Verdict.UNKNOWN, sentence=sentence)
+    return finding.in_doubt(reason)
 
 
-def _unwritten(finding: Finding, events: Sequence[Event]) -> Finding:
-    """Add a hint to a contradiction whose answer has a value that nobody wrote in this history."""
+def _with_initial_value(
+    finding: Finding, events: Sequence[Event], initial: Register | None
+) -> Finding:
+    """Qualify a contradiction that the register's initial value may explain."""
     if finding.checker != LINEARIZABILITY or not finding.contradiction:
         return finding
-    answer = events[finding.contradiction[-1]].value or {}
-    seen = answer.get("value", (answer.get("current") or {}).get("value"))
-    requests = (each for each in events if each.type == "invoke" and each.key == finding.key)
-    if seen is None or any(seen == (each.value or {}).get("value") for each in requests):
+    unwritten = _unwritten(finding, events)
+    if is_from_jepsen(events):
+        finding = doubt_initial_value(finding, events, initial, unwritten)
+    if unwritten is None or initial is not None or finding.verdict is not Verdict.INVALID:
         return finding
-    hint = "nobody wrote that value here: was it there before, or is it recorded in another form?"
+    hint = (
+        "nobody wrote that value here: was it there before (see `kvraft verify --initial`), "
+        "or is it recorded in another form?"
+    )
     return replace(finding, sentence=f"{finding.sentence}; {hint}")
+
+
+def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
+    """Return the value that the contradicting operation saw, if no earlier request wrote it."""
+    invoked, completed = finding.contradiction[0], finding.contradiction[-1]
+    argument, answer = events[invoked].value or {}, events[completed].value or {}
+    if events[invoked].f == "cas" and answer["succeeded"]:
+        seen = argument["expect"].get("value")
+    else:
+        seen = answer.get("value", (answer.get("current") or {}).get("value"))
+    requests = (
+        each.value or {}
+        for each in on_keys(events[:completed])
+        if each.type == "invoke" and each.key == finding.key and each.index != invoked
+    )
+    return None if any(seen == each.get("value") for each in requests) else seen
 
 
 def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, str]:
@@ -195,11 +223,13 @@ def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, s
     }
 
 
-def _numbers_as_text(events: Sequence[Event], model: str) -> dict[str | None, str]:
+def _numbers_as_text(
+    events: Sequence[Event], model: str, initial: Register | None
+) -> dict[str | None, str]:
     """Return the keys of a register that hold a number and also its text, such as 5 and "5"."""
     if model != "register":
         return {}
-    values: dict[str | None, set[Any]] = defaultdict(set)
+    values: dict[str | None, set[Any]] = defaultdict(lambda: {(initial or INITIAL).value})
     for event in events:
         if event.f in STEPS:
             values[event.key].update(_values_of(event.value))
@@ -475,26 +505,39 @@ class LockEvents:
 # -- The checkers by model name
 
 
-Judge = Callable[[Sequence[Event]], list[Finding]]
-
 LOCK_OPERATIONS = frozenset({"acquire", "release", "fenced_put", "check_fence", "hold"})
 LEASE_OPERATIONS = frozenset({"grant", "keep_alive", "revoke"})
 CHAOS_OPERATIONS = LEASE_OPERATIONS | {"log", "pause", "txn", "list"}
 """Operations that only chaos workloads record; checkers read them or ignore them."""
 OPERATIONS = {"register": frozenset(STEPS), "bank": BANK_OPERATIONS, "lock": LOCK_OPERATIONS}
-"""The operations of each model."""
+"""The operations of each model, by the names that `kvraft verify --model` accepts."""
 
 
-def judge(events: Sequence[Event], model: str | Model) -> list[Finding]:
-    """Check a history; HistoryError: it does not fit the model."""
-    if isinstance(model, str) and model not in JUDGES:
-        raise HistoryError(f"there is no model {model!r}: {', '.join(JUDGES)}")
+def judge(
+    events: Sequence[Event], model: str | Model, *, initial: Register | None = None
+) -> list[Finding]:
+    """Check a history against a model, given as an object or by name, and return the findings.
+
+    `initial` is the state in which each key of the model `register` starts; by default the keys
+    are absent. Raises HistoryError if the history does not fit the model.
+    """
+    if isinstance(model, str) and model not in OPERATIONS:
+        raise HistoryError(f"there is no model {model!r}: {', '.join(OPERATIONS)}")
+    if initial is not None and model != "register":
+        raise HistoryError("only the model register takes an initial value")
     operations(events)  # pairs events, so that a malformed history is reported first
     require_one_clock(events)
     if isinstance(model, Model):
         return linearizability_findings(check(events, model=model))
     try:
-        return excused(JUDGES[model](events), events, model)
+        match model:
+            case "register":
+                findings = _register(events, initial or INITIAL)
+            case "bank":
+                findings = _bank(events)
+            case _:
+                findings = _mutex(events) if is_from_jepsen(events) else _lock(events)
+        return excused(findings, events, model, initial)
     except (KeyError, TypeError, ValueError, AttributeError, IndexError) as error:
         raise HistoryError(f"this is no history of a {model}: {error!r}") from error
 
@@ -529,10 +572,11 @@ def not_compared(events: Sequence[Event], model: str) -> list[Finding]:
     return found + (mixed(events, words) if model == "register" else [])
 
 
-def _register(events: Sequence[Event]) -> list[Finding]:
+def _register(events: Sequence[Event], initial: Register) -> list[Finding]:
     _some(events, STEPS.keys(), "register")
     objects(events, STEPS.keys())
-    return [*linearizable(events), ordered(events), *_unanswered(events, STEPS.keys())]
+    judged = linearizability_findings(check(on_keys(events), model=model_from(initial)))
+    return [*judged, ordered(events), *_unanswered(events, STEPS.keys())]
 
 
 def _bank(events: Sequence[Event]) -> list[Finding]:
@@ -562,6 +606,11 @@ def _lock(events: Sequence[Event]) -> list[Finding]:
     return findings
 
 
+def _mutex(events: Sequence[Event]) -> list[Finding]:
+    _some(events, MUTEX_OPERATIONS, "lock")
+    return [*check_mutex(events), *_unanswered(events, MUTEX_OPERATIONS)]
+
+
 def _some(events: Sequence[Event], words: Collection[str], model: str) -> None:
     if not events:
         raise HistoryError("the history is empty")
@@ -581,7 +630,3 @@ def _unanswered(events: Iterable[Event], words: Collection[str]) -> list[Finding
     if any(event.type == "ok" and event.f in words for event in events):
         return []
     return [Finding("answers", Verdict.UNKNOWN, "no operation succeeded: nothing was compared")]
-
-
-JUDGES: dict[str, Judge] = {"register": _register, "bank": _bank, "lock": _lock}
-"""By the names that `kvraft verify --model` accepts."""

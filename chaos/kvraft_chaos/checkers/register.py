@@ -14,6 +14,7 @@ absent. What a cas did has to be said, and a get has to answer with an object.
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Any, NamedTuple, cast
 
 from kvraft_chaos.checkers import model
@@ -44,6 +45,12 @@ class Register(NamedTuple):
 
 
 INITIAL = Register()
+
+
+def holding(value: Any) -> Register:
+    """Return the state of a key that got `value` before the history began; None means absent."""
+    return INITIAL if value is ABSENT else Register(value, revision=None)
+
 
 Step = Callable[[Register], Register | None]
 """Returns the state after the operation, or None if it cannot have taken effect in that state."""
@@ -279,3 +286,8 @@ MODEL = model.Model(
     rank,
     cast("Callable[[model.State, model.State], bool]", covers),
 )
+
+
+def model_from(initial: Register) -> model.Model:
+    """Return the model of a register that starts in this state."""
+    return replace(MODEL, initial=initial)

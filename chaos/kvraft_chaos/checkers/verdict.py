@@ -1,7 +1,7 @@
 """Verdicts of checkers, and findings that explain them."""
 
 from collections.abc import Iterable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import Enum
 from typing import Any
 
@@ -44,6 +44,11 @@ class Finding:
     def __post_init__(self) -> None:
         """Keep keys with a line end from making lines of their own."""
         object.__setattr__(self, "sentence", printable(self.sentence))
+
+    def in_doubt(self, reason: str) -> "Finding":
+        """Return this contradiction as UNKNOWN, because `reason` may explain it."""
+        sentence = f"not certain, because {reason}: {self.sentence}"
+        return replace(self, verdict=Verdict.UNKNOWN, sentence=sentence)
 
     def as_json(self) -> dict[str, Any]:
         return {**asdict(self), "verdict": self.verdict.value}

@@ -181,8 +181,9 @@ def test_the_output_of_list_keys_only_is_refused(kvraft, imported, node):
 
 def test_a_consul_session_counts_as_a_lease(imported):
     held = CONSUL_HTTP[2] | {"LockIndex": 1, "Session": "271f5df4-7f53-5a4c-bc7d-bafc2f46b32b"}
-    done = imported([[held, CONSUL_HTTP[1] | {"Session": ""}]])
+    done = imported([[held, CONSUL_HTTP[1] | {"Session": "", "Flags": "0"}]])
     assert "leases are not loaded: 1 key had one" in done.stderr
+    assert "flags" not in done.stderr
 
 
 def test_a_listing_with_folders_is_partial(imported):

@@ -445,3 +445,27 @@ def test_a_closed_output_gives_no_verdict(written):
         done = subprocess.run(command, check=False, stdout=closed)
 
     assert done.returncode == 3
+
+
+def test_a_register_may_have_an_initial_value(written):
+    file = written(
+        *did(0, "get", "seat", None, {"value": "free", "mod_revision": 7}),
+        *did(0, "put", "seat", {"value": "ann"}, {"mod_revision": 8}),
+    )
+    unstated = verify(file, "--model", "register")
+    assert (unstated.exit_code, "--initial" in unstated.stdout) == (1, True)
+    assert verify(file, "--model", "register", "--initial", "free").exit_code == 0
+    assert verify(file, "--model", "register", "--initial", "bob").exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("model", "initial", "message"),
+    [
+        ("lock", "0", "only the model register takes an initial value"),
+        ("register", "[1]", "--initial is a number, a string or nil, not '[1]'"),
+        ("register", "NaN", "--initial is a number, a string or nil, not 'NaN'"),
+    ],
+)
+def test_a_wrong_initial_value_gives_no_verdict(written, model, initial, message):
+    result = verify(written(*FRESH), "--model", model, "--initial", initial)
+    assert (result.exit_code, message in result.stderr) == (3, True)
