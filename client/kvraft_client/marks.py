@@ -7,7 +7,7 @@ It is written before the work begins and replaced when it has ended. `kv.once` a
 
 import json
 from contextvars import ContextVar
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -61,6 +61,14 @@ class Mark:
     """See `Digests`. Release 0.3.0 neither writes nor reads this field and the following ones."""
     arguments: str = ""
     """See `Digests`."""
+    answer_type: str = ""
+    """The class that `answer` stands for, if the answer is known to be complete. With `lacks`, the
+    answer is kept all the same, but only a reader that rebuilds that class may return it."""
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether a completed run has an answer for repeated calls."""
+        return not self.lacks or bool(self.answer_type)
 
     @property
     def text(self) -> bytes:
@@ -236,6 +244,26 @@ def answer_of(marker: bytes, done: Mark) -> Any:
     return done.answer
 
 
+def settled(unfinished: Mark, answer: object) -> Mark:
+    """Return the record of a run that an operator completes. TypeError: the answer is no JSON."""
+    done = replace(unfinished, state="done", error="", answer=answer)
+    is_complete = answer is not None and json.loads(done.text)["answer"] == answer
+    return replace(done, answer_type=type(answer).__name__) if is_complete else done
+
+
+class JsonResults:
+    """Stores the results of a function as JSON, and returns that form to every caller."""
+
+    def record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+        """Return the record of a completed run, and what its caller gets."""
+        done = ended(begun, result)
+        return done, result if done.lacks else done.answer
+
+    def replay(self, marker: bytes, done: Mark) -> Any:
+        """Return what a repeated call gets. AnswerNotKept: the record has no answer."""
+        return answer_of(marker, done)
+
+
 @dataclass(frozen=True, slots=True)
 class Plan:
     """One call that is to run once."""
@@ -253,6 +281,7 @@ class Plan:
     """See `Digests`."""
     arguments: str = ""
     """See `Digests`."""
+    results: JsonResults = field(default_factory=JsonResults)
 
 
 class Running(Fencing, Protocol):

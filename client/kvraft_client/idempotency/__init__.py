@@ -8,7 +8,7 @@ cluster is found by `KVRAFT_ENDPOINTS`, unless you give `endpoints`.
 """
 
 from collections.abc import Callable, Sequence
-from functools import cached_property, partial, wraps
+from functools import partial, wraps
 from inspect import (
     Parameter,
     isasyncgenfunction,
@@ -16,13 +16,14 @@ from inspect import (
     isgeneratorfunction,
     signature,
 )
-from typing import Any, ParamSpec, TypeVar, cast, get_type_hints
+from typing import Any, ParamSpec, TypeVar, cast
 
 from kvraft_client import shared
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
 from kvraft_client.errors import InvalidRequest, KeyReused
 from kvraft_client.idempotency.fingerprints import digests_of
+from kvraft_client.idempotency.results import AnnotatedResults
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
@@ -64,18 +65,22 @@ def idempotent(
     wait: float | None = None,
     keep: float | None = KEEP_S,
     endpoints: str | None = None,
+    typed: bool | None = None,
 ) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
-    """Let a function or coroutine take effect once for each `key`; later calls get its answer.
+    """Let a function or coroutine take effect once for each key; later calls get its result.
 
-    `key` names a parameter, or several, or is a function of the arguments. The other arguments must
-    be the same in a repeated call (KeyReused), except those in `ignore`. The answer must be JSON or
-    a pydantic model, as which it is returned if the function is annotated with it. It is kept for
-    `keep` seconds (None: for good). A second call waits for the first, at most `wait` seconds
-    (StillRunning).
+    `name` identifies the function in the cluster at `endpoints` (default: `KVRAFT_ENDPOINTS`).
+    `key` names one or several parameters, or is a function of the arguments. A repeated call must
+    have the same objects in its key and equal arguments, except those in `ignore` (KeyReused). It
+    waits at most `wait` seconds for a call that is still running (StillRunning).
 
-    A call that raised an error, or whose process died, is not repeated: Unfinished. `retry` names
-    the errors that mean that nothing was done. `retry=True` repeats after all errors and crashes:
-    right if all effects are in the store, and committed by `this_run().write(...)`.
+    The result is kept for `keep` seconds (None: permanently), unless it would come back altered
+    (AnswerNotKept). It comes back as the annotated type if that is one pydantic model, if it has no
+    JSON form (a dataclass), or with `typed=True`. Otherwise every call gets its JSON form.
+
+    A call that raised an error, or whose process died, is not repeated (Unfinished). `retry` names
+    the errors that mean that nothing was done. `retry=True` repeats after all errors and crashes,
+    which is safe if all effects are committed by `this_run().write(...)`.
     """
     store, keep_s, wait_s = text_of("the name", name), as_keep(keep), as_wait_s(wait)
     harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
@@ -84,23 +89,24 @@ def idempotent(
             raise TypeError(f"retry={retry!r}: give True, an exception class or a tuple of them")
 
     def decorate(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
-        read = _Reader(function, key, ignore)
+        read, results = _Reader(function, key, ignore), AnnotatedResults(function, typed=typed)
 
         def plan(*given: Any, **named: Any) -> Plan:
+            results.check()
             found, (request, fingerprint, arguments) = read(*given, **named)
             options = harmless, retry is True, wait_s, keep_s
-            return Plan(store, found, request, *options, fingerprint, arguments)
+            return Plan(store, found, request, *options, fingerprint, arguments, results)
 
         @wraps(function)
         def call(*given: Arguments.args, **named: Arguments.kwargs) -> Any:
             planned = plan(*given, **named)
             begin = partial(function, *given, **named)
-            return read.answer(shared.runs(endpoints).call(planned, begin))
+            return shared.runs(endpoints).call(planned, begin)
 
         @wraps(function)
         async def call_async(*given: Arguments.args, **named: Arguments.kwargs) -> Any:
             planned, begin = plan(*given, **named), cast("Any", partial(function, *given, **named))
-            return read.answer(await shared.async_runs(endpoints).call(planned, begin))
+            return await shared.async_runs(endpoints).call(planned, begin)
 
         made: Any = call_async if iscoroutinefunction(function) else call
         return cast("Callable[Arguments, Result]", made)
@@ -121,7 +127,7 @@ def this_run() -> Running:
 
 
 class _Reader:
-    """Reads the key of a call, a hash of its other arguments, and its stored answer."""
+    """Reads the key of a call, and the digests by which a repeated call is recognized."""
 
     def __init__(
         self,
@@ -132,7 +138,7 @@ class _Reader:
         """Refuse names that the function does not have."""
         if isgeneratorfunction(function) or isasyncgenfunction(function):
             raise TypeError(f"{function.__qualname__} yields, and only a return value can be kept")
-        self._function, self._signature = function, signature(function)
+        self._signature = signature(function)
         self._make = key if callable(key) else None
         keys = () if callable(key) else (key,) if isinstance(key, str) else tuple(key)
         self._keys = keys
@@ -160,18 +166,6 @@ class _Reader:
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
         return key, digests_of(values, others)
-
-    def answer(self, kept: Any) -> Any:
-        """Return an answer as the model that the function is annotated to return, if it is one."""
-        return self._model.model_validate(kept) if self._model and isinstance(kept, dict) else kept
-
-    @cached_property
-    def _model(self) -> Any:
-        try:
-            found = get_type_hints(self._function).get("return")
-        except (NameError, AttributeError, TypeError):  # a name that only type checkers know
-            return None
-        return found if hasattr(found, "model_validate") else None
 
 
 def _without_slash(part: str) -> str:

@@ -7,12 +7,11 @@ from types import SimpleNamespace
 import pytest
 from command_line import kvraft
 from flask import Flask
-from web_apps import Wsgi
 
 from kvraft_client.idempotency import Unfinished, idempotent
 
 PAGE = (Path(__file__).parents[3] / "docs/idempotency.md").read_text()
-CHARGE, FASTAPI, FLASK, DJANGO, LISTED, RESERVE = re.findall(
+CHARGE, FEE, SHIP, LISTED, RESERVE = re.findall(
     r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL
 )
 
@@ -67,17 +66,17 @@ def test_changes_in_the_store(node, kv):
     assert (kv.get("stock/hat"), kv.get("orders/1")) == ("2", "hat")
 
 
-def test_middleware(node):
-    app = run(FASTAPI, node)["app"]
-    assert [(each.cls.__module__, each.kwargs) for each in app.user_middleware] == [
-        ("kvraft_client.idempotency.asgi", {"caller": "X-Api-Key"})
-    ]
+def test_a_key_whose_text_is_unique(node):
+    bank = SimpleNamespace(charge=lambda customer, cents: paid.append(customer) or f"{customer}")
+    paid, fee = [], run(FEE, node, bank=bank)["monthly_fee"]
+    assert [fee(SimpleNamespace(pk=pk), "2026-12") for pk in (1, 2, 1)] == ["1", "2", "1"]
+    assert paid == [1, 2]
 
-    flask, handled = run(FLASK, node)["app"], []
-    flask.post("/pay")(lambda: handled.append(1) or f"{len(handled)}")
-    key = {"Idempotency_Key": "k", "X_Api_Key": "ann"}
-    assert [Wsgi(flask).request("/pay", **key)[2] for _ in range(2)] == [b"1", b"1"]
-    assert "application = IdempotencyMiddleware(get_wsgi_application(), " in DJANGO
+
+def test_typed_results(node):
+    numbers = iter(["A1", "A2"])
+    names = run(SHIP, node, carrier=SimpleNamespace(book=lambda order: [next(numbers)]))
+    assert [names["ship"]("1"), names["ship"]("1")] == [[names["Parcel"](tracking_number="A1")]] * 2
 
 
 def test_commands(node):

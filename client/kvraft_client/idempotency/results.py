@@ -1,0 +1,200 @@
+"""Stores the result of an idempotent function, and returns it to repeated calls unaltered.
+
+A result has one of two forms. In its *JSON form*, which release 0.3.0 introduced, every caller gets
+JSON data: a list for a tuple, a dictionary for a model. In its *typed form*, the first caller gets
+the function's own object, and later callers get one that is rebuilt from the return annotation.
+A typed result is stored only after it was rebuilt once and found equal.
+"""
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cached_property
+from inspect import Signature, signature, unwrap
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+from kvraft_client.idempotency.fingerprints import is_model, is_secret
+from kvraft_client.idempotency.typed_json import dump, is_same, load, parts_of, unwrapped, walk
+from kvraft_client.marks import JsonResults, Mark, Unkept, answer_of, ended
+
+_LOG = logging.getLogger("kvraft_client")
+_MASK = "**********"
+"""What pydantic writes instead of a secret."""
+_REASON_MAX = 300
+"""Characters of the reason why a result was not kept."""
+_NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft after 0.3.0"
+"""What a worker of 0.3.0 reports for a result that it would have returned as the wrong type."""
+
+
+class AnnotatedResults(JsonResults):
+    """The results of one function."""
+
+    def __init__(self, function: Callable[..., Any], *, typed: bool | None) -> None:
+        """`typed` is the option of `idempotent`."""
+        self._function, self._typed = function, typed
+        self._should_advise = typed is None
+
+    @cached_property
+    def _annotation(self) -> Any:
+        """The return type, or Any. It is resolved late, as its class may be defined further down.
+
+        Parameters are left out: their types are often imported only for type checkers.
+        """
+        declared = signature(self._function).return_annotation
+        if declared is Signature.empty:
+            if self._typed:
+                raise TypeError("typed=True needs a return annotation, and the function has none")
+            return Any
+        try:
+            only_result: Any = SimpleNamespace(__annotations__={"return": declared})
+            names = getattr(unwrap(self._function), "__globals__", {})
+            return unwrapped(get_type_hints(only_result, names)["return"])
+        except (NameError, AttributeError, TypeError, SyntaxError) as error:
+            if self._typed:
+                raise TypeError(
+                    f"typed=True needs a return annotation that resolves at run time: {error}"
+                ) from error
+            return Any
+
+    def check(self) -> None:
+        """Raise TypeError if `typed=True` cannot be honoured, before the function has an effect."""
+        _ = self._annotation
+
+    @property
+    def _is_model(self) -> bool:
+        return hasattr(self._annotation, "model_validate")
+
+    def record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+        """Return the record of a completed run, and what its caller gets."""
+        try:
+            return self._record(begun, result)
+        except Exception as error:  # noqa: BLE001 - a validator's error must not fail a completed run
+            return ended(begun, Unkept(_reason(error))), result
+
+    def _record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+        as_json = ended(begun, result)
+        if as_json.lacks:
+            return self._without_json_form(as_json, result), result
+        if self._is_model and isinstance(result, dict):  # converted, as FastAPI does
+            _check_json_form(result)
+            model = load(self._annotation, as_json.answer)
+            return replace(as_json, answer_type=type(model).__name__), model
+        if self._is_typed(result):
+            return self._verified(as_json, result), result
+        _check_json_form(result)
+        self._advise(result)
+        return as_json, as_json.answer
+
+    def _without_json_form(self, as_json: Mark, result: Any) -> Mark:
+        """Return the record of a result that only its annotation can bring back."""
+        if self._annotation is Any:
+            return as_json
+        try:
+            done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
+        except TypeError:
+            if is_model(result):
+                return as_json  # which has the more precise reason
+            raise
+        return replace(done, lacks=done.lacks or _NEEDS_UPGRADE)
+
+    def _is_typed(self, result: object) -> bool:
+        """Return whether a result takes the typed form although it has a JSON form."""
+        return bool(self._typed) or (self._is_model and is_model(result))
+
+    def _verified(self, done: Mark, result: Any) -> Mark:
+        """Return the record with the result's type. TypeError: a replay would differ from it."""
+        if done.lacks:
+            return done
+        name = type(result).__name__
+        if not is_same(result, load(self._annotation, done.answer, name)):
+            raise TypeError(
+                f"the {name} would come back altered. Common causes are a secret, an excluded "
+                "field, a private attribute and a class that the annotation does not name"
+            )
+        return replace(done, answer_type=name)
+
+    def _advise(self, result: object) -> None:
+        """Log once that callers do not get the type that their type checker expects."""
+        if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
+            self._should_advise = False
+            _LOG.warning(
+                "%s returns its models as dictionaries, not as %s. Give @idempotent typed=True to "
+                "get the models, or typed=False to keep the dictionaries",
+                getattr(self._function, "__qualname__", self._function),
+                self._annotation,
+            )
+
+    def replay(self, marker: bytes, done: Mark) -> Any:
+        """Return what a repeated call gets. AnswerNotKept: it could differ from the original."""
+        is_readable = done.is_kept and self._annotation is not Any
+        data = done.answer if is_readable else answer_of(marker, done)
+        if not (done.answer_type or self._typed or (self._is_model and isinstance(data, dict))):
+            return data
+        try:
+            value = load(self._annotation, data, done.answer_type)
+            if not done.answer_type:
+                _check_unverified(value, data)
+        except Exception as error:  # noqa: BLE001 - validators and constructors can raise anything
+            is_type_expected = self._typed or self._is_model
+            if done.lacks or (is_type_expected and isinstance(data, dict | list)):
+                return answer_of(marker, replace(done, lacks=_reason(error)))
+            return data  # the JSON form, or the answer of an operator who settled the run
+        has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
+        return data if has_json_form else value
+
+
+def _reason(error: Exception) -> str:
+    """Return an error as a short text that can be stored."""
+    text = str(error).partition("\n")[0][:_REASON_MAX] or type(error).__name__
+    return text.encode(errors="backslashreplace").decode()
+
+
+def _check_json_form(value: Any) -> None:
+    """Raise TypeError if the JSON form of a model in the value loses some of its content."""
+    if not is_model(value):
+        for each in (parts_of(value) or {}).values():
+            _check_json_form(each)
+        return
+    rebuilt = load(type(value), dump(value))
+    if is_same(value, rebuilt):
+        return
+    parts = list(walk(value))
+    has_shrunk = len(list(walk(rebuilt))) < len(parts)
+    if has_shrunk or any(is_secret(each) or _unstored(each) for each in parts):
+        raise TypeError(
+            f"the JSON form of the {type(value).__name__} lacks a secret, an excluded field, a "
+            "private attribute or the fields of a subclass"
+        )
+
+
+def _unstored(value: Any) -> set[str]:
+    """Return the attributes of a model that its JSON form leaves out."""
+    if not is_model(value):
+        return set()
+    excluded = {name for name, each in type(value).model_fields.items() if each.exclude}
+    return excluded.union(value.__private_attributes__)
+
+
+def _check_unverified(value: Any, data: Any) -> None:
+    """Raise TypeError if a value may differ from an original that it was never compared with.
+
+    Release 0.3.0 stored the JSON form of a model whatever that lost.
+    """
+    for each in walk(value):
+        if is_secret(each) and each.get_secret_value() in (_MASK, _MASK.encode()):
+            raise TypeError("the record has asterisks instead of a secret")
+        if missing := _unstored(each):
+            raise TypeError(f"the record lacks {type(each).__name__}.{min(missing)}")
+    if _has_more_fields(data, dump(value)):
+        raise TypeError("the record has fields that the annotated type lacks")
+
+
+def _has_more_fields(data: Any, other: Any) -> bool:
+    if isinstance(data, dict) and isinstance(other, dict):
+        return any(
+            name not in other or _has_more_fields(each, other[name]) for name, each in data.items()
+        )
+    if isinstance(data, list) and isinstance(other, list):
+        return any(map(_has_more_fields, data, other))
+    return False

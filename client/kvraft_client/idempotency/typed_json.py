@@ -1,0 +1,251 @@
+"""Converts a value to JSON data, and rebuilds it from that data and a type annotation.
+
+The annotation alone decides which classes are instantiated: stored data never names code to run.
+pydantic models convert themselves, and pydantic is never imported.
+"""
+
+import json
+from base64 import b64decode, b64encode
+from collections import abc
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum, Flag
+from pathlib import PurePath
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from uuid import UUID
+
+from kvraft_client.arguments import plain_json
+from kvraft_client.idempotency.fingerprints import fields_of, is_model
+
+_MICROSECOND = timedelta(microseconds=1)
+_AS_TEXT: dict[Any, tuple[Callable[[Any], str], Callable[[Any, str], object]]] = {
+    Decimal | UUID | PurePath: (str, lambda kind, text: kind(text)),
+    date | time: (lambda value: value.isoformat(), lambda kind, text: kind.fromisoformat(text)),
+    timedelta: (
+        lambda value: f"{value // _MICROSECOND}us",
+        lambda kind, text: kind(microseconds=int(text.removesuffix("us"))),
+    ),
+    bytes | bytearray: (
+        lambda value: b64encode(value).decode(),
+        lambda kind, text: kind(b64decode(text, validate=True)),
+    ),
+}
+"""The types that are stored as text, with the functions that write and read it."""
+_CONCRETE: dict[Any, type] = {
+    **dict.fromkeys((abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence), list),
+    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+    **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
+}
+_MISMATCH = (TypeError, ValueError, LookupError, ArithmeticError)
+"""What a class raises when it cannot be built from some data."""
+
+
+def dump(value: Any) -> Any:
+    """Return a value as JSON data. TypeError: it has no such form."""
+    if is_model(value):
+        return value.model_dump(mode="json", by_alias=True)
+    if isinstance(value, list | tuple | set | frozenset):
+        return [dump(each) for each in value]
+    if isinstance(value, abc.Mapping):
+        return {_as_key(dump(key)): dump(each) for key, each in value.items()}
+    if is_dataclass(value):
+        return dump(parts_of(value))
+    return _dump_scalar(value)
+
+
+def _dump_scalar(value: Any) -> Any:
+    if isinstance(value, Enum):
+        return dump(value.value)
+    if value is None or isinstance(value, str | int | float):
+        return value
+    for kinds, (write, _) in _AS_TEXT.items():
+        if isinstance(value, kinds):
+            return write(value)
+    return plain_json(value)
+
+
+def _as_key(data: object) -> str:
+    return data if isinstance(data, str) else json.dumps(data)
+
+
+def load(annotation: Any, data: Any, class_name: str = "") -> Any:
+    """Rebuild a value of the annotated type from its JSON `data`.
+
+    `class_name` selects among the members of a union that all fit the data. Raises TypeError, or
+    the error of a constructor, if the data does not fit.
+    """
+    annotation = unwrapped(annotation)
+    kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+    if kind in (Any, object) or isinstance(kind, TypeVar):
+        return data
+    if kind in (Union, UnionType):
+        return _load_first(arguments, data, class_name)
+    if kind is Literal:
+        return _load_choice(arguments, data)
+    if not isinstance(kind, type):
+        raise TypeError(f"{annotation} cannot be rebuilt from JSON")
+    return _load_instance(_CONCRETE.get(kind, kind), arguments, data)
+
+
+def unwrapped(annotation: Any) -> Any:
+    """Return the type behind `Annotated`, `NewType` and the `type` statement."""
+    if get_origin(annotation) is Annotated:
+        return unwrapped(get_args(annotation)[0])
+    if hasattr(annotation, "__supertype__"):
+        return unwrapped(annotation.__supertype__)
+    if type(annotation).__name__ == "TypeAliasType":
+        return unwrapped(annotation.__value__)
+    return NoneType if annotation is None else annotation
+
+
+def _load_first(members: tuple[Any, ...], data: Any, class_name: str) -> Any:
+    """Load the member of a union that fits best: by its name, then by reproducing the data."""
+    found = []
+    for each in members:
+        with suppress(*_MISMATCH):
+            found.append(load(each, data))
+    if not found:
+        raise TypeError(f"the data fits none of {members}")
+    return max(found, key=lambda each: (type(each).__name__ == class_name, dump(each) == data))
+
+
+def _load_choice(choices: abc.Iterable[object], data: Any) -> Any:
+    for each in choices:
+        if dump(each) == data:
+            return each
+    raise ValueError(f"the data is no value of {choices}")
+
+
+def _load_instance(kind: Any, arguments: tuple[Any, ...], data: Any) -> Any:
+    if hasattr(kind, "model_validate"):
+        return _load_model(kind, data)
+    if issubclass(kind, Enum):
+        return kind(data) if issubclass(kind, Flag) else _load_choice(kind, data)
+    if isinstance(data, dict) and is_dataclass(kind):
+        return _load_dataclass(kind, arguments, data)
+    if isinstance(data, dict) and issubclass(kind, dict):
+        return _load_mapping(kind, arguments, data)
+    if isinstance(data, list) and issubclass(kind, list | tuple | set | frozenset):
+        return _load_items(kind, arguments, data)
+    return _load_scalar(kind, data)
+
+
+def _load_scalar(kind: Any, data: Any) -> Any:
+    for kinds, (_, read) in _AS_TEXT.items():
+        if isinstance(data, str) and issubclass(kind, kinds):
+            return read(kind, data)
+    if isinstance(data, kind) or (kind is float and isinstance(data, int)):
+        return data
+    if kind is Decimal and isinstance(data, int):  # the sum of no decimals
+        return Decimal(data)
+    raise TypeError(f"{type(data).__name__} data does not fit {kind.__name__}")
+
+
+def _load_model(kind: Any, data: Any) -> Any:
+    text = json.dumps(data)
+    try:
+        return kind.model_validate(json.loads(text))  # a copy, as validators may change it
+    except ValueError:
+        return kind.model_validate_json(text)  # a strict model converts only from JSON text
+
+
+def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any]) -> Any:
+    hints = get_type_hints(kind, localns={kind.__name__: kind})
+    variables = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
+    present = [each for each in fields(kind) if each.name in data]
+    values = {
+        each.name: load(_substituted(hints[each.name], variables), data[each.name])
+        for each in present
+    }
+    made = kind(**{each.name: values.pop(each.name) for each in present if each.init})
+    for name, value in values.items():
+        object.__setattr__(made, name, value)  # it may be frozen
+    return made
+
+
+def _substituted(hint: Any, variables: dict[Any, Any]) -> Any:
+    """Return the type of a generic dataclass's field for the given type arguments."""
+    if isinstance(hint, TypeVar):
+        return variables.get(hint, Any)
+    parameters = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return hint[tuple(variables.get(each, Any) for each in parameters)] if parameters else hint
+
+
+def _load_mapping(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any]) -> Any:
+    hints = get_type_hints(kind)  # those of a TypedDict
+    keys, values = arguments if arguments[1:] else (Any, Any)
+    return kind(
+        {_load_key(keys, key): load(hints.get(key, values), each) for key, each in data.items()}
+    )
+
+
+def _load_key(annotation: Any, text: str) -> Any:
+    try:
+        return load(annotation, text)
+    except _MISMATCH:
+        return load(annotation, json.loads(text))
+
+
+def _load_items(kind: Any, arguments: tuple[Any, ...], data: list[Any]) -> Any:
+    if hasattr(kind, "_fields"):  # a named tuple
+        hints = get_type_hints(kind)
+        names = zip(kind._fields, data, strict=True)
+        return kind(*(load(hints.get(name, Any), each) for name, each in names))
+    if kind is tuple and arguments and arguments[-1] is not ...:
+        return tuple(load(*each) for each in zip(arguments, data, strict=True))
+    return kind(load(arguments[0] if arguments else Any, each) for each in data)
+
+
+# -- Comparing a rebuilt value with its original
+
+
+def parts_of(value: Any) -> dict[Any, Any] | None:
+    """Return what a container, dataclass or model consists of; None for any other value."""
+    if is_model(value):
+        return fields_of(value) | (value.__pydantic_private__ or {})
+    if is_dataclass(type(value)):
+        return {each.name: getattr(value, each.name) for each in fields(value)}
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if isinstance(value, set | frozenset):
+        return {each: each for each in value}
+    return dict(value) if isinstance(value, abc.Mapping) else None
+
+
+def walk(value: Any) -> Iterator[Any]:
+    """Yield a value and all that it contains."""
+    yield value
+    for each in (parts_of(value) or {}).values():
+        yield from walk(each)
+
+
+def is_same(original: Any, rebuilt: Any) -> bool:
+    """Return whether two values are equal in every part, whatever a class's `__eq__` ignores."""
+    parts, others = parts_of(original), parts_of(rebuilt)
+    if parts is None or others is None:
+        if isinstance(original, datetime) and isinstance(rebuilt, datetime):
+            # In the hour that a clock change repeats, `==` is false between any two time zones.
+            return original == rebuilt or original.isoformat() == rebuilt.isoformat()
+        return bool(original == rebuilt)
+    if is_model(original) or is_dataclass(original):
+        is_same_kind = _class_of(original) is _class_of(rebuilt)
+    else:
+        is_same_kind = all(
+            isinstance(original, kind) == isinstance(rebuilt, kind)
+            for kind in (list, tuple, abc.Set, abc.Mapping)
+        )
+    return (
+        is_same_kind
+        and parts.keys() == others.keys()
+        and all(is_same(each, others[name]) for name, each in parts.items())
+    )
+
+
+def _class_of(value: object) -> type:
+    """Return the class without type arguments: pydantic makes `Page[Order]` a subclass."""
+    generic = getattr(value, "__pydantic_generic_metadata__", {})
+    return generic.get("origin") or type(value)
