@@ -51,9 +51,11 @@ def test_every_recipe_page_has_the_same_headings_and_its_example(name):
     assert f"(examples/{name}.py)" in text
 
     example = {line.strip() for line in (RECIPES / f"examples/{name}.py").read_text().splitlines()}
-    (code,) = re.findall(r"^```python\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
-    assert [line for line in code.splitlines() if line.strip() not in {*example, ""}] == []
-    ast.parse(dedent(code))
+    blocks = re.findall(r"^```python\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
+    assert blocks
+    for code in blocks:
+        assert [line for line in code.splitlines() if line.strip() not in {*example, ""}] == []
+        ast.parse(dedent(code))
 
 
 def test_every_recipe_has_a_page_and_an_example():

@@ -7,6 +7,7 @@ Each has two forms, like the client: `Seats(kv, ...)` for `Client`, `AsyncSeats(
 from kvraft_client.recipes._async.accounts import AsyncAccounts
 from kvraft_client.recipes._async.bookings import AsyncBookings
 from kvraft_client.recipes._async.daily_job import AsyncDailyJob
+from kvraft_client.recipes._async.fenced_row import AsyncFencedRow
 from kvraft_client.recipes._async.outbox import AsyncOutbox
 from kvraft_client.recipes._async.partitions import AsyncPartitions
 from kvraft_client.recipes._async.queue import AsyncQueue
@@ -20,6 +21,7 @@ from kvraft_client.recipes._async.work_queue import AsyncWorkQueue
 from kvraft_client.recipes._sync.accounts import Accounts
 from kvraft_client.recipes._sync.bookings import Bookings
 from kvraft_client.recipes._sync.daily_job import DailyJob
+from kvraft_client.recipes._sync.fenced_row import FencedRow
 from kvraft_client.recipes._sync.outbox import Outbox
 from kvraft_client.recipes._sync.partitions import Partitions
 from kvraft_client.recipes._sync.queue import Queue
@@ -32,6 +34,7 @@ from kvraft_client.recipes._sync.token_pool import TokenPool
 from kvraft_client.recipes._sync.work_queue import WorkQueue
 from kvraft_client.recipes.dead_item import DeadItem
 from kvraft_client.recipes.effects import Abort, Effect
+from kvraft_client.recipes.rows import RowNotFound
 
 __all__ = [
     "Abort",
@@ -39,6 +42,7 @@ __all__ = [
     "AsyncAccounts",
     "AsyncBookings",
     "AsyncDailyJob",
+    "AsyncFencedRow",
     "AsyncOutbox",
     "AsyncPartitions",
     "AsyncQueue",
@@ -54,12 +58,14 @@ __all__ = [
     "DailyJob",
     "DeadItem",
     "Effect",
+    "FencedRow",
     "Outbox",
     "Partitions",
     "Queue",
     "Quota",
     "RateLimiter",
     "Reservations",
+    "RowNotFound",
     "Saga",
     "Seats",
     "Step",

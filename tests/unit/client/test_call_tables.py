@@ -3,6 +3,7 @@
 import re
 import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -144,12 +145,14 @@ def test_writes_under_a_lock(names):
 
 
 def test_writes_to_another_database(names):
-    db = sqlite3.connect(":memory:")
-    db.execute("CREATE TABLE report AS SELECT 'begun' AS body, 0 AS fence")
-    found = []
-    for _ in range(2):
-        exec(ELSEWHERE.replace("%s", "?"), names | {"db": db})
-        found += db.execute("SELECT body FROM report").fetchone()
-        db.execute("UPDATE report SET body = 'newer', fence = 100")  # by a later holder
-    db.close()
-    assert found == ["done", "newer"]
+    class Connection(sqlite3.Connection):
+        """Takes the placeholders of psycopg."""
+
+        def execute(self, statement, values=()):
+            return super().execute(statement.replace("%s", "?"), values)
+
+    with closing(sqlite3.connect(":memory:", factory=Connection)) as db:
+        db.execute("CREATE TABLE report AS SELECT '' AS body, NULL AS fence")
+        for _ in range(2):
+            exec(ELSEWHERE, names | {"db": db})
+        assert db.execute("SELECT body FROM report").fetchall() == [("one more line\n" * 2,)]

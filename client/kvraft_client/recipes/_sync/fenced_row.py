@@ -1,0 +1,173 @@
+# Generated from _async/fenced_row.py by scripts/generate_sync_client.py: do not edit.
+"""Fencing for a row in an SQL database: claim the row, then read it, then write it."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from kvraft_client._sync.client import Client
+from kvraft_client.errors import InvalidRequest, KvraftError, StaleFence, Unavailable
+from kvraft_client.fences import Fence, OneFence, fences_of, tell_stale
+from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Statement
+
+
+class FencedRow:
+    """A row that only the last lock holder to claim it can write.
+
+    `claim` stores the holder's token in the row, and `update` writes only while the row still has
+    that token. No earlier holder can therefore write between this holder's read and its write.
+    The class never commits or rolls back, and errors of the database driver pass through it.
+    """
+
+    def __init__(
+        self,
+        kv: Client,
+        db: Database,
+        table: str,
+        *,
+        key: Mapping[str, object],
+        fence: OneFence,
+        paramstyle: str = "format",
+        column: str = "fence",
+    ) -> None:
+        """Describe the row; no statement is executed yet.
+
+        Args:
+            kv: A client of the cluster that granted the lock. It is used only to explain a refusal.
+            db: A DB-API cursor, or a connection whose `execute` method returns a cursor.
+            table: The table's name as written in SQL, optionally quoted or with a schema.
+            key: The columns and values that identify the row, such as `{"id": 7}`. Pass `{}` for
+                a table that has a single row.
+            fence: A held lock with one name, or a (name, token) pair.
+            paramstyle: The `paramstyle` of the driver's module. The default writes `%s`, as psycopg
+                and Django expect; `sqlite3` needs "qmark".
+            column: The BIGINT column that stores the token. NULL means that the row is unclaimed.
+
+        Raises:
+            InvalidRequest: A name is not an SQL identifier, or `paramstyle` is unknown.
+            TypeError: `db` has no `execute` method, or `key` is not a mapping.
+
+        """
+        if not hasattr(db, "execute"):
+            raise TypeError(f"{type(db).__name__} has no execute method: pass connection.cursor()")
+        self._kv, self._db, self._fence = kv, db, fence
+        self._sql = RowStatements(table, key, column, paramstyle)
+
+    def claim(self, *columns: str) -> Any:
+        """Store the token in the row, which shuts out all earlier holders, and then read the row.
+
+        Args:
+            columns: The columns to read. Your own queries are equally safe after this call.
+
+        Returns:
+            The columns in the driver's row type, usually a tuple; None if no column was given.
+
+        Raises:
+            LockLost: The lock is no longer held. It is a StaleFence if a later holder has claimed
+                the row.
+            RowNotFound: No row has this key.
+            InvalidRequest: The key matches several rows, or the row's token is from another lock
+                or cluster.
+
+        """
+        fence = self._current_fence()
+        read = self._sql.read(columns, fence.token) if columns else None
+        self._change(self._sql.claim(fence.token), fence)
+        if read is None:
+            return None
+        rows = self._fetch(read)
+        if not rows:
+            raise self._refusal(fence)
+        return rows[0]
+
+    def update(self, /, **values: object) -> None:
+        """Write columns of the claimed row, or raise an error and write nothing.
+
+        Args:
+            values: The new value of each column.
+
+        Raises:
+            LockLost: The lock is no longer held. It is a StaleFence if a later holder has claimed
+                the row.
+            RowNotFound: The row was deleted.
+            InvalidRequest: The row was not claimed, the claim was rolled back, or `values` is empty
+                or includes the token's column.
+
+        """
+        fence = self._current_fence()
+        self._change(self._sql.update(values, fence.token), fence)
+
+    def _current_fence(self) -> Fence:
+        fences = fences_of(self._fence)
+        if len(fences) != 1:
+            raise InvalidRequest(
+                f"a row takes one fence, not {len(fences)}: pass a lock with one name, or one of "
+                "lock.fences"
+            )
+        return fences[0]
+
+    def _execute(self, statement: Statement) -> Any:
+        """Return the cursor with the result. PEP 249 leaves the result of `execute` undefined."""
+        result = self._db.execute(*statement)
+        return result if hasattr(result, "rowcount") else self._db
+
+    def _fetch(self, statement: Statement) -> list[Any]:
+        cursor = self._execute(statement)
+        return list(cursor.fetchall())
+
+    def _change(self, statement: Statement, fence: Fence) -> None:
+        """Execute an UPDATE that must match exactly one row."""
+        count = getattr(self._execute(statement), "rowcount", None)
+        if count is None or count < 0:
+            raise TypeError(
+                f"cannot tell whether {self._sql.label} was written, because "
+                f"{type(self._db).__name__} reported no rowcount: pass a DB-API cursor, use the "
+                "form of this class that matches the driver, and do not use pipeline mode"
+            )
+        if count > 1:
+            raise self._sql.ambiguous(count)
+        if count == 0:
+            raise self._refusal(fence)
+
+    def _refusal(self, fence: Fence) -> KvraftError:
+        """Return the error that explains why a statement matched no row."""
+        label, rows = self._sql.label, self._fetch(self._sql.read_token())
+        if not rows:
+            return RowNotFound(f"{label} does not exist: insert it with a NULL fence first")
+        if len(rows) > 1:
+            return self._sql.ambiguous(len(rows))
+        (stored,) = rows[0].values() if isinstance(rows[0], Mapping) else rows[0]
+        if isinstance(stored, str | bytes):
+            return InvalidRequest(f"{label} stores its token as text: use a BIGINT column")
+        if stored is None or stored < fence.token:
+            return InvalidRequest(
+                f"{label} is not claimed with token {fence.token}: call claim() before reading "
+                "the row, and again after a rollback"
+            )
+        if stored == fence.token:
+            return InvalidRequest(
+                f"the database reported no write to {label}, although the row has this holder's "
+                "token: check its triggers and policies, and that rowcount counts matched rows"
+            )
+        return self._superseded(fence, stored)
+
+    def _superseded(self, fence: Fence, stored: int) -> KvraftError:
+        """Return the error for a row whose token is larger than this holder's."""
+        label = self._sql.label
+        if self._is_held(fence):
+            return InvalidRequest(
+                f"{label} has token {stored}, but the lock's current holder has {fence.token}, so "
+                "the row was claimed under another lock or cluster: use one exclusive lock for the "
+                "row; after replacing the cluster, stop all writers and set the fence to NULL"
+            )
+        tell_stale(self._fence)
+        return StaleFence(
+            f"{label} refused token {fence.token}, because a later holder claimed it with token "
+            f"{stored}: acquire the lock again, then claim and read the row again"
+        )
+
+    def _is_held(self, fence: Fence) -> bool:
+        """Return whether the store confirms the fence. An outage must not hide the refusal."""
+        try:
+            return self._kv.check_fence(*fence)
+        except Unavailable:
+            return False

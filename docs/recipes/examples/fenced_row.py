@@ -1,0 +1,35 @@
+"""A balance in SQLite is changed under a lock, and the row refuses a former holder's write."""
+
+import os
+import sqlite3
+from contextlib import closing
+
+from kvraft_client import Client, LockLost
+from kvraft_client.recipes import FencedRow
+
+ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
+
+with Client(ENDPOINTS) as kv, closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+    db.execute("CREATE TABLE accounts (id INTEGER PRIMARY KEY, balance INTEGER, fence BIGINT)")
+    db.execute("INSERT INTO accounts (id, balance) VALUES (7, 100)")
+
+    with kv.lock("example/accounts/7") as lock:
+        row = FencedRow(kv, db, "accounts", key={"id": 7}, fence=lock, paramstyle="qmark")
+        (balance,) = row.claim("balance")
+        row.update(balance=balance + 10)
+    print("balance:", *db.execute("SELECT balance FROM accounts").fetchone())
+
+    # A bare fence does not know when its lock ends, just like a holder that is paused.
+    with kv.lock("example/accounts/7") as lock:
+        late = FencedRow(kv, db, "accounts", key={"id": 7}, fence=lock.fence, paramstyle="qmark")
+        (outdated,) = late.claim("balance")
+
+    with kv.lock("example/accounts/7") as lock:
+        row = FencedRow(kv, db, "accounts", key={"id": 7}, fence=lock, paramstyle="qmark")
+        (balance,) = row.claim("balance")
+        try:
+            late.update(balance=outdated + 5)
+        except LockLost:
+            print("the late write was refused")
+        row.update(balance=balance + 20)
+    print("balance:", *db.execute("SELECT balance FROM accounts").fetchone())
