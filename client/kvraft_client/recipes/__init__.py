@@ -34,6 +34,7 @@ from kvraft_client.recipes._sync.token_pool import TokenPool
 from kvraft_client.recipes._sync.work_queue import WorkQueue
 from kvraft_client.recipes.dead_item import DeadItem
 from kvraft_client.recipes.effects import Abort, Effect
+from kvraft_client.recipes.queue_item import QueueItem
 from kvraft_client.recipes.rows import RowNotFound
 
 __all__ = [
@@ -62,6 +63,7 @@ __all__ = [
     "Outbox",
     "Partitions",
     "Queue",
+    "QueueItem",
     "Quota",
     "RateLimiter",
     "Reservations",

@@ -1,9 +1,10 @@
-"""Mails are sent from a queue: one address is wrong, and the others do not wait for it."""
+"""Mails are sent from a queue. One address is wrong, so its item is retried and then set aside."""
 
 import os
+import threading
 
 from kvraft_client import Client, Operation, actions, operations
-from kvraft_client.recipes import Queue
+from kvraft_client.recipes import Queue, QueueItem
 
 ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399")
 
@@ -15,17 +16,34 @@ def send(address: bytes) -> list[Operation]:
     return [operations.update("example/sent", actions.add(1))]
 
 
+def send_and_record(item: QueueItem) -> list[Operation]:
+    """Record progress with a write that the store refuses if this worker has lost the item."""
+    print("attempt", item.attempt, "for", item.body.decode())
+    kv.put(f"example/progress/{item.item_id}", "sending", fence=item.fence)
+    return send(item.body)
+
+
 with Client(ENDPOINTS) as kv:
     kv.delete_prefix("example/mails/")
+    kv.delete_prefix("example/progress/")
     kv.delete("example/sent")
     queue = Queue(kv, "example/mails", tries=2, pause=1.0)
-    for address in ("ann@example.com", "bob", "cyd@example.com"):
-        queue.add(address.encode())
+    queue.add(b"ann@example.com")
     print("sent:", queue.work(send))
-    while not (dead := queue.dead()):
-        queue.wait(1.0)
-        queue.work(send)
-    for item in dead:
+
+    stop = threading.Event()
+    options = {"stop": stop, "with_item": True}
+    worker = threading.Thread(target=queue.run, args=(send_and_record,), kwargs=options)
+    worker.start()
+    try:
+        with kv.watch(prefix="example/mails/dead/") as set_aside:
+            kv.txn(then=[operations.put("example/users/bob", "new"), queue.item(b"bob")])
+            set_aside.next()
+    finally:
+        stop.set()
+        worker.join()
+
+    for item in queue.dead():
         print("set aside:", item.body.decode(), item.error)
     sent = kv.get("example/sent")
     print("counted:", sent.value.decode() if sent else 0)

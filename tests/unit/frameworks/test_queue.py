@@ -47,10 +47,7 @@ def test_one_worker_takes_the_oldest_first(queue):
     assert taken == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_an_item_that_fails_comes_back_after_a_pause_and_is_set_aside_at_last(
-    node, kv, queue, monkeypatch
-):
-    monkeypatch.setattr("kvraft_client.recipes._sync.queue.LOOK_S", 0.0)
+def test_an_item_that_fails_comes_back_after_a_pause_and_is_set_aside_at_last(node, kv, queue):
     tried = []
 
     def handle(body):
@@ -80,8 +77,7 @@ def test_an_item_that_fails_comes_back_after_a_pause_and_is_set_aside_at_last(
     assert list(kv.list("mails/")) == []
 
 
-def test_the_item_of_a_dead_worker_comes_back_and_it_has_no_effect(node, kv, queue, monkeypatch):
-    monkeypatch.setattr("kvraft_client.recipes._sync.queue.LOOK_S", 0.0)
+def test_the_item_of_a_dead_worker_comes_back_and_it_has_no_effect(node, kv, queue):
     taken, ends = threading.Event(), threading.Event()
 
     def slow(body):
@@ -101,8 +97,8 @@ def test_the_item_of_a_dead_worker_comes_back_and_it_has_no_effect(node, kv, que
     assert kv.get("by") == "the second"
 
 
-@pytest.mark.parametrize("returned", [True, "sent", [operations.update("stock", "value -= 1")]])
-def test_an_item_whose_changes_are_refused_is_set_aside_and_not_handled_for_ever(kv, returned):
+def test_an_item_whose_changes_are_refused_is_set_aside_and_not_handled_for_ever(kv):
+    returned = [operations.update("stock", "value -= 1")]
     kv.set_invariant(prefix="stock", minimum=0)
     kv.put("stock", "0")
     queue, sent = Queue(kv, "mails", tries=1), []
@@ -113,8 +109,7 @@ def test_an_item_whose_changes_are_refused_is_set_aside_and_not_handled_for_ever
     assert [each.body for each in queue.dead()] == [b"bad"]
 
 
-def test_an_item_that_kills_its_workers_is_set_aside(kv, monkeypatch):
-    monkeypatch.setattr("kvraft_client.recipes._sync.queue.LOOK_S", 0.0)
+def test_an_item_that_kills_its_workers_is_set_aside(kv):
 
     class Killed(BaseException):
         """Ends the worker, as the system does."""

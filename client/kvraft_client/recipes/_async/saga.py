@@ -8,11 +8,12 @@ from kvraft_client import actions, operations
 from kvraft_client._async.client import AsyncClient
 from kvraft_client.conditions import exists
 from kvraft_client.conditions import json as json_place
-from kvraft_client.recipes.effects import Abort, Effect
+from kvraft_client.recipes.effects import Abort, Effect, operations_in
 
-Do = Callable[[str], Awaitable[Effect | None]]
+Do = Callable[[str], Awaitable[object]]
 """A step or its compensation. Outside the store it runs at least once: use its argument, a unique
-key, so that the other system can recognise repeats.
+key, so that the other system can recognise repeats. It may return an Effect or operations; any
+other return value is ignored.
 """
 
 
@@ -58,7 +59,7 @@ class AsyncSaga:
             await self._advance(number, "/over", True, None)
             return
         try:
-            effect = await self._steps[number].do(f"{self._key}/{number}/do")
+            effect = await _call(self._steps[number].do, f"{self._key}/{number}/do")
         except Abort:
             await self._advance(number, "/undoing", True, None)
         else:
@@ -68,7 +69,7 @@ class AsyncSaga:
         if number == 0:
             await self._advance(number, "/over", True, None, undoing=True)
             return
-        effect = await self._steps[number - 1].undo(f"{self._key}/{number - 1}/undo")
+        effect = await _call(self._steps[number - 1].undo, f"{self._key}/{number - 1}/undo")
         await self._advance(number, "/next", number - 1, effect, undoing=True)
 
     async def _advance(
@@ -87,3 +88,9 @@ class AsyncSaga:
             orelse=[progress if undoing else refused],
         )
         await self._kv.txn(when=here, then=[step])
+
+
+async def _call(do: Do, key: str) -> Effect:
+    """Run a step or a compensation, and return its changes in the store."""
+    result = await do(key)
+    return result if isinstance(result, Effect) else Effect(operations_in(do, result))

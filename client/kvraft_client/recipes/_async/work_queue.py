@@ -1,6 +1,6 @@
 """A work queue by key: items of one key one at a time and in order, different keys in parallel."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
 from kvraft_client import operations
@@ -9,11 +9,11 @@ from kvraft_client._async.locks import AsyncLock
 from kvraft_client.conditions import exists
 from kvraft_client.errors import InvalidRequest, LockLost
 from kvraft_client.operations import Operation
+from kvraft_client.recipes.effects import operations_in
 from kvraft_client.values import Entry
 
-Effects = Sequence[Operation]
-Handle = Callable[[str, bytes], Awaitable[Effects | None]]
-"""Processes an item, given its key and body; returns its operations in the store, if any."""
+Handle = Callable[[str, bytes], Awaitable[object]]
+"""Processes an item, given its key and body; it may return operations to apply in the store."""
 
 
 class AsyncWorkQueue:
@@ -47,7 +47,9 @@ class AsyncWorkQueue:
     async def work(self, handle: Handle) -> int:
         """Process the items of every key that no other worker holds; return how many were done.
 
-        An error of `handle` ends the call; that item and later ones stay.
+        Operations that `handle` returns are applied in the transaction that removes the item; any
+        other return value is ignored. An error of `handle` ends the call, and that item and later
+        ones stay in the queue.
         """
         keys = dict.fromkeys(self._key_of(entry) for entry in await self.waiting())
         done = 0
@@ -65,8 +67,8 @@ class AsyncWorkQueue:
     async def _do(self, key: str, handle: Handle, lock: AsyncLock) -> int:
         done = 0
         for entry in await self.waiting(key):
-            effects = await handle(key, entry.value)
-            removal = [operations.delete(entry.key), *(effects or ())]
+            effects = operations_in(handle, await handle(key, entry.value))
+            removal = [operations.delete(entry.key), *effects]
             try:
                 result = await self._kv.txn(when=exists(entry.key), then=removal, fence=lock)
             except LockLost:

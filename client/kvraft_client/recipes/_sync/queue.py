@@ -1,43 +1,46 @@
 # Generated from _async/queue.py by scripts/generate_sync_client.py: do not edit.
-"""A queue whose items are retried after a pause, and then set aside, so that none blocks others."""
+"""A queue that retries failed items after a pause, and finally moves them to a dead-letter list."""
 
-import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
 from random import randrange
-from time import time_ns
-from uuid import uuid4
+from typing import Any, Literal, overload
 
 from kvraft_client import operations
 from kvraft_client._sync.client import Client
-from kvraft_client._sync.leases import Lease
-from kvraft_client.arguments import check_has_run
-from kvraft_client.conditions import count, exists, lease_id
-from kvraft_client.config import check_timeout
-from kvraft_client.environment import boot_time
-from kvraft_client.errors import ClientClosed, Exhausted, InvalidRequest, NotApplied, Unavailable
+from kvraft_client.arguments import as_switch
+from kvraft_client.conditions import count, exists
+from kvraft_client.config import DEFAULT_TIMEOUT_S, check_timeout
+from kvraft_client.errors import InvalidRequest
 from kvraft_client.operations import Operation
 from kvraft_client.recipes.dead_item import DeadItem
-from kvraft_client.requests import as_bytes
+from kvraft_client.recipes.queue_item import QueueItem
+from kvraft_client.recipes.queue_layout import PAUSE_MIN_S, Layout, new_id, parse_key
 
-_LOG = logging.getLogger("kvraft_client")
-Effects = Sequence[Operation]
-Handle = Callable[[bytes], Effects | None]
-"""Processes an item, given its body; returns its operations in the store, if any."""
+from .clock import now
+from .outages import TRANSIENT, Outages, Stop
+from .queue_attempt import Attempt
+
+Handle = Callable[[bytes], object]
+"""Processes an item, given its body. It may return operations to apply in the store."""
+HandleItem = Callable[[QueueItem], object]
+"""Processes an item, given its ID, body, attempt and fence."""
 PAGE = 32
 """Items that a worker reads at a time."""
-LOOK_S = 1.0
-"""How often a worker looks for items that come back."""
-PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
-_OF_THE_CLUSTER = (Unavailable, Exhausted, ClientClosed)
-"""Errors that say nothing about an item."""
+SWEEP_INTERVAL_S = 1.0
+"""How often a busy or waiting worker checks for items whose pause or lease has ended."""
+STOP_INTERVAL_S = 0.1
+"""How often an idle worker checks its stop event, which needs no call to the store."""
 
 
 class Queue:
-    """Items `PREFIX/ready/ID/TRIES`, oldest first.
+    """A queue with at-least-once delivery, oldest item first. Several workers may share one object.
 
-    A taken or paused one is `PREFIX/away/ID/TRIES` while `PREFIX/held/ID` exists, which ends with
-    its worker or its pause. One that was tried too often is `PREFIX/dead/ID/TRIES`.
+    A waiting item is the key `PREFIX/ready/ID/TRIES`. A taken or paused item is
+    `PREFIX/away/ID/TRIES` while `PREFIX/held/ID` exists, which expires with the worker's lease or
+    with the pause. An item that has used all its attempts is `PREFIX/dead/ID/TRIES`.
     """
 
     def __init__(
@@ -49,10 +52,18 @@ class Queue:
         pause: float = 10.0,
         ttl: float = 10.0,
     ) -> None:
-        """Use the items under `prefix`.
+        """Use the items under a prefix; nothing is written yet.
 
-        An item is tried up to `tries` times, after `pause` seconds and then twice as many each
-        time. `ttl`: seconds until the items of a dead worker come back.
+        Args:
+            kv: The client.
+            prefix: The prefix of the queue's keys.
+            tries: The number of attempts before an item is set aside.
+            pause: Seconds between the first and second attempt. Each later pause is twice as long.
+            ttl: Seconds until the item of a dead worker is delivered again.
+
+        Raises:
+            InvalidRequest: `tries` or `pause` is less than 1.
+
         """
         if tries < 1:
             raise InvalidRequest(f"tries must be at least 1, not {tries}")
@@ -60,189 +71,235 @@ class Queue:
         if pause_s < PAUSE_MIN_S:
             raise InvalidRequest(f"pause must be at least {PAUSE_MIN_S:.0f} second, not {pause!r}")
         self._kv, self._prefix, self._ttl = kv, prefix, ttl
-        self._tries, self._pause_s = tries, pause_s
-        self._seen: deque[bytes] = deque()
-        """Keys that were ready when last read; the store checks each one."""
-        self._looked_at = 0.0
+        self._layout = Layout(prefix, tries, pause_s)
+        self._candidates: deque[bytes] = deque()
+        """Keys that were ready when last listed; the store checks each one."""
+        self._swept_at = -inf
 
     def item(self, body: bytes, item_id: str | None = None) -> Operation:
-        """Create the operation that adds an item, for use in your own transaction."""
-        return operations.put(
-            self._key("ready", _new_id() if item_id is None else item_id, 0), body
-        )
+        """Return the operation that adds an item, for use in your own transaction.
+
+        Args:
+            body: The item's content.
+            item_id: The item's ID; by default a new one. Unlike `add`, the operation does not check
+                whether the ID is in use.
+
+        Raises:
+            InvalidRequest: The ID is empty or contains "/".
+
+        """
+        key = self._layout.key("ready", new_id() if item_id is None else item_id, 0)
+        return operations.put(key, body)
 
     def add(self, body: bytes, item_id: str | None = None) -> bool:
-        """Add an item; False: one with this ID is in the queue already, or set aside."""
-        one = _new_id() if item_id is None else item_id
+        """Add an item; the arguments are those of `item`.
+
+        Returns:
+            False if an item with this ID is already in the queue or set aside.
+
+        """
+        one = new_id() if item_id is None else item_id
         there = [count(f"{self._prefix}/{each}/{one}/") == 0 for each in ("ready", "away", "dead")]
         add = self.item(body, one)
         return (self._kv.txn(when=there[0] & there[1] & there[2], then=[add])).succeeded
 
-    def work(self, handle: Handle, *, at_most: int | None = None) -> int:
-        """Process items until none is ready; return how many were done.
+    @overload
+    def run(
+        self, handle: Handle, *, stop: Stop | None = None, with_item: Literal[False] = False
+    ) -> None: ...
+    @overload
+    def run(
+        self, handle: HandleItem, *, stop: Stop | None = None, with_item: Literal[True]
+    ) -> None: ...
+    def run(
+        self, handle: Callable[[Any], object], *, stop: Stop | None = None, with_item: bool = False
+    ) -> None:
+        """Process items as they arrive until `stop` is set, and wait out outages of the store.
 
-        An error of `handle` is logged, and the item comes back after its pause. So it does if the
-        store refuses what `handle` returned.
+        Args:
+            handle: The handler, as for `work`.
+            stop: An event. Once it is set, the worker finishes its current item and returns.
+                Without one, the loop runs until it is interrupted or cancelled.
+            with_item: Pass the handler a QueueItem instead of the body.
+
+        Raises:
+            KvraftError: An error that waiting cannot cure, such as ClientClosed or AccessDenied.
+
         """
-        self._bring_back()
-        if not self._next():
+        _check_handler(handle, with_item=with_item)
+        outages = Outages(self._prefix, retries=True, stop=stop)
+        while not outages.is_stopped:
+            try:
+                self._drain(handle, outages, inf, with_item=with_item)
+                outages.recovered()
+                if not outages.is_stopped:
+                    self._wait(inf, outages, patience=DEFAULT_TIMEOUT_S)
+            except TRANSIENT as error:
+                outages.pause(error)
+
+    @overload
+    def work(
+        self, handle: Handle, *, at_most: int | None = None, with_item: Literal[False] = False
+    ) -> int: ...
+    @overload
+    def work(
+        self, handle: HandleItem, *, at_most: int | None = None, with_item: Literal[True]
+    ) -> int: ...
+    def work(
+        self,
+        handle: Callable[[Any], object],
+        *,
+        at_most: int | None = None,
+        with_item: bool = False,
+    ) -> int:
+        """Process items until none is ready.
+
+        Args:
+            handle: Called with each item's body. Operations that it returns are applied in the
+                transaction that removes the item; any other return value is ignored. If it raises
+                an exception, or the store refuses its operations, the attempt has failed: the error
+                is logged, and the item is delivered again after its pause.
+            at_most: Return after this many completed items.
+            with_item: Pass the handler a QueueItem instead of the body. Its fence costs two more
+                writes for each item.
+
+        Returns:
+            The number of items that this call completed.
+
+        Raises:
+            KvraftError: A call to the store failed. `run` waits out outages instead.
+
+        """
+        _check_handler(handle, with_item=with_item)
+        # A pause may have ended since the last sweep, however recent that was.
+        if not (self._has_candidates() or self._sweep()):
             return 0
-        done = 0
-        with self._kv.lease(ttl=self._ttl) as lease:
-            while (at_most is None or done < at_most) and not lease.lost.is_set():
-                key = self._next()
-                if key is None:
-                    break
-                body = self._take(key, lease)
-                if body is not None:
-                    done += self._try(handle, key, body, lease)
-                self._bring_back()
-        return done
+        outages = Outages(self._prefix, retries=False)
+        limit = inf if at_most is None else at_most
+        return self._drain(handle, outages, limit, with_item=with_item)
 
     def wait(self, timeout: float) -> bool:  # noqa: ASYNC109 - it ends in an answer
-        """Wait until an item is ready; False: none was, within `timeout` seconds."""
-        until = boot_time() + timeout
-        with self._kv.watch(
-            prefix=f"{self._prefix}/ready/", current=True, deletes=False
-        ) as new:
-            while (left_s := until - boot_time()) > 0:
-                if new.next(timeout=min(left_s, LOOK_S)) is not None:
-                    return True
-                self._bring_back()
-        return False
+        """Wait until an item is ready; return False if none was within `timeout` seconds."""
+        return self._wait(timeout, Outages(self._prefix, retries=False), patience=None)
 
     def dead(self) -> list[DeadItem]:
-        """Return the items that were tried too often."""
+        """Return the items that have used all their attempts."""
         found = []
         for entry in self._kv.list(f"{self._prefix}/dead/"):
-            item_id = _parts(entry.key)[0]
-            why = self._kv.get(f"{self._prefix}/errors/{item_id}")
+            item_id = parse_key(entry.key)[0]
+            why = self._kv.get(self._layout.error(item_id))
             found.append(DeadItem(item_id, entry.value, "" if why is None else why.value.decode()))
         return found
 
     def revive(self, item_id: str) -> bool:
-        """Let a dead item be tried again; False: there is none with this ID."""
+        """Make a dead item ready again; return False if no dead item has this ID."""
         for entry in self._kv.list(f"{self._prefix}/dead/{item_id}/"):
             moved = self._kv.txn(
                 when=exists(entry.key),
                 then=[
                     operations.delete(entry.key),
-                    operations.delete(f"{self._prefix}/errors/{item_id}"),
-                    operations.put(self._key("ready", item_id, 0), entry.value),
+                    operations.delete(self._layout.error(item_id)),
+                    self.item(entry.value, item_id),
                 ],
             )
             return moved.succeeded
         return False
 
-    def _next(self) -> bytes | None:
-        """Return a key that was ready a moment ago, without listing the whole queue."""
-        if not self._seen:
-            ready = self._kv.list(f"{self._prefix}/ready/", keys_only=True, page_size=PAGE)
-            for entry in ready:
-                self._seen.append(entry.key)
-                if len(self._seen) == PAGE:
+    def _drain(
+        self,
+        handle: Callable[[Any], object],
+        outages: Outages,
+        limit: float,
+        *,
+        with_item: bool,
+    ) -> int:
+        """Process ready items under one lease; return how many were completed."""
+        if not self._has_candidates():
+            return 0
+        done = 0
+        with self._kv.lease(ttl=self._ttl) as lease:
+            while not (lease.lost.is_set() or done >= limit or outages.is_stopped):
+                if not self._has_candidates():
                     break
-        return self._seen[0] if self._seen else None
+                key = self._pop_candidate()
+                entry = None if key is None else self._kv.get(key)
+                if entry is None:
+                    self._skip_ahead()
+                    continue
+                attempt = Attempt(self._kv, self._layout, outages, entry)
+                if not attempt.take(lease):
+                    self._skip_ahead()
+                elif with_item:
+                    done += attempt.process_item(handle, lease)
+                else:
+                    done += attempt.process_body(handle)
+        return done
 
-    def _take(self, key: bytes, lease: Lease) -> bytes | None:
-        """Take an item and return its body; None: another worker was faster."""
-        item_id, tries = _parts(key)
-        self._seen.popleft()
-        entry = self._kv.get(key)
-        if entry is not None:
-            taken = self._kv.txn(
-                when=exists(key),
-                then=[
-                    operations.delete(key),
-                    operations.put(self._key("away", item_id, tries + 1), entry.value),
-                    operations.put(self._held(item_id), b"", lease=lease),
-                ],
-            )
-            if taken.succeeded:
-                return entry.value
-        for _ in range(randrange(1 + len(self._seen) // 2)):  # out of the other worker's way
-            self._seen.popleft()
-        return None
-
-    def _try(self, handle: Handle, key: bytes, body: bytes, lease: Lease) -> bool:
-        """Let an item be processed; return whether it was done, and by this worker alone."""
-        item_id, before = _parts(key)
-        tries = before + 1
-        mine = lease_id(self._held(item_id)) == lease.id  # else it came back
-        try:
-            effects = handle(body)
-            check_has_run(handle, effects)
-        except Exception as error:  # noqa: BLE001 - whatever it is, others are not to wait for it
-            failed = error
-        else:
-            try:
-                done = [*self._ends(item_id, tries), *(effects or ())]
-                return (self._kv.txn(when=mine, then=done)).succeeded
-            except _OF_THE_CLUSTER:
-                raise
-            except (NotApplied, TypeError) as error:  # they are refused, and would be each time
-                failed = error
-        _LOG.warning("item %s of %s has failed: %r", item_id, self._prefix, failed)
-        if tries < self._tries:
-            pause_s = min(self._pause_s * 2 ** min(before, 17), PAUSE_MAX_S)
-            then = [operations.put(self._held(item_id), b"", ttl=pause_s)]
-        else:
-            then = self._set_aside(item_id, tries, body, repr(failed))
-        self._kv.txn(when=mine, then=then)
+    def _wait(self, limit_s: float, outages: Outages, *, patience: float | None) -> bool:
+        until, ready = now(self._kv) + limit_s, f"{self._prefix}/ready/"
+        watch = self._kv.watch(prefix=ready, current=True, deletes=False, patience=patience)
+        with watch:
+            while (left_s := until - now(self._kv)) > 0 and not outages.is_stopped:
+                if watch.next(timeout=min(left_s, STOP_INTERVAL_S)) is not None:
+                    return True
+                if self._sweep_if_due():
+                    return True
         return False
 
-    def _ends(self, item_id: str, tries: int) -> list[Operation]:
-        """Return what makes an item neither taken nor paused."""
-        away = self._key("away", item_id, tries)
-        return [operations.delete(away), operations.delete(self._held(item_id))]
+    def _has_candidates(self) -> bool:
+        """Return whether an item was ready a moment ago, without listing the whole queue."""
+        self._sweep_if_due()
+        return bool(self._candidates) or self._list_candidates()
 
-    def _set_aside(self, item_id: str, tries: int, body: bytes, why: str) -> list[Operation]:
-        return [
-            *self._ends(item_id, tries),
-            operations.put(self._key("dead", item_id, tries), body),
-            operations.put(f"{self._prefix}/errors/{item_id}", why[:1_000]),
-        ]
+    def _list_candidates(self) -> bool:
+        keys: deque[bytes] = deque()
+        for entry in self._kv.list(f"{self._prefix}/ready/", keys_only=True, page_size=PAGE):
+            keys.append(entry.key)
+            if len(keys) == PAGE:
+                break
+        found, self._candidates = bool(keys), keys
+        return found
 
-    def _bring_back(self) -> None:
-        """Let items be taken again whose pause or worker has ended."""
-        if boot_time() < self._looked_at + LOOK_S:
-            return
-        self._looked_at = boot_time()
+    def _pop_candidate(self) -> bytes | None:
+        with suppress(IndexError):  # another worker on this object took the last one
+            return self._candidates.popleft()
+        return None
+
+    def _skip_ahead(self) -> None:
+        """Drop some candidates, to stop competing with a faster worker for the same items."""
+        for _ in range(randrange(1 + len(self._candidates) // 2)):
+            self._pop_candidate()
+
+    def _sweep_if_due(self) -> bool:
+        is_recent = 0 <= now(self._kv) - self._swept_at < SWEEP_INTERVAL_S
+        return not is_recent and self._sweep()
+
+    def _sweep(self) -> bool:
+        """Requeue the items whose pause or lease has ended; return whether any became ready."""
+        self._swept_at, layout = now(self._kv), self._layout
         away = [each.key for each in self._kv.list(f"{self._prefix}/away/", keys_only=True)]
         if not away:
-            return
-        held = {
-            each.key.rpartition(b"/")[2].decode()
-            for each in self._kv.list(f"{self._prefix}/held/", keys_only=True)
-        }
+            return False
+        held = {each.key for each in self._kv.list(f"{self._prefix}/held/", keys_only=True)}
+        requeued = False
         for key in away:
-            item_id, tries = _parts(key)
-            entry = None if item_id in held else self._kv.get(key)
+            item_id, attempts = parse_key(key)
+            entry = None if layout.held(item_id).encode() in held else self._kv.get(key)
             if entry is None:
                 continue
-            if tries < self._tries:
-                ready = operations.put(self._key("ready", item_id, tries), entry.value)
-                then = [operations.delete(key), ready]
+            is_unheld = exists(key) & ~exists(layout.held(item_id))
+            if attempts < layout.tries:
+                ready = operations.put(layout.key("ready", item_id, attempts), entry.value)
+                moved = self._kv.txn(when=is_unheld, then=[operations.delete(key), ready])
+                requeued |= moved.succeeded
             else:
-                then = self._set_aside(item_id, tries, entry.value, "its worker has died")
-            is_left = exists(key) & ~exists(self._held(item_id))
-            self._kv.txn(when=is_left, then=then)
-
-    def _held(self, item_id: str) -> str:
-        return f"{self._prefix}/held/{item_id}"
-
-    def _key(self, place: str, item_id: str, tries: int) -> str:
-        if not as_bytes("item_id", item_id) or "/" in item_id:
-            raise InvalidRequest(f"an item's ID must be non-empty and without '/', not {item_id!r}")
-        return f"{self._prefix}/{place}/{item_id}/{tries}"
+                dead = layout.set_aside(item_id, attempts, entry.value, "its worker has died")
+                self._kv.txn(when=is_unheld, then=dead)
+        return requeued
 
 
-def _new_id() -> str:
-    """Return an ID that sorts behind those of earlier items, as well as clocks agree."""
-    return f"{time_ns() // 1_000_000:012x}-{uuid4().hex[:12]}"
-
-
-def _parts(key: bytes) -> tuple[str, int]:
-    """Return an item's ID, and how often it was tried."""
-    _, item_id, tries = key.decode().rsplit("/", 2)
-    return item_id, int(tries)
+def _check_handler(handle: object, *, with_item: bool) -> None:
+    """Refuse arguments with which every item would fail."""
+    if not callable(handle):
+        raise TypeError(f"the handler must be a function, not {type(handle).__name__}")
+    as_switch("with_item", with_item)

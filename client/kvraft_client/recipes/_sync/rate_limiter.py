@@ -8,8 +8,9 @@ from kvraft_client._sync.client import Client
 from kvraft_client._backends import threads as backend
 from kvraft_client.conditions import count
 from kvraft_client.config import check_timeout
-from kvraft_client.environment import boot_time
 from kvraft_client.errors import InvalidRequest
+
+from .clock import now
 
 BATCH_MAX = 200
 """Permits per command, which can have at most 256 operations."""
@@ -55,18 +56,18 @@ class RateLimiter:
     def take(self) -> bool:
         """Take one permit; False: none is available now."""
         with self._lock:
-            if self._left and boot_time() < self._until:
+            if self._left and now(self._kv) < self._until:
                 self._left -= 1
                 return True
-        asked = boot_time()
+        asked = now(self._kv)
         got = self._lease()
         if got == 0 or self._batch == 1:
             return got > 0
         with self._lock:
             until = asked + self._spend_within
-            if boot_time() >= until:
+            if now(self._kv) >= until:
                 return False  # the answer took so long that others may have got permits since
-            if not self._left or boot_time() >= self._until:
+            if not self._left or now(self._kv) >= self._until:
                 self._left, self._until = 0, until
             self._left += got - 1  # valid until the oldest permit of the batch expires
         return True

@@ -9,11 +9,12 @@ from kvraft_client import actions, operations
 from kvraft_client._sync.client import Client
 from kvraft_client.conditions import exists
 from kvraft_client.conditions import json as json_place
-from kvraft_client.recipes.effects import Abort, Effect
+from kvraft_client.recipes.effects import Abort, Effect, operations_in
 
-Do = Callable[[str], Effect | None]
+Do = Callable[[str], object]
 """A step or its compensation. Outside the store it runs at least once: use its argument, a unique
-key, so that the other system can recognise repeats.
+key, so that the other system can recognise repeats. It may return an Effect or operations; any
+other return value is ignored.
 """
 
 
@@ -59,7 +60,7 @@ class Saga:
             self._advance(number, "/over", True, None)
             return
         try:
-            effect = self._steps[number].do(f"{self._key}/{number}/do")
+            effect = _call(self._steps[number].do, f"{self._key}/{number}/do")
         except Abort:
             self._advance(number, "/undoing", True, None)
         else:
@@ -69,7 +70,7 @@ class Saga:
         if number == 0:
             self._advance(number, "/over", True, None, undoing=True)
             return
-        effect = self._steps[number - 1].undo(f"{self._key}/{number - 1}/undo")
+        effect = _call(self._steps[number - 1].undo, f"{self._key}/{number - 1}/undo")
         self._advance(number, "/next", number - 1, effect, undoing=True)
 
     def _advance(
@@ -88,3 +89,9 @@ class Saga:
             orelse=[progress if undoing else refused],
         )
         self._kv.txn(when=here, then=[step])
+
+
+def _call(do: Do, key: str) -> Effect:
+    """Run a step or a compensation, and return its changes in the store."""
+    result = do(key)
+    return result if isinstance(result, Effect) else Effect(operations_in(do, result))

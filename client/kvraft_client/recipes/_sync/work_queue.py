@@ -1,7 +1,7 @@
 # Generated from _async/work_queue.py by scripts/generate_sync_client.py: do not edit.
 """A work queue by key: items of one key one at a time and in order, different keys in parallel."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from uuid import uuid4
 
 from kvraft_client import operations
@@ -10,11 +10,11 @@ from kvraft_client._sync.locks import Lock
 from kvraft_client.conditions import exists
 from kvraft_client.errors import InvalidRequest, LockLost
 from kvraft_client.operations import Operation
+from kvraft_client.recipes.effects import operations_in
 from kvraft_client.values import Entry
 
-Effects = Sequence[Operation]
-Handle = Callable[[str, bytes], Effects | None]
-"""Processes an item, given its key and body; returns its operations in the store, if any."""
+Handle = Callable[[str, bytes], object]
+"""Processes an item, given its key and body; it may return operations to apply in the store."""
 
 
 class WorkQueue:
@@ -48,7 +48,9 @@ class WorkQueue:
     def work(self, handle: Handle) -> int:
         """Process the items of every key that no other worker holds; return how many were done.
 
-        An error of `handle` ends the call; that item and later ones stay.
+        Operations that `handle` returns are applied in the transaction that removes the item; any
+        other return value is ignored. An error of `handle` ends the call, and that item and later
+        ones stay in the queue.
         """
         keys = dict.fromkeys(self._key_of(entry) for entry in self.waiting())
         done = 0
@@ -66,8 +68,8 @@ class WorkQueue:
     def _do(self, key: str, handle: Handle, lock: Lock) -> int:
         done = 0
         for entry in self.waiting(key):
-            effects = handle(key, entry.value)
-            removal = [operations.delete(entry.key), *(effects or ())]
+            effects = operations_in(handle, handle(key, entry.value))
+            removal = [operations.delete(entry.key), *effects]
             try:
                 result = self._kv.txn(when=exists(entry.key), then=removal, fence=lock)
             except LockLost:

@@ -1,0 +1,8 @@
+"""The clock by which recipes measure time."""
+
+from kvraft_client._async.client import AsyncClient
+
+
+def now(kv: AsyncClient) -> float:
+    """Return the client's monotonic time in seconds, which `MemoryStore.advance` moves too."""
+    return kv._caller.now()  # noqa: SLF001 - the same package

@@ -1,0 +1,9 @@
+# Generated from _async/clock.py by scripts/generate_sync_client.py: do not edit.
+"""The clock by which recipes measure time."""
+
+from kvraft_client._sync.client import Client
+
+
+def now(kv: Client) -> float:
+    """Return the client's monotonic time in seconds, which `MemoryStore.advance` moves too."""
+    return kv._caller.now()  # noqa: SLF001 - the same package

@@ -1,0 +1,122 @@
+# Generated from _async/queue_attempt.py by scripts/generate_sync_client.py: do not edit.
+"""One attempt at a queue's item: take it, call the handler, and record the outcome."""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from inspect import isawaitable
+from typing import Any
+from uuid import uuid4
+
+from kvraft_client import operations
+from kvraft_client._sync.client import Client
+from kvraft_client._sync.leases import Lease
+from kvraft_client.conditions import mod_revision, value
+from kvraft_client.errors import ClientClosed, InvalidRequest, NotApplied, OutcomeUnknown
+from kvraft_client.operations import Operation
+from kvraft_client.recipes.effects import operations_in
+from kvraft_client.recipes.queue_item import QueueItem
+from kvraft_client.recipes.queue_layout import Layout, parse_key
+from kvraft_client.values import Entry
+
+from .outages import OUTAGE, TRANSIENT, Outages
+
+_LOG = logging.getLogger("kvraft_client")
+
+
+class Attempt:
+    """One worker's attempt at an item that was ready when it was read."""
+
+    def __init__(
+        self, kv: Client, layout: Layout, outages: Outages, ready: Entry
+    ) -> None:
+        """Prepare the attempt at the item in the entry `ready`; nothing is sent yet."""
+        self._kv, self._layout, self._outages, self._ready = kv, layout, outages, ready
+        self._item_id, earlier = parse_key(ready.key)
+        self._number = earlier + 1
+        self._held = layout.held(self._item_id)
+        self._attempt_id = uuid4().hex
+        """The value of the held key for as long as this attempt owns the item."""
+
+    def take(self, lease: Lease) -> bool:
+        """Take the item under the worker's lease; return False if another worker was faster."""
+        ready, away = self._ready, self._layout.key("away", self._item_id, self._number)
+        try:
+            taken = self._kv.txn(
+                when=mod_revision(ready.key) == ready.mod_revision,
+                then=[
+                    operations.delete(ready.key),
+                    operations.put(away, ready.value),
+                    operations.put(self._held, self._attempt_id, lease=lease),
+                ],
+            )
+        except OutcomeUnknown:
+            self._give_back()
+            raise
+        return taken.succeeded
+
+    def process_body(self, handle: Callable[[bytes], object]) -> bool:
+        """Call the handler with the body; return whether this attempt completed the item."""
+        return self._process(handle, self._ready.value)
+
+    def process_item(self, handle: Callable[[QueueItem], object], lease: Lease) -> bool:
+        """Call the handler with a QueueItem; return whether this attempt completed the item.
+
+        The fence belongs to a lock on the lease that also holds the item, so both expire together.
+        """
+        # It waits, because the previous attempt may not have released the lock yet.
+        lock = self._kv.lock(self._held, lease=lease, wait=lease.ttl)
+        try:
+            fence = (lock.acquire()).fence
+        except TRANSIENT:
+            self._give_back()
+            raise
+        except InvalidRequest as error:  # the ID is too long for the name of a lock
+            self._fail(error)
+            return False
+        else:
+            item = QueueItem(self._item_id, self._ready.value, self._number, fence)
+            return self._process(handle, item)
+        finally:
+            lock.release()
+
+    def _process(self, handle: Callable[[Any], object], argument: object) -> bool:
+        try:
+            result = handle(argument)
+            if isawaitable(result):  # an ordinary function has done its work by now
+                result = result
+            effects = operations_in(handle, result)
+        except Exception as error:  # noqa: BLE001 - a failing item must not block the others
+            self._fail(error)
+            return False
+        try:
+            return self._commit([*self._layout.remove(self._item_id, self._number), *effects])
+        except (*OUTAGE, ClientClosed):
+            raise
+        except NotApplied as error:  # the store refuses the handler's operations
+            self._fail(error)
+            return False
+
+    def _fail(self, error: Exception) -> None:
+        """Pause the item, or set it aside after its last attempt."""
+        layout, item_id, number = self._layout, self._item_id, self._number
+        text = "item %s of %s has failed in attempt %d of %d: %r"
+        _LOG.warning(text, item_id, layout.prefix, number, layout.tries, error, exc_info=error)
+        if number < layout.tries:
+            self._commit(layout.pause(item_id, number))
+        else:
+            self._commit(layout.set_aside(item_id, number, self._ready.value, repr(error)))
+
+    def _give_back(self) -> None:
+        """Make the item ready again without counting the attempt: the handler has not seen it."""
+        restore = operations.put(self._ready.key, self._ready.value)
+        self._commit([*self._layout.remove(self._item_id, self._number), restore])
+
+    def _commit(self, changes: list[Operation]) -> bool:
+        """End the attempt with these changes if it still owns the item; return whether it did.
+
+        The changes make the condition false, so a retry cannot apply them twice.
+        """
+        is_owner = value(self._held) == self._attempt_id
+        commit = partial(self._kv.txn, when=is_owner, then=changes)
+        return (self._outages.retry(commit)).succeeded

@@ -1,0 +1,68 @@
+"""The keys of a queue. Workers of different releases share them, so they must not change."""
+
+from dataclasses import dataclass
+from time import time_ns
+from uuid import uuid4
+
+from kvraft_client import operations
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.operations import Operation
+from kvraft_client.requests import as_bytes
+
+PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
+"""Bounds of the pause after a failed attempt: the TTLs that every store accepts."""
+ERROR_LENGTH_MAX = 1_000
+"""Characters of the last error that are stored with a dead item."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """A queue's settings, and the operations that move an item from one state to the next."""
+
+    prefix: str
+    tries: int
+    pause_s: float
+
+    def key(self, state: str, item_id: str, attempts: int) -> str:
+        """Return the key of an item that is "ready", "away" or "dead"."""
+        if not as_bytes("item_id", item_id) or "/" in item_id:
+            raise InvalidRequest(f"an item's ID must be non-empty and without '/', not {item_id!r}")
+        return f"{self.prefix}/{state}/{item_id}/{attempts}"
+
+    def held(self, item_id: str) -> str:
+        """Return the key that exists while a worker has the item, or while it is paused."""
+        return f"{self.prefix}/held/{item_id}"
+
+    def error(self, item_id: str) -> str:
+        """Return the key of a dead item's last error."""
+        return f"{self.prefix}/errors/{item_id}"
+
+    def remove(self, item_id: str, attempt: int) -> list[Operation]:
+        """Return the operations that remove an item that is away."""
+        away = self.key("away", item_id, attempt)
+        return [operations.delete(away), operations.delete(self.held(item_id))]
+
+    def pause(self, item_id: str, attempt: int) -> list[Operation]:
+        """Return the operations that pause an item after a failed attempt."""
+        pause_s = min(self.pause_s * 2 ** min(attempt - 1, 17), PAUSE_MAX_S)
+        return [operations.put(self.held(item_id), b"", ttl=pause_s)]
+
+    def set_aside(self, item_id: str, attempt: int, body: bytes, error: str) -> list[Operation]:
+        """Return the operations that move an item to the dead-letter list."""
+        return [
+            *self.remove(item_id, attempt),
+            operations.put(self.key("dead", item_id, attempt), body),
+            operations.put(self.error(item_id), error[:ERROR_LENGTH_MAX]),
+        ]
+
+
+def new_id() -> str:
+    """Return an ID that sorts after those of earlier items, if the machines' clocks agree."""
+    milliseconds, nanoseconds = divmod(time_ns(), 1_000_000)
+    return f"{milliseconds:012x}-{nanoseconds:05x}{uuid4().hex[:12]}"
+
+
+def parse_key(key: bytes) -> tuple[str, int]:
+    """Return an item's ID and the number of attempts so far."""
+    _, item_id, attempts = key.decode().rsplit("/", 2)
+    return item_id, int(attempts)

@@ -1,0 +1,180 @@
+"""Queue workers on a real cluster: without a majority, and beside workers of release 0.3."""
+
+import asyncio
+import logging
+import subprocess
+import sys
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+from released import environment_of
+from waiting import until
+
+from kvraft_client import AsyncClient, Client, KvraftError, actions, operations
+from kvraft_client.recipes import AsyncQueue, Queue
+
+LIMIT_S = 120.0
+TTL_S = 2.0
+SETTINGS = {"tries": 20, "pause": 1.0, "ttl": TTL_S}
+
+
+def record(body):
+    return [operations.update("done", actions.append(body + b" "))]
+
+
+def recorded(kv):
+    """Return how often each item's operations were applied; nothing while the store is down."""
+    try:
+        entry = kv.get("done")
+    except KvraftError:
+        return Counter()
+    return Counter(entry.value.split() if entry else ())
+
+
+def run_with_threads(endpoints, handle, stop):
+    with Client(endpoints, timeout=1.0) as kv:
+        Queue(kv, "mails", **SETTINGS).run(handle, stop=stop, with_item=True)
+
+
+def run_with_asyncio(endpoints, handle, stop):
+    async def run():
+        async with AsyncClient(endpoints, timeout=1.0) as kv:
+            queue = AsyncQueue(kv, "mails", **SETTINGS)
+            await queue.run(lambda item: asyncio.to_thread(handle, item), stop=stop, with_item=True)
+
+    asyncio.run(run())
+
+
+@contextmanager
+def workers(run, count, endpoints, handle):
+    """Run worker loops, each with its own client; all must last until they are stopped."""
+    stop = threading.Event()
+    with ThreadPoolExecutor(count) as pool:
+        loops = [pool.submit(run, endpoints, handle, stop) for _ in range(count)]
+        try:
+            yield
+            assert [each.exception() for each in loops if each.done()] == []
+        finally:
+            stop.set()
+        for each in loops:
+            each.result(LIMIT_S)
+
+
+def until_two_workers_wait(caplog):
+    start = len(caplog.records)
+
+    def waiting():
+        records = caplog.records[start:]
+        return {each.thread for each in records if "waiting for the store" in each.getMessage()}
+
+    until(lambda: len(waiting()) == 2, LIMIT_S)
+
+
+@pytest.mark.parametrize("run", [run_with_threads, run_with_asyncio])
+def test_busy_and_idle_workers_survive_the_loss_of_the_majority(kvraft_cluster, caplog, run):
+    caplog.set_level(logging.DEBUG, "kvraft_client")
+    cluster, taken, is_down = kvraft_cluster, threading.Event(), threading.Event()
+    kv = cluster.client(timeout=30.0)
+    queue, bodies = Queue(kv, "mails"), [b"%d" % number for number in range(20)]
+
+    def handle(item):
+        taken.set()
+        assert is_down.wait(LIMIT_S)
+        return record(item.body)
+
+    def kill_majority():
+        leader = cluster.kill_leader()
+        cluster.kill(next(name for name in cluster.names if name != leader))
+
+    with workers(run, 2, cluster.endpoints, handle):
+        queue.add(bodies[0])
+        assert taken.wait(LIMIT_S)
+        kill_majority()
+        is_down.set()
+        until_two_workers_wait(caplog)
+        until(lambda: any(" is lost" in each for each in caplog.messages), LIMIT_S)
+        cluster.heal()
+        kv.txn(then=[queue.item(each) for each in bodies[1:]])
+        until(lambda: len(recorded(kv)) == len(bodies), LIMIT_S)
+        assert recorded(kv) == Counter(bodies)
+        assert list(kv.list("mails/")) == []
+
+        kill_majority()  # the workers can also be stopped during an outage
+        until_two_workers_wait(caplog)
+
+
+OLD_WORKER = """
+import sys
+from kvraft_client import Client, actions, operations
+from kvraft_client.recipes import Queue
+
+assert not hasattr(Queue, "run")
+
+def fail(body):
+    raise ValueError("old")
+
+def record(body):
+    return [operations.update("done", actions.append(body + b" "))]
+
+with Client(sys.argv[1], timeout=30.0) as kv:
+    queue = Queue(kv, "mails", tries=20, pause=1.0, ttl=60.0)
+    for line in sys.stdin:
+        print(eval(line), flush=True)
+"""
+
+
+@pytest.fixture
+def old(kvraft_cluster, tmp_path):
+    """A function that evaluates an expression in a process of release 0.3."""
+    command = [sys.executable, "-c", OLD_WORKER, kvraft_cluster.endpoints]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    environment = environment_of(tmp_path, "0.3")
+    with subprocess.Popen(command, env=environment, cwd=tmp_path, **pipes) as process:
+
+        def evaluate(expression):
+            print(expression, file=process.stdin, flush=True)
+            answer = process.stdout.readline()
+            assert answer, "the old worker has exited"
+            return answer.strip()
+
+        yield evaluate
+
+
+def test_workers_of_both_releases_share_a_queue(kvraft_cluster, old):
+    kv, attempts = kvraft_cluster.client(timeout=30.0), []
+    queue = Queue(kv, "mails", tries=20, pause=1.0, ttl=60.0)
+
+    def fail(item):
+        attempts.append((item.attempt, old("queue.work(record)")))  # it must leave this item alone
+        raise ValueError("new")
+
+    # One item is added and paused by the old release, paused by the new, and completed by the old.
+    old("queue.add(b'retried'), queue.work(fail)")
+    until(lambda: queue.work(fail, with_item=True) or attempts, LIMIT_S)
+    assert attempts[0] == (2, "0")
+    until(lambda: old("queue.work(record)") == "1", LIMIT_S)
+
+    # Each release reads and revives the other's dead items.
+    queue.add(b"revived", "dead")
+    Queue(kv, "mails", tries=1).work(lambda _: 1 / 0)
+    assert "ZeroDivisionError" in old("queue.dead()")
+    old("queue.revive('dead'), Queue(kv, 'mails', tries=1).work(fail)")
+    assert [each.error for each in queue.dead()] == ["ValueError('old')"]
+    assert queue.revive("dead")
+
+    # Both compete for the same items. The new worker waits until the old one has done some.
+    def handle(item):
+        until(lambda: len(recorded(kv)) > 2, LIMIT_S)
+        return record(item.body)
+
+    bodies = [b"%d" % number for number in range(100)]
+    kv.txn(then=[queue.item(each) for each in bodies])
+    with workers(run_with_threads, 1, kvraft_cluster.endpoints, handle):
+        until(lambda: list(kv.list("mails/held/")), LIMIT_S)
+        completed_by_old = int(old("queue.work(record)"))
+        until(lambda: not list(kv.list("mails/")), LIMIT_S)
+    assert completed_by_old > 0
+    assert recorded(kv) == Counter([b"retried", b"revived", *bodies])
