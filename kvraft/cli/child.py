@@ -5,10 +5,11 @@ import signal
 import subprocess
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from pathlib import Path
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from types import FrameType
+
+from kvraft.cli.descendants import ARE_VISIBLE, Descendant, descendants_of
 
 NOT_FOUND, NOT_STARTED = 127, 126
 """Exit statuses of a shell if a command does not exist, or cannot be started."""
@@ -18,53 +19,9 @@ notification.
 """
 OF_TERMINAL = frozenset({signal.SIGINT, signal.SIGQUIT})
 """Signals that a terminal sends to all its processes."""
-_PROCESSES = Path("/proc")
-"""Linux describes each process there (proc(5)); elsewhere, no descendants are found."""
 OF_COMMAND = (signal.SIGUSR1, signal.SIGUSR2)
 """Signals for the command alone: most of its descendants do not handle them, and would end."""
-
-
-class Descendant(NamedTuple):
-    """A process, identified by its ID and start time, because IDs are reused."""
-
-    pid: int
-    begun: int
-
-    def signal(self, number: int) -> None:
-        """Send a signal, if the process still exists and permits it."""
-        if self.is_alive():
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(self.pid, number)
-
-    def is_alive(self) -> bool:
-        """Whether it is still running."""
-        found = _look(_PROCESSES / str(self.pid) / "stat")
-        return found is not None and found[1] == self.begun
-
-
-def descendants_of(pid: int) -> list[Descendant]:
-    """Return all descendants of a process, parents first."""
-    alive = {
-        int(path.parent.name): seen
-        for path in _PROCESSES.glob("[0-9]*/stat")
-        if (seen := _look(path)) is not None
-    }
-    found: list[Descendant] = []
-    parents = {pid}
-    while parents:
-        children = {each: begun for each, (parent, begun) in alive.items() if parent in parents}
-        found += [Descendant(*each) for each in children.items()]
-        parents = set(children)
-    return found
-
-
-def _look(path: Path) -> tuple[int, int] | None:
-    """Return a process's parent and start time; None: it has ended."""
-    try:
-        fields = path.read_text(errors="replace").rpartition(")")[2].split()
-    except OSError:
-        return None
-    return None if fields[0] in "ZX" else (int(fields[1]), int(fields[19]))
+FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *OF_COMMAND)
 
 
 class Child:
@@ -77,14 +34,16 @@ class Child:
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the command. OSError: it cannot be started."""
-        self._has_group = not _has_terminal()
+        has_group = not _has_terminal()
+        self._unrelated = frozenset(descendants_of(os.getpid()))
+        """Processes that this one has inherited, as in `service & exec kvraft lock ...`."""
         self._process = subprocess.Popen(  # noqa: S603 - to run what it is told is its purpose
             command,
             env=environment,
-            process_group=0 if self._has_group else None,
+            process_group=0 if has_group else None,
             close_fds=False,  # as in `kvraft lock NAME -- diff <(a) <(b)`
         )
-        self._over = threading.Event()
+        self._group = self._process.pid if has_group else None
 
     def wait(self) -> int:
         """Wait for its end; return its exit status, 128 + n if signal n ended it.
@@ -102,11 +61,14 @@ class Child:
         finally:
             signal.set_wakeup_fd(before)
         status = self._process.returncode
-        self._over.set()
         return status if status >= 0 else 128 - status
 
     def _tell_end(self, pipe: int) -> None:
-        self._process.wait()
+        while True:  # adopted orphans are reaped too, or they would remain as zombies
+            pid, status = os.wait()
+            if pid == self._process.pid:
+                break
+        self._process.returncode = os.waitstatus_to_exitcode(status)
         # The pipe is full of signals, so its reader will check anyway.
         with suppress(BlockingIOError):
             os.write(pipe, b"\0")
@@ -114,34 +76,44 @@ class Child:
     def signal(self, number: int) -> None:
         """Pass a signal on, unless the terminal has already sent it."""
         if number in OF_COMMAND:
-            with suppress(PermissionError):  # a process of another user, such as `sudo`
-                self._process.send_signal(number)
-        elif self._has_group or number not in OF_TERMINAL:
-            self._send_all(number, self._others())
+            self._send_to_command(number)
+        elif self._group is not None:
+            self._send_all(number, [])
+        elif number not in OF_TERMINAL:
+            self._send_all(number, descendants_of(self._process.pid))
 
-    def end(self, grace_s: float) -> None:
-        """Ask the command and its descendants to end, and kill those left after `grace_s`."""
-        until = time.monotonic() + grace_s
-        others = self._others()
-        self._send_all(signal.SIGTERM, others)
-        self._over.wait(grace_s)
-        while self._is_left(others):
-            if time.monotonic() >= until:
-                self._send_all(signal.SIGKILL, others)
-                return
-            time.sleep(LOOK_S)
+    def end(self, left_s: Callable[[], float]) -> None:
+        """Ask the command and its descendants to end, and kill those left when `left_s()` is 0.
 
-    def _others(self) -> list[Descendant]:
-        """Return the descendants that its signals do not reach. Call it before the child ends,
-        because they are unrelated afterwards.
+        Another thread must be in `wait`. Orphans outside the command's process group are found only
+        inside `adopting_orphans`.
         """
-        return [] if self._has_group else descendants_of(self._process.pid)
+        known = self._processes()
+        self._send_all(signal.SIGTERM, known)
+        while (wait_s := min(LOOK_S, left_s())) > 0:
+            time.sleep(wait_s)
+            if not any(each.is_alive() for each in known):  # a search costs more than this check
+                known = self._processes()
+                if not known and not self._may_have_others():
+                    break
+        self._send_all(signal.SIGKILL, known)
+        killed = set(known)
+        while started := [each for each in self._processes() if each not in killed]:
+            self._send_all(signal.SIGKILL, started)
+            killed.update(started)
 
-    def _is_left(self, others: Sequence[Descendant]) -> bool:
-        if not self._has_group:
-            return not self._over.is_set() or any(each.is_alive() for each in others)
+    def _processes(self) -> list[Descendant]:
+        """Return the command and its descendants, as far as they can be found."""
+        return descendants_of(os.getpid(), excluding=self._unrelated)
+
+    def _may_have_others(self) -> bool:
+        """Whether the command is running, or a process of its group that cannot be found."""
+        if self._process.returncode is None:
+            return True
+        if ARE_VISIBLE or self._group is None:
+            return False
         try:
-            os.killpg(self._process.pid, 0)
+            os.killpg(self._group, 0)
         except ProcessLookupError:
             return False
         except PermissionError:  # a process of another user, such as one started with `sudo`
@@ -149,16 +121,21 @@ class Child:
         return True
 
     def _send_all(self, number: int, others: Sequence[Descendant]) -> None:
-        self._send(number)  # the child first, because it may start further processes
+        """Signal each process once; the command first, because it may start further ones."""
+        if self._group is None:
+            self._send_to_command(number)
+        else:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self._group, number)
         for each in others:
-            each.signal(number)
+            if each.pid != self._process.pid:
+                each.signal(number, except_in_group=self._group)
 
-    def _send(self, number: int) -> None:
-        with suppress(ProcessLookupError, PermissionError):
-            if self._has_group:
-                os.killpg(self._process.pid, number)
-            else:
-                self._process.send_signal(number)
+    def _send_to_command(self, number: int) -> None:
+        # Not `Popen.send_signal`, which could take the exit status away from `_tell_end`.
+        if self._process.returncode is None:
+            with suppress(ProcessLookupError, PermissionError):  # the latter: as for `sudo`
+                os.kill(self._process.pid, number)
 
 
 def _has_terminal() -> bool:
@@ -168,3 +145,43 @@ def _has_terminal() -> bool:
     except OSError:
         return False
     return True
+
+
+class Signals:
+    """Handles signals: while waiting for the lock they end this process, later they are passed
+    on.
+    """
+
+    def __init__(self) -> None:
+        self.is_waiting = True
+        self._child: Child | None = None
+        self._early: list[int] = []
+
+    def take(self, number: int, _frame: FrameType | None) -> None:
+        if self.is_waiting:  # the broken connection gives up the place in the queue; see `watch`
+            os._exit(128 + number)
+        if self._child is None:
+            self._early.append(number)
+        else:
+            self._child.signal(number)
+
+    def pass_to(self, child: Child) -> None:
+        self._child = child
+        while self._early:
+            child.signal(self._early.pop(0))
+
+
+@contextmanager
+def forwarded_signals() -> Iterator[Signals]:
+    """Handle signals from here on, first for this process and then for the command."""
+    signals = Signals()
+    # If whoever started this process ignores it, the system forgets how the command ended.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    # Signals that are ignored, as under `nohup`, remain so for the command too.
+    heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
+    before = {number: signal.signal(number, signals.take) for number in heeded}
+    try:
+        yield signals
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)

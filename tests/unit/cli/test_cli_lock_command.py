@@ -1,11 +1,16 @@
 """What `lock` runs: a shell and what that runs, on a terminal, under nohup."""
 
+import os
 import signal
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
+from fake_node import NO_QUORUM
+
+from kvraft.cli.supervision import grace_period
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 INNER = """
@@ -96,3 +101,48 @@ def test_a_failure_is_reported_although_the_parent_ignores_ended_children(begin)
     process = begin("lock", "a", "--", "false", by=[sys.executable, "-c", f"{ignore}sys.argv[1:])"])
 
     assert process.wait(20) == 1
+
+
+@pytest.mark.parametrize(
+    ("grace", "ttl", "expected"),
+    [(None, 10, 5), (None, 60, 5), (None, 2, 1), (0, 10, 0), (3, 6, 3)],
+)
+def test_a_grace_period_within_half_the_ttl_needs_no_note(capsys, grace, ttl, expected):
+    assert grace_period(grace, ttl) == expected
+    assert capsys.readouterr().err == ""
+
+
+def test_a_longer_grace_period_is_limited_with_a_note(kvraft):
+    result = kvraft("lock", "a", "--grace", "60", "--", "true")
+
+    assert result.exit_code == 0
+    assert "--grace 60 is limited to 5 s, half the TTL" in result.stderr
+    assert "use --ttl 120" in result.stderr
+    assert grace_period(60, 10) == 5
+
+
+def test_the_command_does_not_start_before_a_renewal_confirms_the_grant(kvraft, node, tmp_path):
+    node.script["KeepAlive"] = [NO_QUORUM] * 1_000
+    result = kvraft("lock", "a", "--ttl", "1", "--", "touch", str(tmp_path / "ran"))
+
+    assert result.exit_code == 76
+    assert not (tmp_path / "ran").exists()
+
+
+def test_an_orphan_that_ends_does_not_remain_as_a_zombie(begin):
+    job = "orphan=$(sh -c 'sleep 0.1 & echo $!'); while [ -e /proc/$orphan ]; do sleep 0.05; done"
+
+    assert begin("lock", "a", "--", "sh", "-c", f"{job}; exit 7").wait(60) == 7
+
+
+def test_an_inherited_child_is_not_stopped_with_the_command(begin, node):
+    by = ["sh", "-c", 'sleep 60 >&- 2>&- & echo $!; exec "$@"', "sh"]
+    process = begin("lock", "a", "--", "sh", "-c", "echo begun; sleep 60", by=by)
+    inherited = int(process.stdout.readline())
+    read_until(process, "begun")
+    with node.store.lock:
+        node.store.leases.clear()
+
+    assert process.wait(60) == 76
+    assert Path(f"/proc/{inherited}/stat").read_text().split()[2] == "S"
+    os.kill(inherited, signal.SIGKILL)

@@ -3,13 +3,18 @@
 import json
 import socket
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from subprocess import Popen
+from zoneinfo import ZoneInfo
 
 import command_line
 import pytest
+import time_machine
+from waiting import until
 
 from kvraft_client.idempotency import idempotent
+from kvraft_client.marks import new_mark
 
 
 def kvraft(*words):
@@ -90,3 +95,99 @@ def test_what_runs_often_is_forgotten_after_a_day(node, kv, period, is_kept):
 def test_a_period_or_a_key_is_needed(node):
     status, _, told = kvraft("once", "report", "--", "true")
     assert (status, "--per day" in told) == (1, True)
+
+
+def keys_after(kv, times, *options):
+    """Start the job at each of these times; return the keys of its records."""
+    for each in times:
+        with time_machine.travel(datetime.fromisoformat(each).timestamp()):
+            assert kvraft("once", "report", *options, "--", "true") == (0, "", "")
+    return [each.key.decode().rpartition("/")[2] for each in kv.list("kvraft/once/")]
+
+
+@pytest.mark.parametrize(
+    ("period", "zone", "times", "keys"),
+    [
+        ("month", "Europe/London", "03-01T00:00Z 04-01T00:00+01", "03 04"),
+        ("day", "America/New_York", "03-07T19:00-05 03-08T19:00-04", "03-07 03-08"),
+        ("day", "Europe/Berlin", "03-29T01:30+01 03-30T01:30+02", "03-29 03-30"),
+        ("week", "Europe/London", "03-23T00:00Z 03-30T00:00+01", "W13 W14"),
+        # The repeated hour:
+        ("day", "Europe/Berlin", "10-25T00:00+02 10-25T02:30+02 10-25T02:30+01", "10-25"),
+        ("hour", "Europe/Berlin", "10-25T02:00+02 10-25T02:00+01", "10-25T00 10-25T01"),
+        ("minute", "Europe/Berlin", "10-25T02:30+02 10-25T02:30+01", "10-25T00:30 10-25T01:30"),
+        # The missing hour:
+        ("hour", "Europe/Berlin", "03-29T01:00+01 03-29T03:00+02", "03-29T00 03-29T01"),
+        # One local hour that spans two hours of UTC:
+        ("hour", "Asia/Kolkata", "06-01T10:00+05:30 06-01T10:45+05:30", "06-01T04"),
+    ],
+)
+def test_each_local_period_has_one_run(kv, period, zone, times, keys):
+    starts = [f"2026-{each}" for each in times.split()]
+    found = keys_after(kv, starts, "--per", period, "--timezone", zone)
+
+    assert found == [f"2026-{each}" for each in keys.split()]
+
+
+def test_the_default_zone_is_utc_whatever_the_machine_has(kv):
+    with time_machine.travel(datetime(2026, 4, 1, tzinfo=ZoneInfo("Europe/London"))):  # sets TZ
+        assert keys_after(kv, ["2026-04-01T00:00+01"], "--per", "month") == ["2026-03"]
+
+
+@pytest.mark.parametrize("zone", ["Berlin", "Europe", "", "+02:00", "/etc/localtime"])
+def test_an_unknown_zone_is_refused(kv, zone):
+    status, _, told = kvraft("once", "report", "--per", "day", "--timezone", zone, "--", "true")
+
+    assert (status, "unknown time zone" in told) == (1, True)
+    assert list(kv.list("kvraft/once/")) == []
+
+
+def test_a_zone_without_a_period_is_refused(node):
+    status, _, told = kvraft("once", "report", "--for", "v1", "--timezone", "UTC", "--", "true")
+
+    assert (status, "--timezone applies only to --per" in told) == (1, True)
+
+
+@pytest.mark.parametrize("run", [("--for", "bob"), ("--per", "hour"), ("--for", "eve", "--retry")])
+def test_status_75_if_another_run_keeps_this_one_from_running(kv, tmp_path, run):
+    assert kvraft("once", "report", "--for", "eve", "--", "false")[0] == 1
+    line = "once", "report", *run, "--wait", "0.1", "--", "touch", str(tmp_path / "ran")
+    with kv.lock("report", ttl=60, owner="another machine") as other:
+        kv.put("kvraft/once/report/ann", new_mark(other.token, b"other").text, fence=other)
+        status, _, told = kvraft(*line)
+
+    assert (status, "did not run: the lock 'report' was not free" in told) == (75, True)
+    assert not (tmp_path / "ran").exists()
+    assert kvraft(*line) == (0, "", "")
+    assert (tmp_path / "ran").exists()
+
+
+def while_waiting(kv, act, *line):
+    """Run `kvraft once report`, and call `act` once it waits for the lock."""
+
+    def act_later():
+        until(lambda: kv.describe_lock("report").waiters)
+        act()
+
+    with ThreadPoolExecutor() as pool:
+        acting = pool.submit(act_later)
+        result = kvraft("once", "report", *line)
+        acting.result()
+    return result
+
+
+def test_a_run_waits_for_its_predecessor(kv, tmp_path):
+    with kv.lock("report", ttl=60, owner="another machine") as predecessor:
+        line = "--per", "hour", "--", "touch", str(tmp_path / "ran")
+        assert while_waiting(kv, predecessor.release, *line) == (0, "", "")
+    assert (tmp_path / "ran").exists()
+
+
+@pytest.mark.parametrize("retry", [[], ["--retry"]])
+def test_the_wait_ends_when_the_holder_starts_the_same_run(kv, retry):
+    with kv.lock("report", ttl=60, owner="another machine") as holder:
+
+        def start():
+            kv.put("kvraft/once/report/v1", new_mark(holder.token, b"other").text, fence=holder)
+
+        assert while_waiting(kv, start, "--for", "v1", *retry, "--", "false") == (0, "", "")

@@ -1,0 +1,86 @@
+"""Finds the descendants of a process. Only on Linux: elsewhere, none are found."""
+
+import os
+import sys
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+ARE_VISIBLE = sys.platform == "linux"
+"""Whether this system lets us find descendants."""
+_PROCESSES = Path("/proc")
+"""Linux describes each process there (proc(5))."""
+_PR_SET_CHILD_SUBREAPER = 36
+"""From <linux/prctl.h>."""
+
+
+class Descendant(NamedTuple):
+    """A process, identified by its ID and start time, because IDs are reused."""
+
+    pid: int
+    started_at: int
+
+    def signal(self, number: int, *, except_in_group: int | None = None) -> None:
+        """Send a signal, if the process still exists and permits it."""
+        found = self._status()
+        if found is not None and found.group != except_in_group:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(self.pid, number)
+
+    def is_alive(self) -> bool:
+        """Whether it is still running."""
+        return self._status() is not None
+
+    def _status(self) -> "_Status | None":
+        found = _status_of(self.pid)
+        return found if found is not None and found.started_at == self.started_at else None
+
+
+def descendants_of(pid: int, *, excluding: Collection[Descendant] = ()) -> list[Descendant]:
+    """Return a process's descendants, parents first, without the subtrees of `excluding`."""
+    children: dict[int, list[Descendant]] = {}
+    for path in _PROCESSES.glob("[0-9]*"):
+        if (status := _status_of(int(path.name))) is not None:
+            process = Descendant(int(path.name), status.started_at)
+            if process not in excluding:
+                children.setdefault(status.parent, []).append(process)
+    found = children.pop(pid, [])
+    for each in found:  # the list grows by one generation after the other
+        found.extend(children.pop(each.pid, []))
+    return found
+
+
+@contextmanager
+def adopting_orphans() -> Iterator[None]:
+    """Become the parent of descendants whose own parent ends, so that they can still be found."""
+    _set_subreaper(1)
+    try:
+        yield
+    finally:
+        _set_subreaper(0)
+
+
+def _set_subreaper(flag: int) -> None:
+    if ARE_VISIBLE:
+        with suppress(ImportError):  # Python can be built without ctypes
+            import ctypes  # noqa: PLC0415 - for that reason
+
+            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (flag, 0, 0, 0)))
+
+
+class _Status(NamedTuple):
+    parent: int
+    group: int
+    started_at: int
+
+
+def _status_of(pid: int) -> _Status | None:
+    """Return what the system says about a process; None: it has ended."""
+    try:
+        fields = (_PROCESSES / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return None
+    if not fields or fields[0] in b"ZX":
+        return None
+    return _Status(int(fields[1]), int(fields[2]), int(fields[19]))

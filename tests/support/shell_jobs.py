@@ -1,0 +1,50 @@
+"""Fixtures for `kvraft lock` and `kvraft once` as real processes, on a real cluster."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+from kvraft.cli.descendants import descendants_of
+from kvraft_chaos.testing import LocalCluster
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Three nodes."""
+    with LocalCluster(tmp_path_factory.mktemp("cluster")) as started:
+        yield started
+
+
+@pytest.fixture
+def machine(cluster, tmp_path):
+    """Start `kvraft WORDS` in the test's folder, without a terminal; `by` is what runs it."""
+    started = []
+
+    def start(*words, endpoints=cluster.endpoints, env=os.environ, by=(), stderr=subprocess.PIPE):
+        started.append(
+            subprocess.Popen(
+                [*by, sys.executable, "-m", "kvraft", *words],
+                cwd=tmp_path,
+                env={**env, "KVRAFT_ENDPOINTS": endpoints},
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=stderr,
+                text=True,
+                start_new_session=True,
+            )
+        )
+        return started[-1]
+
+    yield start
+    for process in started:
+        if process.poll() is None:
+            for each in descendants_of(process.pid):
+                each.signal(signal.SIGKILL)
+            process.kill()
+        process.wait()
+        with suppress(AttributeError):  # it has no pipe
+            process.stderr.close()
