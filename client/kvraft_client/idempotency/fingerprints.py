@@ -7,19 +7,21 @@ customers with one name, or any two secrets. A fingerprint in the record tells t
 import json
 import sys
 from collections.abc import Iterable, Mapping
+from copy import copy
 from dataclasses import fields, is_dataclass
 from datetime import date, time, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from enum import Enum
 from functools import cached_property
 from hashlib import sha256
+from inspect import isroutine
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from numbers import Number
 from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
-from kvraft_client.arguments import plain_json
+from kvraft_client.arguments import plain_json, warn
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.marks import Digests
 
@@ -47,13 +49,19 @@ def fingerprint_of(*parts: object) -> str:
     for position, part in enumerate(parts):
         if _is_plain(part):
             continue
+        content = _KeyContent()
         try:
-            found[position] = _KeyContent().of(part)
+            found[position] = content.of(part)
         except (TypeError, RecursionError) as error:
             raise InvalidRequest(
                 f"a {part.__class__.__name__} cannot be told from another one with the same text "
                 f"({error}): give its ID instead"
             ) from error
+        if any(len(each) > 1 and repr(each) in str(part) for each in content.sets):
+            warn(
+                "the key's text contains a set, which can have another order in each process, so "
+                "the call may run twice: give sorted() of it instead"
+            )
     return _digest(found) if found else ""
 
 
@@ -89,8 +97,8 @@ class _Content:
     def __init__(self) -> None:
         self.secrets: list[str] = []
         """The digests of the secrets that were found."""
-        self.has_variants = False
-        """Whether a set or a decimal was found: equal ones can print differently."""
+        self.sets: list[set[object] | frozenset[object]] = []
+        self.has_decimals = False
         self._parents: list[int] = []
         self._objects = 0
 
@@ -112,7 +120,7 @@ class _Content:
         if value is None or isinstance(value, str | int | float):
             return value
         if isinstance(value, Decimal):
-            self.has_variants = True
+            self.has_decimals = True
             return str(value.normalize(_EXACT))
         return value.hex() if isinstance(value, _BUFFERS) else str(value)
 
@@ -120,7 +128,7 @@ class _Content:
         if isinstance(value, list | tuple):
             return ["list", *map(self.of, value)]
         if isinstance(value, set | frozenset):
-            self.has_variants = True
+            self.sets.append(value)
             return ["set", *self._sorted(value)]
         if isinstance(value, Mapping):
             return ["dict", *self._sorted(value.items())]
@@ -141,8 +149,8 @@ class _Content:
             return fields_of(value)
         if is_dataclass(value.__class__):
             return {each.name: getattr(value, each.name) for each in fields(value)}
-        if hasattr(value, "__qualname__"):  # a class or a function
-            return value.__qualname__
+        if isinstance(value, type) or isroutine(value):
+            return getattr(value, "__qualname__", None)
         self._objects += 1
         if self._objects > _OBJECTS_MAX:
             raise RecursionError(f"it refers to more than {_OBJECTS_MAX} objects")
@@ -152,6 +160,8 @@ class _Content:
 class _KeyContent(_Content):
     """The content of a key, in which a database row stays the same when its columns change."""
 
+    _is_attribute = False
+
     def _of_object(self, value: Any) -> Any:
         row = _django_row(value) or _sqlalchemy_row(value)
         if row is not None:
@@ -159,12 +169,15 @@ class _KeyContent(_Content):
             if None in primary_key:
                 return [table, self.of(columns)]
             return [table, *map(str, primary_key)]
+        is_attribute, self._is_attribute = self._is_attribute, True
         try:
             return super()._of_object(value)
         except TypeError:
-            if len(self._parents) == 1:
+            if not is_attribute:
                 raise
             return value.__class__.__name__  # a lock or a connection identifies nothing
+        finally:
+            self._is_attribute = is_attribute
 
     def _state_of(self, value: Any) -> object:
         if is_model(value):
@@ -176,7 +189,14 @@ class _KeyContent(_Content):
 
 def _pickled_state(value: Any) -> object:
     """Return what `copy` and `pickle` would take from an object, without cached properties."""
-    reduced = value.__reduce_ex__(4)
+    try:
+        if type(value) is not value.__class__:  # a proxy, which copies the object behind it
+            value = copy(value)
+        reduced = value.__reduce_ex__(4)
+    except Exception as error:  # classes refuse pickling with errors of many types
+        raise TypeError(str(error)) from error
+    if type(value) is not value.__class__:
+        raise TypeError("it is a proxy for an object that cannot be reached")
     if isinstance(reduced, str):  # the name of a singleton
         return reduced
     _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
@@ -228,7 +248,8 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
         return Digests(request, objects)
     if content.secrets:  # `request` covers only their asterisks
         objects = _digest([objects, *sorted(content.secrets)])
-    return Digests(request, objects, _digest(values) if content.has_variants else "")
+    can_print_differently = content.sets or content.has_decimals
+    return Digests(request, objects, _digest(values) if can_print_differently else "")
 
 
 def fingerprint(arguments: dict[str, Any]) -> str:

@@ -14,9 +14,10 @@ from uuid import UUID
 
 import pytest
 import web_apps
-from pydantic import BaseModel, PrivateAttr, SecretBytes, SecretStr
+from pydantic import AnyUrl, BaseModel, PrivateAttr, SecretBytes, SecretStr
+from werkzeug.local import LocalProxy
 
-from kvraft_client import InvalidRequest, KeyReused
+from kvraft_client import InvalidRequest, KeyReused, MisleadingUse
 from kvraft_client.idempotency import Runs, Unfinished, idempotent
 from kvraft_client.idempotency.fingerprints import fingerprint_of
 
@@ -33,6 +34,16 @@ class Named:
     @cached_property
     def loaded_at(self):
         return datetime.now(UTC)
+
+
+class Unpicklable:
+    def __reduce__(self):
+        raise NotImplementedError("pools cannot be passed between processes")
+
+
+class Lenient(Named):
+    def __getattr__(self, name):
+        return None
 
 
 class Slotted:
@@ -126,6 +137,9 @@ OBJECTS = {
     "nested": lambda number: Named(account=Named(numbers={number, "x"})),
     "class": lambda number: type(f"Kind{number}", (Named,), {})(),
     "slots": Slotted,
+    "any attribute": lambda number: Lenient(number=number),
+    "Flask's proxy": lambda number: LocalProxy(lambda: Named(number=number)),
+    "URL": lambda number: Named(home=AnyUrl(f"https://example.com/{number}")),
     "dataclass": Account,
     "named tuple": Pair,
     "secret": lambda number: SecretStr(f"code {number}"),
@@ -179,6 +193,7 @@ def test_an_unsaved_django_model_counts_by_its_columns(charge, customer_model):
 def test_caches_locks_and_cycles_do_not_change_a_fingerprint():
     def make():
         made = Named(number=1, lock=threading.Lock(), account=Account(1, visits=next(visits)))
+        made.pool = Unpicklable()
         made.owner = Named(customer=made)
         return made
 
@@ -193,9 +208,20 @@ def test_an_object_whose_state_cannot_be_compared_is_refused(charge):
         def __getstate__(self):
             raise TypeError("cannot pickle a handle")
 
-    for key in Opaque(), Named(pool=[Named() for _ in range(1_001)]):
+    class Proxy(Named):
+        __class__ = Named
+
+        def __copy__(self):
+            return self
+
+    for key in Opaque(), Proxy(), (1, Opaque()), Named(pool=[Named() for _ in range(1_001)]):
         with pytest.raises(InvalidRequest, match="give its ID instead"):
             charge(key)
+
+
+def test_a_key_that_prints_a_set_gets_a_warning(charge):
+    with pytest.warns(MisleadingUse, match="another order in each process"):
+        assert charge((1, {"a", "b"})) == 1
 
 
 def test_a_record_or_a_call_without_a_fingerprint_matches_by_text(charge):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
+from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 from uuid import UUID
@@ -183,6 +184,7 @@ TYPED_ON_REQUEST = [
         [Declined(no=7, reason="late"), ORDER],
         [ORDER_JSON | {"reason": "late"}, ORDER_JSON],
     ),
+    (HTTPStatus, HTTPStatus.OK, 200),
     (tuple[int, str], (1, "a"), [1, "a"]),
 ]
 
@@ -286,6 +288,14 @@ def test_an_error_of_a_validator_does_not_fail_the_completed_call(kv):
     with pytest.warns(MisleadingUse, match="is not kept"):
         assert returning(ticket, Ticket)() is ticket
     assert list(Runs(kv).list()) == []
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the type statement")
+def test_a_type_alias_is_followed(node):
+    names = {"Receipt": Receipt}
+    exec("type Receipts = list[Receipt | Receipts]", names)
+    call = returning([RECEIPT, [RECEIPT]], names["Receipts"])
+    assert [call(), call()] == [[RECEIPT, [RECEIPT]]] * 2
 
 
 def test_only_the_return_annotation_must_resolve(node):
