@@ -83,10 +83,7 @@ def idempotent(
     which is safe if all effects are committed by `this_run().write(...)`.
     """
     store, keep_s, wait_s = text_of("the name", name), as_keep(keep), as_wait_s(wait)
-    harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
-    for each in harmless:
-        if not (isinstance(each, type) and issubclass(each, BaseException)):
-            raise TypeError(f"retry={retry!r}: give True, an exception class or a tuple of them")
+    harmless = _harmless_errors(retry)
 
     def decorate(function: Callable[Arguments, Result]) -> Callable[Arguments, Result]:
         read, results = _Reader(function, key, ignore), AnnotatedResults(function, typed=typed)
@@ -97,21 +94,36 @@ def idempotent(
             options = harmless, retry is True, wait_s, keep_s
             return Plan(store, found, request, *options, fingerprint, arguments, results)
 
-        @wraps(function)
-        def call(*given: Arguments.args, **named: Arguments.kwargs) -> Any:
-            planned = plan(*given, **named)
-            begin = partial(function, *given, **named)
-            return shared.runs(endpoints).call(planned, begin)
-
-        @wraps(function)
-        async def call_async(*given: Arguments.args, **named: Arguments.kwargs) -> Any:
-            planned, begin = plan(*given, **named), cast("Any", partial(function, *given, **named))
-            return await shared.async_runs(endpoints).call(planned, begin)
-
-        made: Any = call_async if iscoroutinefunction(function) else call
-        return cast("Callable[Arguments, Result]", made)
+        return cast("Callable[Arguments, Result]", _wrapped(function, plan, endpoints))
 
     return decorate
+
+
+def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
+    """Return the errors that `retry` names. TypeError: one is no exception class."""
+    harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
+    for each in harmless:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise TypeError(f"retry={retry!r}: give True, an exception class or a tuple of them")
+    return harmless
+
+
+def _wrapped(
+    function: Callable[..., Any], plan: Callable[..., Plan], endpoints: str | None
+) -> Callable[..., Any]:
+    """Return a function or coroutine that runs `function` as `plan` says for its arguments."""
+
+    @wraps(function)
+    def call(*given: Any, **named: Any) -> Any:
+        planned = plan(*given, **named)
+        return shared.runs(endpoints).call(planned, partial(function, *given, **named))
+
+    @wraps(function)
+    async def call_async(*given: Any, **named: Any) -> Any:
+        planned = plan(*given, **named)
+        return await shared.async_runs(endpoints).call(planned, partial(function, *given, **named))
+
+    return call_async if iscoroutinefunction(function) else call
 
 
 def this_run() -> Running:

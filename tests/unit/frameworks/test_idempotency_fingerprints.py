@@ -38,7 +38,7 @@ class Named:
 
 class Unpicklable:
     def __reduce__(self):
-        raise NotImplementedError("pools cannot be passed between processes")
+        raise RuntimeError("pools cannot be passed between processes")
 
 
 class Lenient(Named):
