@@ -10,54 +10,59 @@ from kvraft_client import shared
 from kvraft_client.idempotency import asgi, wsgi
 
 
-class FastApi:
-    """An application for an event loop."""
+def scope_of(path, *, method="POST", query="", **headers):
+    """Return the ASGI scope of a request."""
+    return {
+        "type": "http", "asgi": {"version": "3.0"}, "http_version": "1.1", "method": method,
+        "path": path, "raw_path": path.encode(), "query_string": query.encode(),
+        "root_path": "", "scheme": "http", "server": ("testserver", 80),
+        "headers": [(name.replace("_", "-").lower().encode(), value.encode())
+                    for name, value in headers.items()],
+    }  # fmt: skip
 
-    def __init__(self, handle, **options):
-        import fastapi  # noqa: PLC0415 - each test loads one of them
 
-        app = self.app = fastapi.FastAPI()
+class Asgi:
+    """Sends requests to an ASGI application, as a client that disconnects after each request."""
 
-        @app.api_route("/{path:path}", methods=["GET", "POST"])
-        async def every(path: str, request: fastapi.Request):
-            status, body = handle(path, await request.body())
-            return fastapi.Response(body, status, {"X-Path": path})
+    def __init__(self, app):
+        self.app, self.sent = app, []
+        self._runner = asyncio.Runner()
 
-        app.add_middleware(asgi.IdempotencyMiddleware, **options)
-        self._runner, self.sent = asyncio.Runner(), []
-
-    def request(self, path, body=b"", *, method="POST", query="", **headers):
-        """Return status, headers by name in small letters, and body."""
-        return self._runner.run(self._request(path, body, method, query, headers))
-
-    async def _request(self, path, body, method, query, headers):
-        scope = {
-            "type": "http", "asgi": {"version": "3.0"}, "http_version": "1.1", "method": method,
-            "path": path, "raw_path": path.encode(), "query_string": query.encode(),
-            "root_path": "", "scheme": "http", "server": ("testserver", 80),
-            "headers": [(name.replace("_", "-").encode(), value.encode())
-                        for name, value in headers.items()],
-        }  # fmt: skip
+    def request(self, path, body=b"", **options):
+        """Return the status, the headers by lower-case name, and the body."""
         parts = [
             {"type": "http.request", "body": body[:2], "more_body": True},
             {"type": "http.request", "body": body[2:], "more_body": False},
         ]
+        return self.run(self.exchange(scope_of(path, **options), parts))
+
+    def run(self, coroutine):
+        """Run a coroutine on the application's event loop."""
+        return self._runner.run(coroutine)
+
+    async def exchange(self, scope, parts):
+        """Like `request`, for a request that is given as ASGI messages."""
         sent = self.sent = []
+        has_key = any(name == b"idempotency-key" for name, _ in scope["headers"])
 
         async def receive():
-            return parts.pop(0) if parts else {"type": "http.disconnect"}
+            if parts:
+                return parts.pop(0)
+            if not has_key or scope["method"] == "GET":  # Django would cancel these handlers
+                await asyncio.Event().wait()
+            return {"type": "http.disconnect"}
 
         async def send(message):
             sent.append(message)
 
         await self.app(scope, receive, send)
         start, *rest = sent
-        found = {name.decode(): value.decode() for name, value in start["headers"]}
-        return start["status"], found, b"".join(each["body"] for each in rest)
+        found = {name.decode().lower(): value.decode() for name, value in start["headers"]}
+        return start["status"], found, b"".join(each.get("body", b"") for each in rest)
 
     def close(self):
-        """End its loop."""
-        self._runner.run(self._close())
+        """Close the event loop and its client."""
+        self.run(self._close())
         self._runner.close()
 
     async def _close(self):
@@ -65,15 +70,25 @@ class FastApi:
 
 
 class Wsgi:
-    """An application for threads."""
+    """Sends requests to a WSGI application."""
 
     def __init__(self, app):
         self._client = WsgiClient(app)
 
-    def request(self, path, body=b"", *, method="POST", query="", **headers):
-        """Return status, headers by name in small letters, and body."""
+    def request(self, path, body=b"", *, method="POST", query="", environ=None, **headers):
+        """Return the status, the headers by lower-case name, and the body."""
         given = {name.replace("_", "-"): value for name, value in headers.items()}
-        found = self._client.open(path, method=method, data=body, query_string=query, headers=given)
+        environ = dict(environ or {})
+        if "Content-Length" in given:  # Werkzeug would replace it by the size of the body
+            environ["CONTENT_LENGTH"] = given.pop("Content-Length")
+        found = self._client.open(
+            path,
+            method=method,
+            data=body,
+            query_string=query,
+            headers=given,
+            environ_overrides=environ,
+        )
         named = {name.lower(): value for name, value in found.headers}
         return found.status_code, named, found.get_data()
 
@@ -81,25 +96,41 @@ class Wsgi:
         """Nothing is left open."""
 
 
+def fastapi(handle, **options):
+    """Make a FastAPI application. `handle` returns a status, a body and optionally headers."""
+    import fastapi  # noqa: PLC0415 - each test loads one of them
+
+    app = fastapi.FastAPI()
+
+    @app.api_route("/{path:path}", methods=["GET", "POST"])
+    async def every(path: str, request: fastapi.Request):
+        status, body, *headers = handle(path, await request.body())
+        return fastapi.Response(body, status, dict(*headers, **{"X-Path": path}))
+
+    app.add_middleware(asgi.IdempotencyMiddleware, **options)
+    return Asgi(app)
+
+
 def flask(handle, **options):
-    """Make an application with Flask."""
+    """Make a Flask application."""
     import flask  # noqa: PLC0415 - each test loads one of them
 
     app = flask.Flask("shop")
 
     @app.route("/<path:path>", methods=["GET", "POST"])
     def every(path):
-        status, body = handle(path, flask.request.get_data())
-        return flask.Response(body, status, {"X-Path": path})
+        status, body, *headers = handle(path, flask.request.get_data())
+        response = flask.Response(body, status, {"X-Path": path})
+        response.headers.update(*headers)
+        return response
 
     app.wsgi_app = wsgi.IdempotencyMiddleware(app.wsgi_app, **options)
     return Wsgi(app)
 
 
-def django(handle, **options):
-    """Make an application with Django, whose settings stay those of the first test."""
+def route_django(handle):
+    """Route all paths of Django to `handle`. The settings stay those of the first test."""
     from django.conf import settings  # noqa: PLC0415 - each test loads one of them
-    from django.core.wsgi import get_wsgi_application  # noqa: PLC0415
     from django.http import HttpResponse  # noqa: PLC0415
     from django.urls import re_path  # noqa: PLC0415
 
@@ -107,14 +138,29 @@ def django(handle, **options):
         settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF="shop_urls", SECRET_KEY="only a test")
 
     def every(request, path):
-        status, body = urls.handle(path, request.body)
-        return HttpResponse(body, status=status, headers={"X-Path": path})
+        status, body, *headers = urls.handle(path, request.body)
+        return HttpResponse(body, status=status, headers=dict(*headers, **{"X-Path": path}))
 
     urls = sys.modules.setdefault("shop_urls", ModuleType("shop_urls"))
     urls.handle = handle
     if not hasattr(urls, "urlpatterns"):
         urls.urlpatterns = [re_path("^(.*)$", every)]
+
+
+def django(handle, **options):
+    """Make a Django application for WSGI."""
+    from django.core.wsgi import get_wsgi_application  # noqa: PLC0415 - each test loads one of them
+
+    route_django(handle)
     return Wsgi(wsgi.IdempotencyMiddleware(get_wsgi_application(), **options))
 
 
-FRAMEWORKS = {"fastapi": FastApi, "flask": flask, "django": django}
+def django_asgi(handle, **options):
+    """Make a Django application for ASGI."""
+    from django.core.asgi import get_asgi_application  # noqa: PLC0415 - each test loads one of them
+
+    route_django(handle)
+    return Asgi(asgi.IdempotencyMiddleware(get_asgi_application(), **options))
+
+
+FRAMEWORKS = {"fastapi": fastapi, "flask": flask, "django": django, "django-asgi": django_asgi}

@@ -1,10 +1,13 @@
-"""Requests with an `Idempotency-Key` take effect once: middleware for FastAPI, and all ASGI.
+"""ASGI middleware (FastAPI, Django) that handles each request with an `Idempotency-Key` once.
 
-app.add_middleware(IdempotencyMiddleware, caller="X-Api-Key")
+app.add_middleware(IdempotencyMiddleware, caller="X-Api-Key")                    # FastAPI
+application = IdempotencyMiddleware(get_asgi_application(), caller="X-Api-Key")  # Django
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, MutableMapping
+from dataclasses import replace
 from typing import Any
 
 from kvraft_client import shared
@@ -12,16 +15,21 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.idempotency.requests import (
     BODY_MAX_BYTES,
     NOTHING_DONE,
-    SAFE,
     Answered,
     Caller,
-    Response,
+    IncompleteRequest,
+    IncompleteResponse,
+    Refused,
+    Request,
+    Required,
     Rules,
-    problem,
-    refusal,
-    repeated,
+    announced_size,
+    check_size,
 )
-from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S, Unkept
+from kvraft_client.idempotency.responses import Response, refusal, replay
+from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
+
+_LOG = logging.getLogger("kvraft_client")
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -31,10 +39,10 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 class IdempotencyMiddleware:
-    """Answers a repeated request from the store; one without the header passes.
+    """Stores the response to a request with an `Idempotency-Key`, and replays it to repeats.
 
-    The arguments are those of `idempotency.wsgi.IdempotencyMiddleware`; a function as `caller` gets
-    the scope. A response is sent when it is complete, or as it comes if it is too large to keep.
+    A key is scoped to one caller, method and path. The handler starts only when the whole request
+    has arrived, and runs to its end even if the client disconnects.
     """
 
     def __init__(
@@ -42,177 +50,220 @@ class IdempotencyMiddleware:
         app: Application,
         *,
         caller: Caller,
-        retry: Iterable[int] = NOTHING_DONE,
+        retry: bool | Iterable[int] = NOTHING_DONE,
+        required: Required = False,
+        omit_headers: Iterable[str] = (),
         wait: float | None = 0.0,
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """Wrap an application; nothing is sent before the first request with a key."""
+        """Wrap an ASGI application. The store is first contacted when a request needs it.
+
+        Parameters and errors are those of `kvraft_client.idempotency.wsgi.IdempotencyMiddleware`.
+        A function given as `caller` or `required` receives the ASGI scope.
+        """
         self._app, self._endpoints = app, endpoints
-        self._rules = Rules(caller, retry=retry, wait=wait, keep=keep)
+        self._rules = Rules(
+            caller, retry=retry, required=required, omit_headers=omit_headers, wait=wait, keep=keep
+        )
+        self._detached: set[asyncio.Task[None]] = set()
+        """Requests that outlive their connection. An event loop holds its tasks only weakly."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request."""
-        if scope["type"] != "http" or scope["method"] in SAFE:
-            return await self._app(scope, receive, send)
-        headers: dict[str, list[str]] = {}
-        for name, value in scope["headers"]:
-            headers.setdefault(name.decode("latin-1").lower(), []).append(value.decode("latin-1"))
-        if "idempotency-key" not in headers:
-            return await self._app(scope, receive, send)
-        body = await _body(receive)
-        if body is None:
-            return None  # nobody waits for the response any more
-        handling = _Handling(self._app, self._rules, scope, _Again(body, receive), send)
+        if scope["type"] != "http" or not self._covers(scope):
+            await self._app(scope, receive, send)
+            return
+        connection = _Connection(receive, send)
         try:
-            response = await self._respond(scope, headers, body, handling)
-            if response is not None:
-                await _send(response, send)
-            await handling.rest()
+            request = await _read_request(scope, receive)
+        except Refused as refused:
+            await connection.send(refused.response)
+            return
+        # Some servers cancel this task after a disconnect, so the work has a task of its own.
+        task = asyncio.create_task(self._serve(request, scope, connection))
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            connection.is_closed = True
+            self._detached.add(task)
+            task.add_done_callback(self._end_detached)
+            raise
+        task.result()
+
+    def _covers(self, scope: Scope) -> bool:
+        has_key = any(name.lower() == b"idempotency-key" for name, _ in scope["headers"])
+        return self._rules.covers(scope, scope["method"], has_key=has_key)
+
+    def _end_detached(self, task: asyncio.Task[None]) -> None:
+        self._detached.discard(task)
+        if not task.cancelled() and (error := task.exception()):
+            _LOG.error("a request failed after the server had cancelled it", exc_info=error)
+
+    async def _serve(self, request: Request, scope: Scope, connection: "_Connection") -> None:
+        handler = _Handler(self._app, scope, request.body, connection)
+        try:
+            await connection.send(await self._respond(request, handler, connection))
+            if handler.task is not None:
+                await handler.task  # background tasks run after the response
         finally:
-            handling.cancel()
-        return None
+            if handler.task is not None:
+                handler.task.cancel()
 
     async def _respond(
-        self, scope: Scope, headers: dict[str, list[str]], body: bytes, handling: "_Handling"
-    ) -> Response | None:
-        """Return the response; None: it was sent as it came."""
-        if len(body) > BODY_MAX_BYTES:
-            return problem(413, f"with an Idempotency-Key, a body has at most {BODY_MAX_BYTES} B")
+        self, request: Request, handler: "_Handler", connection: "_Connection"
+    ) -> Response:
+        """Return the response, without any part of its body that has been sent already."""
+        response: Response | None = None
+
+        async def handle() -> object:
+            nonlocal response
+            response = await handler.run()
+            return self._rules.result(request, response, handler.size)
+
+        stored = None
         try:
-            plan = self._rules.plan(
-                scope,
-                method=scope["method"],
-                path=scope["path"],
-                query=scope.get("query_string", b""),
-                headers=headers,
-                body=body,
-            )
-            kept = await shared.async_runs(self._endpoints).call(plan, handling.run)
-        except Answered as answered:
-            return answered.response
+            plan = self._rules.plan(request)
+            stored = await shared.async_runs(self._endpoints).call(plan, handle)
+        except Answered:
+            pass
+        except IncompleteResponse as incomplete:
+            if connection.has_started:
+                raise  # the server aborts the connection
+            return incomplete.report(request)
         except KvraftError as error:
-            refused = None if handling.begun else refusal(error)
-            if refused is None:
+            if handler.task is not None or (refused := refusal(error)) is None:
                 raise
             return refused
-        return handling.response if handling.begun else repeated(kept)
+        return response or replay(stored, accepts_gzip=request.accepts_gzip)
 
 
-class _Again:
-    """Gives an application the body that was read, then what follows it."""
+class _Connection:
+    """The connection to the client. Sending on it never fails because the client has left."""
 
-    def __init__(self, body: bytes, receive: Receive) -> None:
-        self._body: bytes | None = body
-        self._receive = receive
+    def __init__(self, receive: Receive, send: Send) -> None:
+        self._receive, self._send = receive, send
+        self.has_started = False
+        self.is_closed = False
 
-    async def __call__(self) -> Message:
-        body, self._body = self._body, None
-        if body is None:
-            return await self._receive()
-        return {"type": "http.request", "body": body, "more_body": False}
+    async def receive(self) -> Message:
+        """Return the server's next message."""
+        return {"type": "http.disconnect"} if self.is_closed else await self._receive()
+
+    async def send(self, response: Response, *, more_body: bool = False) -> None:
+        """Send the status and headers, unless they were sent before, and then the body."""
+        if not self.has_started:
+            self.has_started = True
+            headers = [
+                (name.lower().encode("latin-1"), value.encode("latin-1"))
+                for name, value in response.headers
+            ]
+            start = {"type": "http.response.start", "status": response.status, "headers": headers}
+            await self._try_send(start)
+        body = {"type": "http.response.body", "body": response.body, "more_body": more_body}
+        await self._try_send(body)
+
+    async def _try_send(self, message: Message) -> None:
+        if not self.is_closed:
+            try:
+                await self._send(message)
+            except OSError:  # since ASGI 2.4, this is how a server reports a closed connection
+                self.is_closed = True
 
 
-class _Handling:
-    """One request that the application handles."""
+class _Handler:
+    """One call of the application, which sees no disconnect before its response is complete."""
 
     def __init__(
-        self, app: Application, rules: Rules, scope: Scope, receive: Receive, send: Send
+        self, app: Application, scope: Scope, body: bytes, connection: _Connection
     ) -> None:
-        self.begun = False
-        self.response: Response | None = None
-        """None: it was sent as it came."""
-        self._app, self._rules = app, rules
-        # Extensions, such as sending a file by its path, would bypass this.
-        self._scope = {name: value for name, value in scope.items() if name != "extensions"}
-        self._receive, self._send = receive, send
-        self._start: Message = {"status": 500}
-        self._parts: list[bytes] = []
-        self._size = 0
-        self._is_complete = asyncio.Event()
-        self._task: asyncio.Future[None] | None = None
+        self.task: asyncio.Future[None] | None = None
+        self.size = 0
+        """Bytes of the response body so far."""
+        self._app, self._scope, self._connection = app, scope, connection
+        self._unread: bytes | None = body
+        self._head: Response | None = None
+        self._unsent: list[bytes] = []
+        self._complete = asyncio.Event()
 
-    async def run(self) -> object:
-        """Let the application answer; return what is stored.
-
-        What it does after its response, such as background tasks, goes on meanwhile.
-        """
-        self.begun = True
-        task = self._task = asyncio.ensure_future(self._app(self._scope, self._receive, self._take))
-        complete = asyncio.ensure_future(self._is_complete.wait())
+    async def run(self) -> Response:
+        """Start the application, and return the unsent part of its response once it is complete."""
+        scope = _without_response_extensions(self._scope)
+        task = self.task = asyncio.ensure_future(self._app(scope, self._receive, self._send))
+        complete = asyncio.ensure_future(self._complete.wait())
         try:
             await asyncio.wait({task, complete}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             complete.cancel()
-        if not self._is_complete.is_set():
-            await task  # which has raised an error, or sent nothing
-        status = self._start["status"]
-        if self._size <= ANSWER_MAX_BYTES:
-            self.response = Response(status, _text(self._start), b"".join(self._parts))
-        self._rules.check(status, self.response)
-        if self.response is None:
-            return Unkept(f"it has {self._size} bytes")
-        return self.response.kept
+        if not self._complete.is_set():
+            task.result()
+            raise IncompleteResponse(
+                f"the application returned after {self.size} bytes of the body"
+            )
+        return self._take_unsent()
 
-    async def rest(self) -> None:
-        """Let the application end."""
-        if self._task is not None:
-            await self._task
+    async def _receive(self) -> Message:
+        body, self._unread = self._unread, None
+        if body is not None:
+            return {"type": "http.request", "body": body, "more_body": False}
+        await self._complete.wait()  # Starlette and Django cancel the handler on a disconnect
+        return await self._connection.receive()
 
-    def cancel(self) -> None:
-        """End the application, if it has not ended."""
-        if self._task is not None:
-            self._task.cancel()
-
-    async def _take(self, message: Message) -> None:
+    async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
-            self._start = message
-        elif message["type"] == "http.response.body":
-            await self._add(message)
+            self._head = Response(message["status"], _decoded(message.get("headers", ())), b"")
+        elif message["type"] == "http.response.body" and not self._complete.is_set():
+            part = bytes(message.get("body", b""))
+            self._unsent.append(part)
+            self.size += len(part)
             if not message.get("more_body", False):
-                self._is_complete.set()
+                self._complete.set()
+            elif self._can_stream():
+                await self._connection.send(self._take_unsent(), more_body=True)
 
-    async def _add(self, message: Message) -> None:
-        part = message.get("body", b"")
-        was_kept = self._size <= ANSWER_MAX_BYTES
-        self._size += len(part)
-        if self._size <= ANSWER_MAX_BYTES:
-            self._parts.append(part)
-            return
-        if was_kept:
-            await self._send(self._start)
-            before = b"".join(self._parts)
-            await self._send({"type": "http.response.body", "body": before, "more_body": True})
-            self._parts.clear()
-        await self._send(message)
+    def _can_stream(self) -> bool:
+        """Return whether the response is too large to store, and its end is still to come.
 
+        The end is held back, so a client never has a whole response before the run has ended.
+        """
+        if self._head is None or self.size <= ANSWER_MAX_BYTES:
+            return False
+        announced = self._head.announced_size
+        return announced is None or self.size < announced
 
-def _text(start: Message) -> tuple[tuple[str, str], ...]:
-    return tuple(
-        (name.decode("latin-1"), value.decode("latin-1"))
-        for name, value in start.get("headers", ())
-    )
+    def _take_unsent(self) -> Response:
+        if self._head is None:
+            raise IncompleteResponse("the application sent a body without a status")
+        parts, self._unsent = self._unsent, []
+        return replace(self._head, body=b"".join(parts))
 
 
-async def _body(receive: Receive) -> bytes | None:
-    """Read the body, at most a part more than is allowed; None: the caller has gone."""
-    parts, size = [], 0
-    while size <= BODY_MAX_BYTES:
+def _without_response_extensions(scope: Scope) -> Scope:
+    """Hide extensions such as `http.response.pathsend`, whose messages could not be stored."""
+    extensions = scope.get("extensions") or {}
+    kept = {
+        name: each for name, each in extensions.items() if not name.startswith("http.response.")
+    }
+    return {**scope, "extensions": kept}
+
+
+def _decoded(headers: Iterable[tuple[bytes, bytes]]) -> tuple[tuple[str, str], ...]:
+    return tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in headers)
+
+
+async def _read_request(scope: Scope, receive: Receive) -> Request:
+    """Read the whole request. Refused: its body is incomplete or too large."""
+    headers: dict[str, list[str]] = {}
+    for name, value in _decoded(scope["headers"]):
+        headers.setdefault(name.lower(), []).append(value)
+    announced = announced_size(headers.get("content-length", [""])[0])
+    body, has_more = bytearray(), True
+    while has_more and len(body) <= BODY_MAX_BYTES:
         message = await receive()
         if message["type"] == "http.disconnect":
-            return None
-        part = message.get("body", b"")
-        parts.append(part)
-        size += len(part)
-        if not message.get("more_body", False):
-            break
-    return b"".join(parts)
-
-
-async def _send(response: Response, send: Send) -> None:
-    headers = [
-        (name.lower().encode("latin-1"), value.encode("latin-1"))
-        for name, value in response.headers
-    ]
-    await send({"type": "http.response.start", "status": response.status, "headers": headers})
-    await send({"type": "http.response.body", "body": response.body})
+            raise IncompleteRequest
+        body += message.get("body", b"")
+        has_more = message.get("more_body", False)
+    check_size(len(body), announced=announced)
+    query = scope.get("query_string", b"")
+    return Request(scope, scope["method"], scope["path"], query, headers, bytes(body))

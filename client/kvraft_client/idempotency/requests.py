@@ -1,220 +1,253 @@
-"""What an `Idempotency-Key` means for an HTTP request, for both kinds of middleware."""
+"""The rules for requests with an `Idempotency-Key`, shared by the ASGI and the WSGI middleware."""
+# ruff: noqa: N818 - the names of these exceptions appear in run records
 
-import json
 import logging
 import re
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 from http import HTTPStatus
+from secrets import token_hex
 from typing import Any
 
-from kvraft_client.errors import Exhausted, InvalidRequest, KeyReused, KvraftError, Unavailable
-from kvraft_client.marks import (
-    KEEP_S,
-    AnswerNotKept,
-    Plan,
-    StillRunning,
-    Unfinished,
-    as_keep,
-    text_of,
-)
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.idempotency.fingerprints import fingerprint_of
+from kvraft_client.idempotency.responses import Response, problem, stored_form
+from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_MIN_S, Plan, Unkept, as_keep, text_of
 from kvraft_client.requests import as_wait_s
 
 _LOG = logging.getLogger("kvraft_client")
 KEY_MAX = 255
-"""Characters of an `Idempotency-Key`."""
+"""Maximum number of characters in an `Idempotency-Key`."""
 BODY_MAX_BYTES = 16 << 20
-"""A request with a key is read before it is handled, to compare it with a repeated one."""
+"""Maximum size of a request body, which is read into memory before the handler starts."""
 NAME_MAX = 400
-"""Characters of a path that are stored as they are."""
+"""Maximum bytes of method and path in a record's key. A longer path is replaced by its hash."""
 SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
-"""With these, an application says that it has not begun."""
-
-_JSON = (("Content-Type", "application/json"),)
-_NOT_KEPT = "this request was carried out before, and its answer was not kept"
+"""The default statuses with which an application says that the request had no effect."""
 
 Caller = str | Callable[[Any], object] | None
-"""Who calls: the name of a header, or a function of the scope or environment. None: there is one
-caller."""
+"""Identifies the caller: a header name, or a function of the ASGI scope or WSGI environment. None
+treats all clients as one caller."""
+Required = bool | Callable[[Any], bool]
+"""Whether a request needs a key, or a function of the scope or environment that decides it."""
+Headers = Mapping[str, list[str]]
+"""The headers of a request by their lower-case names."""
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
-    """A whole response."""
+class Request:
+    """A request whose body has arrived completely."""
 
-    status: int
-    headers: tuple[tuple[str, str], ...]
+    native: object
+    """The ASGI scope or WSGI environment."""
+    method: str
+    path: str
+    query: bytes
+    headers: Headers
     body: bytes
 
     @property
-    def kept(self) -> dict[str, object]:
-        """The form in which it is stored."""
-        try:
-            content = {"text": self.body.decode()}
-        except UnicodeDecodeError:
-            content = {"base64": b64encode(self.body).decode()}
-        return {"status": self.status, "headers": self.headers, **content}
+    def has_key(self) -> bool:
+        """Whether the client sent an `Idempotency-Key`."""
+        return "idempotency-key" in self.headers
 
     @property
-    def line(self) -> str:
-        """The status as WSGI wants it."""
-        try:
-            return f"{self.status} {HTTPStatus(self.status).phrase}"
-        except ValueError:
-            return f"{self.status} Status"
+    def accepts_gzip(self) -> bool:
+        """Whether `Accept-Encoding` allows gzip. Clients that omit it rarely decompress."""
+        allowed = {}
+        for each in self.header("accept-encoding").lower().replace(" ", "").split(","):
+            coding, _, weight = each.partition(";")
+            allowed[coding] = re.fullmatch(r"q=0\.?0*", weight) is None
+        return allowed.get("gzip", allowed.get("*", False))
+
+    def header(self, name: str) -> str:
+        """Return all values of the header with this lower-case name, joined by commas."""
+        return ", ".join(self.headers.get(name, []))
 
 
-def repeated(kept: Any) -> Response:
-    """Return a stored response, marked as such, or the answer with which somebody has settled the
-    request.
-    """
-    if kept is None:
-        return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
-    if not isinstance(kept, dict) or not {"status", "headers"} <= kept.keys():
-        kept = {"status": 200, "headers": _JSON, "text": json.dumps(kept)}
-    text = kept.get("text")
-    body = b64decode(kept["base64"]) if text is None else text.encode()
-    headers = [(name, value) for name, value in kept["headers"]]
-    return Response(kept["status"], (*headers, ("Idempotent-Replayed", "true")), body)
+class Refused(Exception):
+    """The request is refused before the handler starts, and leaves no record."""
+
+    def __init__(self, status: int, detail: str) -> None:
+        super().__init__(detail)
+        self.response = problem(status, detail)
 
 
-class Answered(Exception):  # noqa: N818 - it carries a response
-    """The application has answered that it did not do what was asked for."""
+class IncompleteRequest(Refused):
+    """The request body ended early."""
 
-    def __init__(self, response: Response | None, status: int) -> None:
-        """`response`: None if it was sent already."""
-        super().__init__(f"it answered with status {status}")
-        self.response = response
+    def __init__(self) -> None:
+        super().__init__(
+            HTTPStatus.BAD_REQUEST,
+            "the request body is incomplete, so nothing was done: send the request again",
+        )
+
+
+class Answered(Exception):
+    """The application's response is sent to the client, but not stored."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(f"the application responded with status {status}")
 
 
 class NotDone(Answered):
-    """It says that it did nothing."""
+    """The status says that the request had no effect."""
 
 
 class Failed(Answered):
-    """It says that something went wrong on the way."""
+    """The status says that the handler failed, perhaps after it had an effect."""
+
+
+class IncompleteResponse(Exception):
+    """The application ended before its response was complete."""
+
+    def report(self, request: Request) -> Response:
+        """Log the failure, and return the response that replaces the incomplete one."""
+        _LOG.error("the response to %s %r is not stored: %s", request.method, request.path, self)
+        return problem(
+            HTTPStatus.INTERNAL_SERVER_ERROR,
+            "the response was incomplete, and the request may have had an effect",
+        )
+
+
+def announced_size(length: str) -> int | None:
+    """Parse a request's `Content-Length`, which may be empty. Refused: invalid or too large."""
+    if not length:
+        return None
+    if not re.fullmatch(r"\s*[0-9]{1,20}\s*", length):
+        raise Refused(HTTPStatus.BAD_REQUEST, "the Content-Length is not a number of bytes")
+    check_size(int(length), announced=None)
+    return int(length)
+
+
+def check_size(size: int, *, announced: int | None) -> None:
+    """Raise Refused if a request body is too large, or shorter than announced."""
+    if size > BODY_MAX_BYTES:
+        raise Refused(413, f"the request body is larger than the limit of {BODY_MAX_BYTES} bytes")
+    if size < (announced or 0):
+        raise IncompleteRequest
 
 
 class Rules:
-    """The settings of a middleware."""
+    """The options of a middleware, and the decisions that follow from them."""
 
     def __init__(
         self,
         caller: Caller,
         *,
-        retry: Iterable[int] = NOTHING_DONE,
-        wait: float | None = 0.0,
-        keep: float | None = KEEP_S,
+        retry: bool | Iterable[int],
+        required: Required,
+        omit_headers: Iterable[str],
+        wait: float | None,
+        keep: float | None,
     ) -> None:
-        self._caller, self._retry = caller, frozenset(retry)
+        self._caller, self._required = caller, required
+        self._repeats, self._nothing_done = retry is True, _statuses(retry)
+        omitted = (omit_headers,) if isinstance(omit_headers, str) else omit_headers
+        self._omitted = frozenset(name.lower() for name in omitted)
         self._wait, self._keep = as_wait_s(wait), as_keep(keep)
         self._has_warned = False
 
-    def plan(
-        self,
-        request: object,
-        *,
-        method: str,
-        path: str,
-        query: bytes,
-        headers: Mapping[str, list[str]],
-        body: bytes,
-    ) -> Plan:
-        """Return where the response is kept: by caller, method, path and key."""
-        keys = headers["idempotency-key"]
-        if len(keys) != 1 or not 0 < len(keys[0]) <= KEY_MAX:
-            raise InvalidRequest(f"give one Idempotency-Key of 1 to {KEY_MAX} characters")
-        caller = self._caller_of(request, headers)
-        name = f"{method} {path}"
-        if len(name.encode()) > NAME_MAX:
-            name = f"{method} {sha256(path.encode()).hexdigest()}"
-        who = sha256(caller.encode(errors="surrogateescape")).hexdigest()[:32]
-        content = _without_boundary(body, ", ".join(headers.get("content-type", [])))
-        asked = sha256(b"%d " % len(query) + query + content).hexdigest()[:32]
-        return Plan(name, f"{who}/{keys[0]}", asked, (NotDone,), wait=self._wait, keep=self._keep)
+    def covers(self, native: object, method: str, *, has_key: bool) -> bool:
+        """Return whether the middleware handles a request. Others go to the application as is."""
+        if method in SAFE:
+            return False
+        return has_key or self._repeats or self._requires_key(native)
 
-    def _caller_of(self, request: object, headers: Mapping[str, list[str]]) -> str:
-        """Return who calls. InvalidRequest: nobody knows, perhaps because `caller` is wrong."""
+    def _requires_key(self, native: object) -> bool:
+        return self._required(native) if callable(self._required) else self._required
+
+    def plan(self, request: Request) -> Plan:
+        """Return the run of a request, identified by its caller, method, path and key.
+
+        Workers of every version must derive the same name, key and hash from a request.
+        """
+        name = f"{request.method} {request.path}"
+        if len(name.encode()) > NAME_MAX:
+            name = f"{request.method} {sha256(request.path.encode()).hexdigest()}"
+        if not request.has_key and not self._requires_key(request.native):
+            # With retry=True, handlers commit through this_run(), so every request needs a run.
+            return Plan(name, f"no-key/{token_hex(16)}", "", repeat=True, keep=KEEP_MIN_S)
+        keys = request.headers.get("idempotency-key", [])
+        if len(keys) != 1 or not 0 < len(keys[0]) <= KEY_MAX:
+            raise InvalidRequest(
+                f"this request needs one Idempotency-Key header of 1 to {KEY_MAX} characters"
+            )
+        caller, fingerprint = self._caller_of(request)
+        caller_hash = sha256(caller.encode(errors="surrogateescape")).hexdigest()[:32]
+        content = _without_boundary(request.body, request.header("content-type"))
+        return Plan(
+            name,
+            key=f"{caller_hash}/{keys[0]}",
+            request=sha256(b"%d " % len(request.query) + request.query + content).hexdigest()[:32],
+            harmless=(NotDone,),
+            repeat=self._repeats,
+            wait=self._wait,
+            keep=self._keep,
+            fingerprint=fingerprint,
+        )
+
+    def _caller_of(self, request: Request) -> tuple[str, str]:
+        """Return the caller's text and fingerprint. InvalidRequest: the caller is unknown."""
         if self._caller is None:
-            return ""
+            return "", ""
         try:
-            if not isinstance(self._caller, str):
-                return text_of("the caller", self._caller(request))
-            found = ", ".join(headers.get(self._caller.lower(), []))
-            return text_of(f"the header {self._caller}, which says who calls,", found)
+            if isinstance(self._caller, str):
+                header = request.header(self._caller.lower())
+                return text_of(f"the header {self._caller}, which says who calls,", header), ""
+            caller = self._caller(request.native)
+            return text_of("the caller", caller), fingerprint_of(caller)
         except InvalidRequest as error:
             if not self._has_warned:
                 self._has_warned = True
                 _LOG.warning(
-                    "a request with an Idempotency-Key gets status 400, and so do all others like "
-                    "it, which is not logged again: %s. Is caller=%r of the middleware right?",
+                    "a request with an Idempotency-Key was refused with status 400: %s. Check "
+                    "caller=%r of the middleware. Further refusals of this kind are not logged",
                     error,
                     self._caller,
                 )
             raise
 
-    def check(self, status: int, response: Response | None) -> None:
-        """Raise NotDone or Failed for a status that says so; `response` as there."""
-        if status in self._retry:
-            raise NotDone(response, status)
-        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise Failed(response, status)
+    def result(self, request: Request, response: Response, size: int) -> object:
+        """Return what the run record holds of a response whose body had `size` bytes.
+
+        Raises IncompleteResponse if bytes are missing, and NotDone or Failed if the status says so.
+        """
+        if size < (announced := response.announced_size or 0):
+            raise IncompleteResponse(
+                f"the body has {size} bytes, but Content-Length is {announced}"
+            )
+        if response.status in self._nothing_done:
+            raise NotDone(response.status)
+        if response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise Failed(response.status)
+        if not request.has_key:
+            return Unkept("the request had no Idempotency-Key")
+        if size > ANSWER_MAX_BYTES:
+            return Unkept(f"it has {size} bytes")
+        return stored_form(response.without(self._omitted), accepts_gzip=request.accepts_gzip)
+
+
+def _statuses(retry: bool | Iterable[int]) -> frozenset[int]:  # noqa: FBT001 - the option's value
+    """Return the statuses that mean that a request had no effect."""
+    if isinstance(retry, bool):
+        return NOTHING_DONE
+    if isinstance(retry, Iterable):
+        statuses = frozenset(retry)
+        if all(isinstance(each, int) for each in statuses):
+            return statuses
+    raise TypeError(
+        f"retry={retry!r} is neither True nor a collection of HTTP statuses. To retry after an "
+        f"exception, let the application respond to it with status 503"
+    )
 
 
 _BOUNDARY = re.compile(r'multipart/.*boundary="?([^";,]+)', re.IGNORECASE)
 
 
-def _without_boundary(body: bytes, kind: str) -> bytes:
-    """Leave out what separates the parts of a form: clients choose it anew for each request."""
-    found = _BOUNDARY.match(kind)
+def _without_boundary(body: bytes, content_type: str) -> bytes:
+    """Remove the boundary of a multipart body, which clients choose again for each attempt."""
+    found = _BOUNDARY.match(content_type)
     return body if found is None else body.replace(b"--" + found[1].encode("latin-1"), b"")
-
-
-_STATUSES: tuple[tuple[type[KvraftError], int], ...] = (
-    (KeyReused, 422),
-    (InvalidRequest, 400),
-    (StillRunning, 409),
-    (AnswerNotKept, 409),
-    (Unfinished, 500),
-    (Unavailable, 503),
-    (Exhausted, 503),
-)
-
-
-def refusal(error: KvraftError) -> Response | None:
-    """Return the response of a request that was not handled; None: the error is no such."""
-    status = next((status for kind, status in _STATUSES if isinstance(error, kind)), None)
-    return None if status is None else problem(status, _said(error))
-
-
-def _said(error: KvraftError) -> str:
-    """Say it to a caller, who is not to see how the service is built."""
-    match error:
-        case KeyReused():
-            return "this Idempotency-Key was used for another request"
-        case StillRunning():
-            return "the first request with this Idempotency-Key is still being handled"
-        case AnswerNotKept():
-            return _NOT_KEPT
-        case Unfinished():
-            return (
-                "the first request with this Idempotency-Key did not end well and may have had an "
-                "effect: it is not repeated"
-            )
-        case InvalidRequest():
-            return str(error)
-        case _:
-            return "nothing was done: try again later, with the same Idempotency-Key"
-
-
-def problem(status: int, detail: str) -> Response:
-    """Return a problem report (RFC 9457)."""
-    told = {"title": HTTPStatus(status).phrase, "status": status, "detail": detail}
-    body = json.dumps(told).encode()
-    headers = [("Content-Type", "application/problem+json"), ("Content-Length", str(len(body)))]
-    if status in (HTTPStatus.CONFLICT, HTTPStatus.SERVICE_UNAVAILABLE):
-        headers.append(("Retry-After", "1"))
-    return Response(status, tuple(headers), body)

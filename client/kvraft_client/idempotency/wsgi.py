@@ -1,10 +1,11 @@
-"""Requests with an `Idempotency-Key` take effect once: middleware for Flask, Django, and all WSGI.
+"""WSGI middleware (Flask, Django) that handles each request with an `Idempotency-Key` once.
 
 app.wsgi_app = IdempotencyMiddleware(app.wsgi_app, caller="X-Api-Key")        # Flask
 application = IdempotencyMiddleware(get_wsgi_application(), caller="X-Api-Key")  # Django
 """
 
 from collections.abc import Callable, Iterable
+from http import HTTPStatus
 from io import BytesIO
 from typing import Any
 
@@ -13,16 +14,19 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.idempotency.requests import (
     BODY_MAX_BYTES,
     NOTHING_DONE,
-    SAFE,
     Answered,
     Caller,
-    Response,
+    IncompleteRequest,
+    IncompleteResponse,
+    Refused,
+    Request,
+    Required,
     Rules,
-    problem,
-    refusal,
-    repeated,
+    announced_size,
+    check_size,
 )
-from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S, Unkept
+from kvraft_client.idempotency.responses import Response, refusal, replay
+from kvraft_client.marks import KEEP_S
 
 Environment = dict[str, Any]
 Start = Callable[..., Any]
@@ -30,13 +34,10 @@ Application = Callable[[Environment, Start], Iterable[bytes]]
 
 
 class IdempotencyMiddleware:
-    """Answers a repeated request from the store; one without the header passes.
+    """Stores the response to a request with an `Idempotency-Key`, and replays it to repeats.
 
-    A key counts for one caller, method and path. `caller` says who calls: the name of a header that
-    stays the same when a request is repeated, a function of the environment, or None if all callers
-    may see each other's answers. A response whose status is in `retry` says that nothing was done:
-    then a repeated request is handled again. Others wait `wait` seconds for one that is being
-    handled.
+    A key is scoped to one caller, method and path. The handler starts only when the whole request
+    has arrived, and runs to its end even if the client disconnects.
     """
 
     def __init__(
@@ -44,95 +45,135 @@ class IdempotencyMiddleware:
         app: Application,
         *,
         caller: Caller,
-        retry: Iterable[int] = NOTHING_DONE,
+        retry: bool | Iterable[int] = NOTHING_DONE,
+        required: Required = False,
+        omit_headers: Iterable[str] = (),
         wait: float | None = 0.0,
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """Wrap an application; nothing is sent before the first request with a key."""
+        """Wrap an application. The store is first contacted when a request needs it.
+
+        Args:
+            app: The WSGI application.
+            caller: The name of the header that identifies the caller, a function of the WSGI
+                environment that returns the caller, or None if all clients may see each other's
+                responses. The value must stay the same when a request is repeated.
+            retry: The statuses that mean that the request had no effect, so that a repeat is
+                handled again. True also repeats after every error and crash, which is safe only
+                if handlers commit all their effects with `this_run().write(...)`. False is the
+                same as the default.
+            required: Whether to refuse a request without a key with status 400, or a function of
+                the environment that decides it. GET, HEAD, OPTIONS and TRACE never need a key.
+            omit_headers: Response headers that are neither stored nor replayed.
+            wait: Seconds that a repeat waits for the first request before it gets status 409.
+                None waits without a limit.
+            keep: Seconds to keep a response, at most a day. None keeps it permanently.
+            endpoints: The cluster's endpoints. The default is `KVRAFT_ENDPOINTS`.
+
+        Raises:
+            TypeError: `retry`, `wait` or `keep` has the wrong type.
+            InvalidRequest: `wait` or `keep` is out of range.
+
+        """
         self._app, self._endpoints = app, endpoints
-        self._rules = Rules(caller, retry=retry, wait=wait, keep=keep)
+        self._rules = Rules(
+            caller, retry=retry, required=required, omit_headers=omit_headers, wait=wait, keep=keep
+        )
 
     def __call__(self, environ: Environment, start_response: Start) -> Iterable[bytes]:
         """Handle a request."""
-        if "HTTP_IDEMPOTENCY_KEY" not in environ or environ["REQUEST_METHOD"] in SAFE:
+        has_key = "HTTP_IDEMPOTENCY_KEY" in environ
+        if not self._rules.covers(environ, environ["REQUEST_METHOD"], has_key=has_key):
             return self._app(environ, start_response)
-        found = self._respond(environ)
-        start_response(found.line, list(found.headers))
-        return [found.body]
+        try:
+            request = _read_request(environ)
+        except Refused as refused:
+            response = refused.response
+        else:
+            response = self._respond(request, environ)
+        start_response(response.line, list(response.headers))
+        return [response.body]
 
-    def _respond(self, environ: Environment) -> Response:
-        body = _body(environ)
-        if body is None:
-            return problem(413, f"with an Idempotency-Key, a body has at most {BODY_MAX_BYTES} B")
-        environ |= {"wsgi.input": BytesIO(body), "CONTENT_LENGTH": str(len(body))}
-        handled: list[Response] = []
-        begun = False
+    def _respond(self, request: Request, environ: Environment) -> Response:
+        response: Response | None = None
+        has_started = False
 
         def handle() -> object:
-            nonlocal begun
-            begun = True
-            response = _whole(self._app, environ)
-            handled.append(response)
-            self._rules.check(response.status, response)
-            if len(response.body) > ANSWER_MAX_BYTES:
-                return Unkept(f"it has {len(response.body)} bytes")
-            return response.kept
+            nonlocal response, has_started
+            has_started = True
+            response = _collect_response(self._app, environ)
+            return self._rules.result(request, response, len(response.body))
 
+        stored = None
         try:
-            plan = self._rules.plan(
-                environ,
-                method=environ["REQUEST_METHOD"],
-                path=environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", ""),
-                query=environ.get("QUERY_STRING", "").encode("latin-1"),
-                headers=_headers(environ),
-                body=body,
-            )
-            kept = shared.runs(self._endpoints).call(plan, handle)
-        except Answered as answered:
-            return answered.response or handled[0]
+            plan = self._rules.plan(request)
+            stored = shared.runs(self._endpoints).call(plan, handle)
+        except Answered:
+            pass
+        except IncompleteResponse as incomplete:
+            return incomplete.report(request)
         except KvraftError as error:
-            refused = None if begun else refusal(error)
-            if refused is None:
+            if has_started or (refused := refusal(error)) is None:
                 raise
             return refused
-        return handled[0] if handled else repeated(kept)
+        return response or replay(stored, accepts_gzip=request.accepts_gzip)
 
 
-def _headers(environ: Environment) -> dict[str, list[str]]:
-    found = {
+def _read_request(environ: Environment) -> Request:
+    """Read the whole request, and put its body back into the environment for the application."""
+    body = _read_body(environ)
+    environ |= {"wsgi.input": BytesIO(body), "CONTENT_LENGTH": str(len(body))}
+    environ.pop("HTTP_TRANSFER_ENCODING", None)  # it would make Werkzeug ignore CONTENT_LENGTH
+    headers = {
         name.removeprefix("HTTP_").replace("_", "-").lower(): [value]
         for name, value in environ.items()
         if name.startswith("HTTP_")
     }
-    return found | {"content-type": [environ.get("CONTENT_TYPE", "")]}
+    return Request(
+        environ,
+        method=environ["REQUEST_METHOD"],
+        path=environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", ""),
+        query=environ.get("QUERY_STRING", "").encode("latin-1"),
+        headers=headers | {"content-type": [environ.get("CONTENT_TYPE", "")]},
+        body=body,
+    )
 
 
-def _body(environ: Environment) -> bytes | None:
-    """Read the body; None: it is too large."""
-    source = environ["wsgi.input"]
+def _read_body(environ: Environment) -> bytes:
+    """Read the request body. Refused: it is incomplete, too large, or its end cannot be found."""
+    announced = announced_size(str(environ.get("CONTENT_LENGTH") or ""))
     if environ.get("wsgi.input_terminated"):
-        length = BODY_MAX_BYTES + 1
+        left = BODY_MAX_BYTES + 1
+    elif announced is None and environ.get("HTTP_TRANSFER_ENCODING"):
+        raise Refused(
+            HTTPStatus.LENGTH_REQUIRED,
+            "this server cannot read a chunked request body: send it with a Content-Length",
+        )
     else:
-        length = int(environ.get("CONTENT_LENGTH") or 0)
-    if length > BODY_MAX_BYTES + 1:
-        return None
-    parts, left = [], length
-    while left > 0 and (part := source.read(left)):
-        parts.append(part)
-        left -= len(part)
+        left = announced or 0
+    parts = []
+    try:
+        while left > 0 and (part := environ["wsgi.input"].read(left)):
+            parts.append(part)
+            left -= len(part)
+    except Exception as error:  # WSGI does not define which error a broken body raises
+        raise IncompleteRequest from error
     body = b"".join(parts)
-    return None if len(body) > BODY_MAX_BYTES else body
+    check_size(len(body), announced=announced)
+    return body
 
 
-def _whole(app: Application, environ: Environment) -> Response:
-    """Let an application handle a request to the end of its response."""
-    begun: list[tuple[str, list[tuple[str, str]]]] = []
+def _collect_response(app: Application, environ: Environment) -> Response:
+    """Run the application to the end of its response."""
+    head: tuple[str, list[tuple[str, str]]] | None = None
     written: list[bytes] = []
 
-    def start(status: str, headers: list[tuple[str, str]], error: Any = None) -> Any:
-        del error  # nothing was sent yet, so a later status replaces the first one
-        begun[:] = [(status, headers)]
+    def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Any:
+        nonlocal head
+        if exc_info and any(written):  # PEP 3333: an error page cannot replace a started body
+            raise exc_info[1].with_traceback(exc_info[2])
+        head = status, headers
         return written.append
 
     parts = app(environ, start)
@@ -142,5 +183,7 @@ def _whole(app: Application, environ: Environment) -> Response:
         close = getattr(parts, "close", None)
         if close is not None:
             close()
-    status, headers = begun[0]
+    if head is None:
+        raise IncompleteResponse("the application did not call start_response")
+    status, headers = head
     return Response(int(status.split()[0]), tuple(headers), b"".join(written))

@@ -1,14 +1,22 @@
 """The `Idempotency-Key` header in FastAPI, Flask and Django."""
 
 import asyncio
-from contextlib import suppress
+import gzip
+import json
+from contextlib import ExitStack, closing, suppress
+from functools import cache
+from random import Random
 
+import django
 import pytest
+from django.db import models
 from fastapi import BackgroundTasks
-from web_apps import FRAMEWORKS
+from pydantic import SecretStr
+from web_apps import FRAMEWORKS, route_django
 
 from kvraft.replica.outcomes import Denied, Outcome, Reason
-from kvraft_client import InvalidRequest
+from kvraft_client import InvalidRequest, NotApplied
+from kvraft_client import operations as op
 from kvraft_client.idempotency import Runs, this_run
 
 
@@ -42,10 +50,17 @@ def shop():
 
 
 @pytest.fixture(params=FRAMEWORKS)
-def web(request, node, shop):
-    app = FRAMEWORKS[request.param](shop, caller="X-Api-Key")
-    yield app
-    app.close()
+def make_web(request, node):
+    """Makes applications with a handler and options of the middleware."""
+    with ExitStack() as apps:
+        yield lambda handle, caller="X-Api-Key", **options: apps.enter_context(
+            closing(FRAMEWORKS[request.param](handle, caller=caller, **options))
+        )
+
+
+@pytest.fixture
+def web(make_web, shop):
+    return make_web(shop)
 
 
 ANN = {"Idempotency_Key": "k1", "X_Api_Key": "ann"}
@@ -195,3 +210,169 @@ def test_a_response_does_not_wait_for_background_tasks(node):
         assert web.request("/order", Idempotency_Key="k")[::2] == (200, b'"ordered"')
     assert done == [1]
     web.close()
+
+
+@pytest.mark.parametrize(
+    ("length", "status"), [("12", 400), ("-1", 400), ("twelve", 400), ("99999999", 413)]
+)
+def test_a_body_that_does_not_match_its_length_leaves_no_record(web, shop, kv, length, status):
+    assert web.request("/pay", b"cents=125", Content_Length=length, **ANN)[0] == status
+    assert (shop.handled, list(kv.list("kvraft/once/"))) == ([], [])
+    assert web.request("/pay", b"cents=125000", Content_Length="12", **ANN)[0] == 201
+    assert shop.handled == [("pay", b"cents=125000")]
+
+
+def test_a_response_shorter_than_its_length_is_a_failure(make_web, kv):
+    web = make_web(lambda path, body: (200, b"paid 12", {"Content-Length": "11"}))
+    status, _, body = web.request("/pay", **ANN)
+    assert (status, b"the response was incomplete" in body) == (500, True)
+    status, _, body = web.request("/pay", **ANN)
+    assert (status, b"it is not repeated" in body) == (500, True)
+    (job,) = Runs(kv).list()
+    assert job.mark.error == "IncompleteResponse: the body has 7 bytes, but Content-Length is 11"
+
+
+@pytest.mark.parametrize(("status", "headers"), [(304, {}), (200, {"X-Sendfile": "/receipt.pdf"})])
+def test_a_response_that_needs_no_body_is_complete(make_web, status, headers):
+    web = make_web(lambda path, body: (status, b"", headers | {"Content-Length": "11"}))
+    assert [web.request("/pay", **ANN)[0] for _ in range(2)] == [status, status]
+
+
+def test_a_truncated_response_stored_by_the_last_release_is_not_replayed(web, kv):
+    web.request("/broken", **ANN)
+    runs = Runs(kv)
+    (job,) = runs.list()
+    runs.settle(job, {"status": 200, "headers": [["content-length", "11"]], "text": "paid 12"})
+    assert web.request("/broken", **ANN)[0] == 409
+
+
+@pytest.mark.parametrize("failure", [500, 503, ZeroDivisionError])
+def test_retry_true_repeats_a_failed_request_and_commits_once(make_web, kv, failure):
+    failures = [failure]
+
+    def buy(path, body):
+        this_run().write(op.update("sold", "value += 1"))
+        outcome = failures.pop() if failures else 201
+        if outcome is ZeroDivisionError:
+            raise outcome
+        return outcome, b"sold"
+
+    web = make_web(buy, retry=True)
+    with suppress(ZeroDivisionError):  # Starlette passes it on to the server
+        assert web.request("/buy", **ANN)[0] >= 500
+    assert kv.get("sold") is None
+    assert [web.request("/buy", **ANN)[::2] for _ in range(2)] == [(201, b"sold")] * 2
+    assert (kv.get("sold"), list(Runs(kv).list())) == ("1", [])
+
+
+def test_retry_true_repeats_a_request_whose_process_died(make_web, kv):
+    web = make_web(lambda path, body: (201, b"sold"), retry=True)
+    web.request("/buy", **ANN)
+    (record,) = kv.list("kvraft/once/")
+    crashed = json.loads(record.value) | {"state": "running", "lock": "gone", "answer": None}
+    kv.put(record.key, json.dumps(crashed))
+    assert [job.state for job in Runs(kv).list()] == ["crashed"]
+    status, headers, body = web.request("/buy", **ANN)
+    assert (status, body, "idempotent-replayed" in headers) == (201, b"sold", False)
+
+
+def test_retry_true_gives_a_request_without_a_key_a_run_of_its_own(make_web, kv):
+    def buy(path, body):
+        this_run().write(op.update("sold", "value += 1"))
+        return 201, b"a private receipt"
+
+    web = make_web(buy, retry=True)
+    assert [web.request("/buy")[::2] for _ in range(2)] == [(201, b"a private receipt")] * 2
+    assert kv.get("sold") == "2"
+    assert not any(b"private" in record.value for record in kv.list("kvraft/once/"))
+
+
+@pytest.mark.parametrize("retry", [False, True])
+def test_a_required_key_is_checked_before_the_handler_starts(make_web, shop, retry):
+    web = make_web(shop, required=True, retry=retry)
+    status, _, body = web.request("/pay", X_Api_Key="ann")
+    assert (status, b"needs one Idempotency-Key" in body, shop.handled) == (400, True, [])
+    assert [web.request("/pay", **ANN)[0], web.request("/pay", method="GET")[0]] == [201, 201]
+
+
+def test_retry_false_is_the_default(make_web, shop):
+    web = make_web(shop, retry=False)
+    statuses = [web.request(path, **ANN)[0] for path in ("/busy", "/busy", "/broken", "/broken")]
+    assert (statuses, len(shop.handled)) == ([503, 201, 500, 500], 3)
+
+
+@pytest.mark.parametrize("retry", [503, "503", NotApplied, (NotApplied,)])
+def test_retry_takes_only_statuses(retry):
+    with pytest.raises(TypeError, match="neither True nor a collection of HTTP statuses"):
+        FRAMEWORKS["flask"](None, caller=None, retry=retry)
+
+
+def test_omitted_headers_reach_only_the_first_client(make_web, kv):
+    cookie = {"Set-Cookie": "session=secret"}
+    web = make_web(lambda path, body: (200, b"hello", cookie), omit_headers=["set-cookie"])
+    first, again = (web.request("/login", **ANN) for _ in range(2))
+    assert first[1].pop("set-cookie") == "session=secret"
+    assert again == (200, first[1] | {"idempotent-replayed": "true"}, b"hello")
+    (record,) = kv.list("kvraft/once/")
+    assert b"secret" not in record.value
+
+
+def test_gzip_is_replayed_only_to_clients_that_accept_it(make_web):
+    packed = gzip.compress(b"paid")
+    web = make_web(lambda path, body: (200, packed, {"Content-Encoding": "gzip"}))
+    for accepted in "gzip", "br, GZIP;q=0.5", "*":
+        assert web.request("/pay", Accept_Encoding=accepted, **ANN)[2] == packed
+    for accepted in "", "identity", "*, gzip; q=0.0":
+        _, headers, body = web.request("/pay", Accept_Encoding=accepted, **ANN)
+        assert (body, headers["content-length"]) == (b"paid", "4")
+        assert "content-encoding" not in headers
+    assert [web.request("/always-gzip", **ANN)[2] for _ in range(2)] == [packed] * 2
+
+
+@pytest.mark.parametrize("framework", ["fastapi", "flask"])
+@pytest.mark.parametrize(
+    ("make_body", "status"),
+    [
+        pytest.param(lambda: b"a" * 990_000, 200, id="text"),
+        pytest.param(lambda: bytes(740_000), 200, id="text that needs escapes"),
+        pytest.param(lambda: Random(1).randbytes(740_000), 200, id="binary"),
+        pytest.param(lambda: Random(1).randbytes(760_000), 409, id="larger binary"),
+    ],
+)
+def test_the_documented_sizes_are_stored(node, framework, make_body, status):
+    body = make_body()
+    with closing(FRAMEWORKS[framework](lambda *_: (200, body), caller=None)) as web:
+        first, again = (web.request("/report", **ANN) for _ in range(2))
+    assert (first[2] == body, again[0], again[2] == body) == (True, status, status == 200)
+
+
+@cache
+def customer_model():
+    """Define a Django model, which needs configured settings and may be defined only once."""
+    route_django(None)
+    django.setup()
+
+    class Customer(models.Model):
+        class Meta:
+            app_label = "middleware"
+
+        def __str__(self):
+            return "Kim Lee"
+
+    return Customer
+
+
+@pytest.mark.parametrize("identify", [SecretStr, lambda user: customer_model()(pk=int(user))])
+def test_callers_that_print_alike_do_not_share_a_response(make_web, shop, identify):
+    callers = iter([identify("1"), identify("2"), identify("1")])
+    web = make_web(shop, caller=lambda request: next(callers))
+    first, other, again = (web.request("/pay", **ANN) for _ in range(3))
+    assert (first[::2], other[0], again[::2]) == ((201, b"1"), 422, (201, b"1"))
+
+
+def test_a_function_decides_which_requests_need_a_key(make_web, shop):
+    def required(request):
+        return request.get("path", request.get("PATH_INFO")) == "/pay"
+
+    web = make_web(shop, required=required)
+    assert [web.request(path)[0] for path in ("/pay", "/login")] == [400, 201]

@@ -1,0 +1,140 @@
+"""HTTP responses of the idempotency middleware: their stored form, replays and problem reports."""
+
+import gzip
+import json
+import zlib
+from base64 import b64decode, b64encode
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from typing import Any
+
+from kvraft_client.errors import Exhausted, InvalidRequest, KeyReused, KvraftError, Unavailable
+from kvraft_client.marks import ANSWER_MAX_BYTES, AnswerNotKept, StillRunning, Unfinished, Unkept
+
+_JSON = (("Content-Type", "application/json"),)
+_NOT_KEPT = "this request was carried out before, and its answer was not kept"
+_WITHOUT_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
+_BODY_FROM_PROXY = ("x-sendfile", "x-accel-redirect")
+"""With these headers, a proxy in front of the application supplies the body from a file."""
+_ABOUT_ENCODED_BODY = frozenset(
+    {"content-encoding", "content-length", "content-digest", "repr-digest", "etag"}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Response:
+    """An HTTP response."""
+
+    status: int
+    headers: tuple[tuple[str, str], ...]
+    body: bytes
+
+    @property
+    def line(self) -> str:
+        """The status line in the form that WSGI expects."""
+        try:
+            return f"{self.status} {HTTPStatus(self.status).phrase}"
+        except ValueError:
+            return f"{self.status} Status"
+
+    @property
+    def announced_size(self) -> int | None:
+        """The size of the body that the headers promise, or None if they promise none."""
+        if self.status in _WITHOUT_BODY or any(map(self.header, _BODY_FROM_PROXY)):
+            return None
+        length = self.header("content-length")
+        return int(length) if length.isdecimal() else None
+
+    @property
+    def is_gzip(self) -> bool:
+        """Whether the body is compressed with gzip."""
+        return self.header("content-encoding").lower() == "gzip"
+
+    def header(self, name: str) -> str:
+        """Return the first header with this lower-case name, or an empty string."""
+        return next((value.strip() for each, value in self.headers if each.lower() == name), "")
+
+    def without(self, names: frozenset[str]) -> "Response":
+        """Return a copy without the headers that have these lower-case names."""
+        headers = tuple(each for each in self.headers if each[0].lower() not in names)
+        return replace(self, headers=headers)
+
+
+def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] | Unkept:
+    """Return the JSON that the run record holds. Workers of version 0.3 read it too."""
+    forms = [{"base64": b64encode(response.body).decode()}]
+    with suppress(UnicodeDecodeError):
+        forms.insert(0, {"text": response.body.decode()})
+    for content in forms:  # JSON escapes can make text longer than its base64
+        stored: dict[str, object] = {"status": response.status, "headers": response.headers}
+        stored |= content
+        if response.is_gzip and not accepts_gzip:
+            stored["always_gzip"] = True
+        if len(json.dumps(stored, ensure_ascii=False).encode()) <= ANSWER_MAX_BYTES:
+            return stored
+    return Unkept(f"its body of {len(response.body)} bytes is too large when encoded")
+
+
+def replay(stored: Any, *, accepts_gzip: bool) -> Response:
+    """Return the response to a repeated request: the stored one, or an operator's answer."""
+    if stored is None:
+        return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
+    if not isinstance(stored, dict) or not {"status", "headers"} <= stored.keys():
+        stored = {"status": 200, "headers": _JSON, "text": json.dumps(stored)}
+    text = stored.get("text")
+    body = b64decode(stored["base64"]) if text is None else text.encode()
+    headers = (*map(tuple, stored["headers"]), ("Idempotent-Replayed", "true"))
+    response = Response(stored["status"], headers, body)
+    if len(body) < (response.announced_size or 0):  # version 0.3 stored truncated responses
+        return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
+    if response.is_gzip and not accepts_gzip and not stored.get("always_gzip"):
+        return _decompressed(response)
+    return response
+
+
+def _decompressed(response: Response) -> Response:
+    try:
+        body = gzip.decompress(response.body)
+    except (OSError, EOFError, zlib.error):  # version 0.3 stored truncated responses
+        return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
+    headers = (*response.without(_ABOUT_ENCODED_BODY).headers, ("Content-Length", str(len(body))))
+    return Response(response.status, headers, body)
+
+
+def refusal(error: KvraftError) -> Response | None:
+    """Return the response for an error that kept the handler from starting.
+
+    The text reveals nothing about the store. The result is None for an unexpected error.
+    """
+    match error:
+        case KeyReused():
+            status, detail = 422, "this Idempotency-Key was used for another request"
+        case InvalidRequest():
+            status, detail = 400, str(error)
+        case StillRunning():
+            status = 409
+            detail = "the first request with this Idempotency-Key is still being handled"
+        case AnswerNotKept():
+            status, detail = 409, _NOT_KEPT
+        case Unfinished():
+            status = 500
+            detail = (
+                "the first request with this Idempotency-Key failed or was interrupted, and may "
+                "have had an effect: it is not repeated"
+            )
+        case Unavailable() | Exhausted():
+            status, detail = 503, "nothing was done: try again later, with the same Idempotency-Key"
+        case _:
+            return None
+    return problem(status, detail)
+
+
+def problem(status: int, detail: str) -> Response:
+    """Return a problem report (RFC 9457)."""
+    report = {"title": HTTPStatus(status).phrase, "status": status, "detail": detail}
+    body = json.dumps(report).encode()
+    headers = [("Content-Type", "application/problem+json"), ("Content-Length", str(len(body)))]
+    if status in (HTTPStatus.CONFLICT, HTTPStatus.SERVICE_UNAVAILABLE):
+        headers.append(("Retry-After", "1"))
+    return Response(status, tuple(headers), body)

@@ -1,0 +1,99 @@
+"""The examples of docs/middleware.md, run as they stand."""
+
+import re
+import sys
+from contextlib import closing, suppress
+from inspect import signature
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+from django.test import override_settings
+from waiting import until
+from web_apps import Asgi, Wsgi, route_django
+
+from kvraft.replica.outcomes import Denied, Outcome, Reason
+from kvraft_client import Client, OutcomeUnknown
+from kvraft_client.idempotency import asgi, wsgi
+
+PAGE = (Path(__file__).parents[3] / "docs/middleware.md").read_text()
+FASTAPI, FLASK, DJANGO_WSGI, DJANGO_ASGI, FASTAPI_503, FLASK_503, DJANGO_503, RESERVE = re.findall(
+    r"^```python\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL
+)
+ANN = {"Idempotency_Key": "k", "X_Api_Key": "ann"}
+
+
+def run(code):
+    """Return the module that an example defines."""
+    module = ModuleType("shop_errors")
+    exec(code, vars(module))
+    return module
+
+
+@pytest.fixture(params=["fastapi", "flask", "django-wsgi", "django-asgi"])
+def serve(request, node, monkeypatch):
+    """Builds the page's application with its error handler, and with one view at /pay."""
+
+    def build(view):
+        if request.param == "fastapi":
+            app = run(FASTAPI + FASTAPI_503).app
+            app.post("/pay")(view)
+            return Asgi(app)
+        if request.param == "flask":
+            app = run(FLASK + FLASK_503).app
+            app.post("/pay")(view)
+            return Wsgi(app)
+        route_django(lambda path, body: (200, view()))
+        monkeypatch.setitem(sys.modules, "shop_errors", run(DJANGO_503))
+        with override_settings(MIDDLEWARE=["shop_errors.NotAppliedMiddleware"]):
+            if request.param == "django-wsgi":
+                return Wsgi(run(DJANGO_WSGI).application)
+            return Asgi(run(DJANGO_ASGI).application)
+
+    return build
+
+
+def test_a_request_that_met_an_outage_is_handled_when_repeated(serve, node, few_tries):
+    outages = [[Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000]
+
+    def pay():
+        if outages:
+            node.script = outages.pop()
+        kv.update("paid", "value += 1")
+        return "paid"
+
+    with Client(node.endpoint) as kv, closing(serve(pay)) as web:
+        status, headers, body = web.request("/pay", **ANN)
+        assert (status, headers["retry-after"], b"try again" in body) == (503, "1", True)
+        node.script = []
+        until(lambda: web.request("/pay", **ANN)[0] != 409)  # the key is freed in the background
+        status, headers, _ = web.request("/pay", **ANN)
+        assert (status, headers["idempotent-replayed"], kv.get("paid")) == (200, "true", "1")
+
+
+def test_a_request_with_an_unknown_outcome_is_not_repeated(serve):
+    calls = []
+
+    def pay():
+        calls.append(1)
+        raise OutcomeUnknown("the connection broke")
+
+    with closing(serve(pay)) as web:
+        with suppress(OutcomeUnknown):  # Starlette passes it on to the server
+            assert web.request("/pay", **ANN)[0] == 500
+        assert (web.request("/pay", **ANN)[0], calls) == (500, [1])
+
+
+def test_changes_are_committed_with_the_response(node, kv):
+    kv.put("stock/hat", "3")
+    with closing(Asgi(run(RESERVE).app)) as web:
+        for order, headers in ("1", ANN), ("1", ANN), ("2", {}):
+            found = web.request(f"/orders/{order}", query="item=hat", **headers)
+            assert found[::2] == (200, b'"reserved"')
+    assert [kv.get(key) for key in ("stock/hat", "orders/1", "orders/2")] == ["1", "hat", "hat"]
+
+
+@pytest.mark.parametrize("module", [asgi, wsgi])
+def test_the_table_of_options_is_complete(module):
+    documented = re.findall(r"^\| `(\w+)` \|", PAGE, flags=re.MULTILINE)
+    assert ["app", *documented] == list(signature(module.IdempotencyMiddleware).parameters)
