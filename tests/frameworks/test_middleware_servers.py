@@ -1,0 +1,148 @@
+"""The idempotency middleware under real web servers, with connections that break anywhere."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+from processes import start
+from released import environment_of
+from served_shop import PARTS
+from waiting import until
+from web_servers import (
+    TIMEOUT_S,
+    WITHOUT_CHUNKED_REQUESTS,
+    Purchase,
+    hang_up,
+    read_reply,
+    reset_on_close,
+    serving,
+)
+
+from kvraft.cli import local_cluster
+from kvraft.config import PORT_STEP
+from kvraft_chaos.machine import free_base_port
+from kvraft_client import Client
+
+SEEDS = 100
+KINDS = "whole", "stream", "file"
+COMBINATIONS = [
+    *(
+        (server, app)
+        for server in ("uvicorn", "gunicorn-uvicorn", "gunicorn-asgi")
+        for app in ("fastapi_asgi", "django_asgi")
+    ),
+    *(
+        (server, app)
+        for server in ("gunicorn-sync", "gunicorn-gthread", "uwsgi", "uvicorn-wsgi")
+        for app in ("flask_wsgi", "django_wsgi")
+    ),
+]
+
+
+@pytest.fixture(scope="module")
+def endpoints(tmp_path_factory):
+    """A real cluster of one node."""
+    directory = tmp_path_factory.mktemp("cluster") / ".kvraft"
+    cluster = local_cluster.describe(directory, 1, free_base_port(1, PORT_STEP))
+    try:
+        start(cluster)
+        yield cluster.endpoints
+    finally:
+        local_cluster.stop(list(cluster.nodes))
+
+
+def random_purchase(chance, folder, key, *, may_be_chunked):
+    body = chance.randbytes(chance.choice([1, 21, 5_000, 200_000]))
+    is_chunked = may_be_chunked and chance.random() < 0.5
+    chunk_size = max(1, len(body) // chance.randint(1, 7)) if is_chunked else None
+    return Purchase(folder, key, chance.choice(KINDS), body, chunk_size)
+
+
+def cut_request(server, purchase, chance):
+    """Send a part of the request: the cut is anywhere, in the body, or in its last bytes."""
+    wire = purchase.wire()
+    first = chance.choice([1, wire.index(b"\r\n\r\n"), len(wire) - 8])
+    # Gunicorn 23 accepts a chunked body once it has the last chunk, without the final line break.
+    end = len(wire) - (0 if purchase.chunk_size is None else 2)
+    with server.connect(wire[: chance.randrange(first, end)]) as connection:
+        chance.choice([hang_up, reset_on_close])(connection)
+
+
+def cut_while_handled(server, purchase, chance):
+    """Leave while the handler is between two parts of its response."""
+    with server.connect(purchase.wire(f"X-Pause-At: {chance.randrange(PARTS)}")) as connection:
+        until(lambda: "paused" in purchase.log(), TIMEOUT_S)
+        if chance.random() < 0.5:
+            reset_on_close(connection)
+    status = server.send(purchase).status  # also lets the server notice the disconnect
+    purchase.resume()
+    assert status == 409
+
+
+def cut_response(server, purchase, chance):
+    """Leave after reading a part of the response, or none of it."""
+    with server.connect(purchase.wire()) as connection:
+        left = chance.choice([0, chance.randrange(200), chance.randrange(50_000)])
+        while left > 0 and (part := connection.recv(left)):
+            left -= len(part)
+
+
+@pytest.mark.parametrize(("name", "app"), COMBINATIONS)
+def test_a_request_is_handled_once_wherever_its_connection_is_cut(name, app, endpoints, tmp_path):
+    if name == "gunicorn-asgi":
+        pytest.importorskip("gunicorn.workers.gasgi", reason="this gunicorn has no ASGI worker")
+    may_be_chunked = name not in WITHOUT_CHUNKED_REQUESTS
+    with serving(name, app, tmp_path, endpoints) as server:
+        for seed in range(SEEDS):
+            key = f"{name}-{app}-{seed}"
+            print("seed", key)  # noqa: T201 - shown if the test fails
+            chance = Random(key)
+            purchase = random_purchase(chance, tmp_path, key, may_be_chunked=may_be_chunked)
+            for _ in range(chance.randrange(3)):
+                cut_request(server, purchase, chance)
+            chance.choice([cut_request, cut_while_handled, cut_response])(server, purchase, chance)
+            reply = server.repeat(purchase)
+            purchase.check(reply)
+            assert server.repeat(purchase) == replace(reply, is_replayed=True)
+            purchase.check(reply)
+
+        if not may_be_chunked:
+            purchase = Purchase(tmp_path, f"{name}-{app}", "whole", b"cents=125000", chunk_size=5)
+            assert (server.send(purchase).status, purchase.log()) == (411, [])
+
+
+@pytest.mark.parametrize(
+    ("name", "app"), [("uvicorn", "fastapi_asgi"), ("gunicorn-gthread", "flask_wsgi")]
+)
+def test_servers_of_the_last_release_and_new_ones_share_records(name, app, endpoints, tmp_path):
+    released = environment_of(tmp_path, "0.3")
+    with (
+        serving(name, app, tmp_path, endpoints, released) as old,
+        serving(name, app, tmp_path, endpoints) as new,
+    ):
+        for seed in range(24):
+            chance = Random(seed)
+            key = f'"mixed-{app}-{seed}"' if seed % 3 else f"mixed-{app}-{seed}"
+            purchase = random_purchase(chance, tmp_path, key, may_be_chunked=True)
+            first, second = (old, new) if seed % 2 else (new, old)
+            with first.connect(purchase.wire("X-Pause-At: 1")) as connection:
+                until(lambda purchase=purchase: "paused" in purchase.log(), TIMEOUT_S)
+                assert second.send(purchase).status == 409
+                purchase.resume()
+                reply = read_reply(connection)
+            assert second.repeat(purchase) == replace(reply, is_replayed=True)
+            assert second.repeat(replace(purchase, body=purchase.body + b"0")).status == 422
+            purchase.check(reply)
+
+
+def test_retry_true_completes_a_request_whose_server_was_killed(endpoints, tmp_path):
+    purchase = Purchase(tmp_path, "killed", "whole", b"cents=125000")
+    with serving("gunicorn-gthread", "store_only_wsgi", tmp_path, endpoints) as server:
+        connection = server.connect(purchase.wire("X-Pause-At: 1"))
+        until(lambda: "paused" in purchase.log(), TIMEOUT_S)
+    connection.close()
+    with serving("gunicorn-gthread", "store_only_wsgi", tmp_path, endpoints) as server:
+        reply = server.repeat(purchase)
+        assert server.repeat(purchase) == replace(reply, is_replayed=True)
+    with Client(endpoints) as kv:
+        assert (reply.status, purchase.log().count("completed"), kv.get("sold")) == (201, 1, "1")
