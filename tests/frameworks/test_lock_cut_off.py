@@ -124,3 +124,17 @@ def test_an_outage_of_three_seconds_stops_nothing_at_any_phase(cluster, machine,
         until(lambda: len(list(tmp_path.glob("*.survived"))) + sum(r.done() for r in runs) == 2, 90)
         (tmp_path / "finish").touch()
         assert [each.result() for each in runs] == [(0, ""), (0, "")]
+
+
+def test_a_silent_leader_stops_nothing(cluster, machine, tmp_path):
+    """The leader is the first endpoint, which every new connection tries first."""
+    leader = cluster.leader()
+    names = sorted(cluster.names, key=lambda name: name != leader)
+    endpoints = ",".join(map(cluster.endpoint, names))
+    process = machine("lock", "failover", "--", "sh", "-c", UNTIL_TOLD, "job", endpoints=endpoints)
+    until((tmp_path / "job.started").exists)
+    with cluster.pause(leader):
+        time.sleep(6.0)  # without a renewal, the command is stopped after 4.5 s
+    (tmp_path / "finish").touch()
+
+    assert (process.wait(60), process.stderr.read()) == (0, "")
