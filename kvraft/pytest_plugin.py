@@ -3,6 +3,7 @@
 It is not in `kvraft_client.testing`, because that would load gRPC.
 """
 
+import os
 from collections.abc import Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -13,12 +14,36 @@ if TYPE_CHECKING:
     from kvraft_client.testing import History, LocalCluster, MemoryStore
 
 SCOPE = "kvraft_cluster_scope"
+ENDPOINTS = "KVRAFT_ENDPOINTS"
+_OUTER_ENDPOINTS = pytest.StashKey[list[str]]()
+"""The values of that variable before the first test: the shell's, and those set during imports."""
+
+is_collecting = False
+"""Whether pytest is importing tests. Without endpoints, the client then uses a store in memory."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option of the ini file."""
     text = "how long one kvraft cluster is used: function (default), module or session"
     parser.addini(SCOPE, text, default="function")
+
+
+@pytest.hookimpl(tryfirst=True)  # other plugins import the program in this hook
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Note the start of the imports."""
+    _set_collecting(early_config, on=True)
+    early_config.add_cleanup(lambda: _set_collecting(early_config, on=False))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Note the end of the imports."""
+    _set_collecting(session.config, on=False)
+
+
+def _set_collecting(config: pytest.Config, *, on: bool) -> None:
+    global is_collecting  # noqa: PLW0603 - the client reads it, so that this module need not load it
+    is_collecting = on
+    config.stash.setdefault(_OUTER_ENDPOINTS, []).append(os.environ.get(ENDPOINTS, ""))
 
 
 def _scope(fixture_name: str, config: pytest.Config) -> Any:
@@ -37,17 +62,21 @@ def _testing(name: str) -> Any:
 
 
 @pytest.fixture
-def kvraft_store(monkeypatch: pytest.MonkeyPatch) -> Iterator["MemoryStore"]:
-    """A new store in memory for each test.
+def kvraft_store(
+    monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
+) -> Iterator["MemoryStore"]:
+    """A new store in memory for each test, which replaces the program's cluster.
 
-    `Client("memory:")` and $KVRAFT_ENDPOINTS lead to it.
+    `Client("memory:")` and $KVRAFT_ENDPOINTS lead to it. So do clients that the program has kept
+    from an earlier test, and clients of the cluster that the shell's $KVRAFT_ENDPOINTS names.
     """
     with _testing("MemoryStore")() as store:
-        monkeypatch.setenv("KVRAFT_ENDPOINTS", store.endpoints)
-        yield store
-        import_module(
-            "kvraft_client.shared"
-        ).close()  # a program's settings and the like begin anew in the next test
+        for name in import_module("kvraft_client.variables").VARIABLES.values():
+            monkeypatch.delenv(name, raising=False)
+        monkeypatch.setenv(ENDPOINTS, store.endpoints)
+        isolated = import_module("kvraft_client.testing.isolation").isolated
+        with isolated(store, pytestconfig.stash.get(_OUTER_ENDPOINTS, [])):
+            yield store
 
 
 @pytest.fixture(scope=_scope)

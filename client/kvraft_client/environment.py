@@ -1,4 +1,4 @@
-"""The client's environment: clocks, forks, replaced threads, owner IDs and backup files."""
+"""The client's environment: clocks, replaced threads, owner IDs and backup files."""
 
 import _thread
 import errno
@@ -15,8 +15,8 @@ from contextvars import ContextVar
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, BinaryIO, Protocol
-from weakref import WeakSet, ref
+from typing import Any, BinaryIO
+from weakref import ref
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client.errors import ClientClosed, Exhausted, InvalidRequest, Unavailable
@@ -57,69 +57,6 @@ def offset_s() -> float:
             "a test has replaced time.time by something that tells no time, which gRPC needs: "
             "give it a return_value, or replace it only in the module that is tested"
         ) from error
-
-
-# -- Forks
-#
-# A child process must not use its parent's clients: sessions number the mutations of one process,
-# so two would give different mutations the same identity. And gRPC works in the child only if no
-# thread was inside it at the fork (src/core/lib/surface/fork_posix.cc); otherwise a new client
-# there hangs or ends the process. So the parent's clients leave gRPC while it forks.
-
-
-class Inherited(Protocol):
-    """An object that belongs to the process that created it."""
-
-    def leave(self) -> None:
-        """Keep all threads out of gRPC until `go_on`."""
-
-    def go_on(self) -> None:
-        """Connect again if needed."""
-
-    def disown(self) -> None:
-        """Note that this is a forked process, which must not use the object."""
-
-
-_made: "WeakSet[Inherited]" = WeakSet()
-
-
-def belongs_here(made: Inherited) -> None:
-    """Register an object to be told of forks."""
-    _made.add(made)
-
-
-class _Forking:
-    """Handles one fork at a time."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._left: list[Inherited] = []
-
-    def before(self) -> None:
-        self._lock.acquire()
-        self._left = list(_made)
-        for each in self._left:
-            each.leave()
-
-    def in_parent(self) -> None:
-        left, self._left = self._left, []
-        for each in left:
-            each.go_on()
-        self._lock.release()
-
-    def in_child(self) -> None:
-        self._lock, self._left = threading.RLock(), []
-        for each in list(_made):
-            each.disown()
-
-
-if hasattr(os, "register_at_fork"):  # Windows has no fork
-    _forking = _Forking()
-    os.register_at_fork(
-        before=_forking.before,
-        after_in_parent=_forking.in_parent,
-        after_in_child=_forking.in_child,
-    )
 
 
 # -- Owner IDs: one for each task or thread, shared by all locks that it takes

@@ -1,9 +1,10 @@
-"""Settings that are read at the price of a dictionary, and change in all processes at once."""
+"""Locally cached settings that follow the keys under a prefix."""
 
 import logging
-import os
 from collections.abc import Iterator, Mapping
-from threading import Condition, Lock, Thread
+from math import inf
+from os import getpid
+from threading import Condition, RLock, Thread
 from types import MappingProxyType
 from typing import Any
 from weakref import WeakValueDictionary
@@ -15,53 +16,77 @@ from kvraft_client.answers import Event
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.environment import boot_time
 from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError, Unavailable
+from kvraft_client.forks import detect_fork, is_uwsgi_master, reset_in_child
 from kvraft_client.requests import Data, as_prefix
 
 _LOG = logging.getLogger("kvraft_client")
 OUTAGE_S = 1.0
-"""Longer outages are told; a change of leader is usually shorter."""
+"""Longer outages are reported; a leader change is usually shorter."""
 RETRY_S = 1.0
-"""Pause after a failure: a refusal, such as that of an older node, comes at once each time."""
+"""Pause after a failure: a refusal, such as that of an older node, is immediate every time."""
+HEARTBEAT_S = 0.5
+"""How often an idle watch thread records that it is running."""
+STALL_S = 5.0
+"""A watch thread that has not run for this long counts as stalled."""
+POLL_S = 1.0
+"""Age at which a copy without a watch is read again."""
 
 
 class Settings(Mapping[str, str]):
     """The keys with a prefix: `Settings("shop/")["colour"]` is the value of `shop/colour`.
 
-    The copy is read at its first use in each process, also after a fork; from then on one watch
-    keeps it fresh. It lags by some milliseconds: call `refresh()` where that matters. Without the
-    cluster it stays as it is, and `cut_off_s` says for how long.
+    Each process loads a copy at its first read, and a thread keeps that copy fresh with a watch.
+    The copy lags by some milliseconds: call `refresh()` where that matters. During an outage it
+    keeps its values, and `cut_off_s` says for how long.
+
+    If the settings were never loaded and have no `fallback`, reads raise Unavailable. They wait for
+    the cluster only during the first 5 seconds; loading continues in the background.
     """
 
-    _copy: "_Copy | None" = None
-    """Once it was read."""
-    _new: "_Copy | None" = None
-    """Before that."""
+    _copy: "_Copy"
 
-    def __init__(self, prefix: Data, *, endpoints: str | None = None) -> None:
-        """Name the prefix, with its slash; nothing is read yet. `endpoints`: else
-        `KVRAFT_ENDPOINTS`.
+    def __init__(
+        self,
+        prefix: Data,
+        *,
+        endpoints: str | None = None,
+        fallback: Mapping[str, str] | None = None,
+    ) -> None:
+        """Check the arguments; nothing is read yet.
+
+        `prefix` includes its separator, as in "shop/"; otherwise InvalidRequest is raised.
+        `endpoints` defaults to `KVRAFT_ENDPOINTS`. `fallback` replaces the settings while the
+        process has never been able to load them; with `{}`, `get` then returns its default.
         """
-        self._prefix, self._endpoints = as_prefix(prefix), endpoints
-        text = self._prefix.decode(errors="replace")
+        self._copy = _Copy(as_prefix(prefix))
+        text = self._copy.prefix.decode(errors="replace")
         if text[-1:].isalnum():
             raise InvalidRequest(
                 f"the prefix {text!r} ends without a separator, so {text + '/colour'!r} would "
                 f"have the name '/colour': write {text + '/'!r}"
             )
+        self._endpoints = endpoints
+        self._fallback = None if fallback is None else dict(fallback)
+        for name, value in (self._fallback or {}).items():
+            if not (isinstance(name, str) and isinstance(value, str)):
+                raise TypeError(f"fallback has {name!r}: {value!r}, but settings are text")
         _every[id(self)] = self
 
     def __del__(self) -> None:
-        """End the watch of settings that nobody has any more."""
-        self.close()
+        """End the watch of settings that are no longer referenced."""
+        if hasattr(self, "_copy"):  # the constructor may have failed
+            self._copy.close()
+
+    # Reads check the copy themselves, which saves a function call.
 
     def __getitem__(self, name: str) -> str:
         copy = self._copy
-        return (self._begun() if copy is None else copy).now[name]
+        return (copy.values if copy.watched_by == getpid() else self._values())[name]
 
     def get(self, name: str, default: Any = None) -> Any:
-        """Return a setting, or the default if there is none."""
+        """Return the setting `name`, or `default` if the store has no such setting."""
         copy = self._copy
-        return (self._begun() if copy is None else copy).now.get(name, default)
+        return (copy.values if copy.watched_by == getpid() else self._values()).get(name, default)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.all())
@@ -70,160 +95,276 @@ class Settings(Mapping[str, str]):
         return len(self.all())
 
     def __repr__(self) -> str:
-        return f"Settings({self._prefix!r})"
+        return f"Settings({self._copy.prefix!r})"
 
     def all(self) -> Mapping[str, str]:
-        """Return the settings of one revision, for those that belong together."""
-        return MappingProxyType((self._copy or self._begun()).now)
+        """Return all settings as of one revision, for settings that belong together."""
+        copy = self._copy
+        return MappingProxyType(copy.values if copy.watched_by == getpid() else self._values())
 
     @property
     def cut_off_s(self) -> float:
-        """For how many seconds changes may have been missed; 0 while all is well."""
-        since = (self._copy or self._begun()).cut_off_at
-        return 0.0 if since is None else boot_time() - since
+        """Seconds for which changes may have been missed: 0 if fresh, infinity if never loaded."""
+        copy = self._copy if self._copy.watched_by == getpid() else self._prepared_copy()
+        age_s = boot_time() - copy.fresh_at
+        return age_s if copy.is_cut_off or age_s > STALL_S else 0.0
 
     def refresh(self) -> Mapping[str, str]:
-        """Read them again, with every change that was acknowledged before this call.
+        """Load and return the settings, with every change that was acknowledged before this call.
 
-        Unavailable: no majority has answered, and the copy stays as it is.
+        Raises Unavailable if no majority answers in time; the copy then keeps its values.
         """
-        (self._copy or self._begun()).refresh()
-        return self.all()
+        copy = self._running_copy()
+        copy.refresh()
+        return MappingProxyType(copy.values)
 
     def close(self) -> None:
-        """End the watch; the next use begins anew."""
-        copies = self._copy, self._new
-        self._new = None
-        self._copy = None  # last, as `_begun` sets it first
-        for each in copies:
-            if each is not None:
-                each.close()
+        """End the watch and discard the copy; the next read loads a new one."""
+        detect_fork()
+        with _lock:
+            copy, self._copy = self._copy, _Copy(self._copy.prefix)
+        copy.close()
 
-    def _begun(self) -> "_Copy":
-        """Return the copy once it was read, for which all threads wait at the same time."""
-        with _beginning:
-            if self._new is None:
-                self._new = _Copy(shared.runs(self._endpoints).kv, self._prefix)
-            copy = self._new
-        copy.wait_for_first()
-        self._copy = copy
-        if self._new is not copy:  # they were closed meanwhile
-            self._copy = None
-        return copy
+    def _values(self) -> dict[str, str]:
+        copy = self._prepared_copy()
+        if copy.fresh_at > -inf:
+            return copy.values
+        if self._fallback is None:
+            raise copy.unavailable()
+        return self._fallback
+
+    def _prepared_copy(self) -> "_Copy":
+        while True:
+            copy = self._running_copy()
+            copy.prepare()
+            if copy is self._copy:  # otherwise another thread has closed it in the meantime
+                return copy
+
+    def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
+        """Return the copy, after replacing one that this process does not keep fresh."""
+        detect_fork()
+        kind = _PolledCopy if is_uwsgi_master() else _WatchedCopy
+        with _lock:
+            copy = self._copy
+            if isinstance(copy, kind) and copy.pid == getpid() and not copy.has_ended:
+                return copy
+            self._copy = made = kind(copy, shared.runs(self._endpoints).kv)
+            return made
 
 
 class _Copy:
-    """The copy of one process, and the thread that follows the changes."""
+    """The values that a process has, and how fresh they are. This base class loads nothing."""
 
-    def __init__(self, kv: Client, prefix: bytes) -> None:
-        self.now: dict[str, str] = {}
+    def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
+        """Start with the values of `previous`, which count as stale until they are loaded again."""
+        self.prefix, self.pid = prefix, getpid()
+        self.values: dict[str, str] = {} if previous is None else previous.values
         """Never changed, only replaced, so that readers see one revision."""
-        self.cut_off_at: float | None = None
-        self._kv, self._prefix = kv, prefix
-        self._news = Condition()
-        self._asked, self._read = 1, 0
-        """How often somebody has asked for the newest, and up to which of them it was read."""
-        self._watch: Watch | None = None
-        self._error: KvraftError | None = None
-        self._is_closed = False
-        Thread(target=self._run, name="kvraft-settings", daemon=True).start()
-
-    def refresh(self) -> None:
-        with self._news:
-            self._asked += 1
-            self._news.notify_all()
-            mine, watch = self._asked, self._watch
-        if watch is not None:
-            watch.close()  # the thread reads again
-        self._wait_for(mine)
-
-    def wait_for_first(self) -> None:
-        """Wait until they were read once. Unavailable: they cannot be, and the thread tries on."""
-        self._wait_for(1)
-
-    def _wait_for(self, asked: int) -> None:
-        with self._news:
-            if not self._news.wait_for(lambda: self._read >= asked, DEFAULT_TIMEOUT_S):
-                text = f"the settings under {self._prefix!r} could not be read"
-                raise Unavailable(f"{text}: {self._error or 'no answer in time'}")
+        self.fresh_at: float = -inf if previous is None else previous.fresh_at
+        self.is_cut_off = True
+        self.watched_by = 0
+        """The process whose thread keeps `values` fresh; 0: none."""
+        self._error: BaseException | None = None
+        self.has_warned: bool = previous is not None and previous.has_warned
 
     def close(self) -> None:
+        """Stop keeping the values fresh."""
+
+    def unavailable(self) -> Unavailable:
+        text = f"the settings under {self.prefix!r} could not be read"
+        return Unavailable(f"{text}: {self._error or 'no answer in time'}")
+
+    def _loaded(self, values: dict[str, str]) -> None:
+        self.values, self.fresh_at = values, boot_time()
+        self.is_cut_off, self._error = False, None
+        if self.has_warned:
+            self.has_warned = False
+            _LOG.warning("the settings under %r are fresh again", self.prefix)
+
+    def _failed(self, error: BaseException) -> None:
+        if not self.is_cut_off:  # a failure is reported only after this delay
+            self.fresh_at = min(self.fresh_at, boot_time() - OUTAGE_S)
+        self.is_cut_off, self._error = True, error
+        if not self.has_warned:
+            self.has_warned = True
+            state = "may be old" if self.fresh_at > -inf else "are not loaded yet"
+            trace = None if isinstance(error, KvraftError) else error
+            _LOG.warning("the settings under %r %s: %s", self.prefix, state, error, exc_info=trace)
+
+    def _name(self, key: bytes) -> str:
+        return _text(key.removeprefix(self.prefix))
+
+
+class _PolledCopy(_Copy):
+    """The copy of uWSGI's master, which must keep no thread: readers load it when it is old."""
+
+    def __init__(self, previous: _Copy, kv: Client) -> None:
+        super().__init__(previous.prefix, previous)
+        self._kv, self._lock = kv, RLock()
+        self._due_at = -inf
+
+    @property
+    def has_ended(self) -> bool:
+        return self._kv.is_closed
+
+    def prepare(self) -> None:
+        """Load the values if that is due. During an outage, most reads do not try."""
+        with self._lock:
+            if boot_time() >= self._due_at:
+                self._load(DEFAULT_TIMEOUT_S if self._due_at == -inf else OUTAGE_S)
+
+    def refresh(self) -> None:
+        with self._lock:
+            self._load(DEFAULT_TIMEOUT_S)
+            if self.is_cut_off:
+                raise self.unavailable()
+
+    def _load(self, timeout_s: float) -> None:
+        try:
+            entries = list(self._kv.list(self.prefix, timeout=timeout_s))
+        except KvraftError as error:
+            self._due_at = boot_time() + DEFAULT_TIMEOUT_S
+            self._failed(error)
+        else:
+            self._due_at = boot_time() + POLL_S
+            self._loaded({self._name(each.key): _text(each.value) for each in entries})
+
+
+class _WatchedCopy(_Copy):
+    """A copy with a thread that follows the changes."""
+
+    def __init__(self, previous: _Copy, kv: Client) -> None:
+        super().__init__(previous.prefix, previous)
+        self._kv, self._started_at = kv, boot_time()
+        self._news = Condition()
+        self._requested, self._served = 1, 0
+        """The number of the latest request to load the values, and of the latest one served."""
+        self._watch: Watch | None = None
+        self._is_closed = self._is_thread_over = False
+        try:
+            Thread(target=self._run, name="kvraft-settings", daemon=True).start()
+        except RuntimeError as error:  # the process can start no more threads
+            self._is_thread_over = True
+            self._failed(error)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether a new thread is needed; one that never loaded is not replaced immediately."""
+        is_due = self._served > 0 or boot_time() >= self._started_at + RETRY_S
+        return self._is_thread_over and is_due
+
+    def prepare(self) -> None:
+        """Wait for the first load, or for the first failure if there are older values.
+
+        All readers share one deadline, so an outage blocks a process only once.
+        """
         with self._news:
-            self._is_closed, watch = True, self._watch
-            self._asked += 1  # so that a watch that is just beginning ends, too
+            self._news.wait_for(
+                lambda: (
+                    self._served or self._is_thread_over or (self._error and self.fresh_at > -inf)
+                ),
+                max(0.0, self._started_at + DEFAULT_TIMEOUT_S - boot_time()),
+            )
+
+    def refresh(self) -> None:
+        mine = self._interrupt()
+        with self._news:
+            self._news.wait_for(
+                lambda: self._served >= mine or self._is_thread_over, DEFAULT_TIMEOUT_S
+            )
+            if self._served < mine:
+                raise self.unavailable()
+
+    def close(self) -> None:
+        if self.pid == getpid():  # otherwise the thread and the watch are the parent's
+            self._is_closed = True
+            self._interrupt()
+
+    def _interrupt(self) -> int:
+        """Make the thread leave its watch; return the number of this request."""
+        with self._news:
+            self._requested += 1
             self._news.notify_all()
+            mine, watch = self._requested, self._watch
         if watch is not None:
             watch.close()
+        return mine
 
     def _run(self) -> None:
-        while not self._is_closed:
-            asked = self._asked
-            try:
-                with self._kv.watch(
-                    prefix=self._prefix, current=True, patience=OUTAGE_S
-                ) as self._watch:
-                    if asked == self._asked:  # else somebody has closed the watch before this one
-                        self._follow(self._watch, asked)
-            except ClientClosed as error:
-                self._note(error)
+        try:
+            while not self._is_closed:
+                self._watch_once(self._requested)
+        except BaseException as error:  # noqa: BLE001 - the next read starts another thread
+            self._failed(error)
+        finally:
+            with self._news:
+                self.watched_by, self.is_cut_off, self._is_thread_over = 0, True, True
+                self._news.notify_all()
+
+    def _watch_once(self, request: int) -> None:
+        try:
+            with self._kv.watch(prefix=self.prefix, current=True, patience=OUTAGE_S) as watch:
+                self._load(watch, request)
+                self._follow(watch, request)
+        except Exception as error:
+            if self._is_closed:
                 return
-            except KvraftError as error:
-                self._note(error)
-                with self._news:
-                    if asked == self._asked:
-                        self._news.wait(RETRY_S)
+            if isinstance(error, ClientClosed):
+                raise
+            self._failed(error)
+            with self._news:
+                self._news.notify_all()
+                self._news.wait_for(lambda: self._is_closed or request != self._requested, RETRY_S)
 
-    def _follow(self, watch: Watch, asked: int) -> None:
-        found: dict[str, str] = {}
-        while watch.revision is None:  # until all that was there has come
-            self._apply(next(watch), found)
+    def _load(self, watch: Watch, request: int) -> None:
+        values: dict[str, str] = {}
+        while watch.revision is None:  # until all existing entries have arrived
+            self._apply(next(watch), values)
+        self._loaded(values)
         with self._news:
-            was_cut_off, self.cut_off_at = self.cut_off_at is not None, None
-            self.now, self._read = found, asked
+            self._watch, self._served, self.watched_by = watch, request, self.pid
             self._news.notify_all()
-        if was_cut_off:
-            _LOG.warning("the settings under %r are fresh again", self._prefix)
+
+    def _follow(self, watch: Watch, request: int) -> None:
         changes: list[Event] = []
-        for event in watch:
-            changes.append(event)
-            if watch.revision is not None and watch.revision >= event.revision:  # all of it
-                found = dict(self.now)
+        while request == self._requested and not self._is_closed:
+            event = watch.next(timeout=HEARTBEAT_S)
+            if event is not None:
+                changes.append(event)
+                if (watch.revision or 0) < event.revision:  # more changes of this revision follow
+                    continue
+                values = dict(self.values)
                 for each in changes:
-                    self._apply(each, found)
-                self.now = found
+                    self._apply(each, values)
+                self.values = values
                 changes.clear()
+            self.fresh_at = boot_time()
 
-    def _apply(self, event: Event, found: dict[str, str]) -> None:
-        name = event.key.removeprefix(self._prefix).decode(errors="surrogateescape")
+    def _apply(self, event: Event, values: dict[str, str]) -> None:
         if event.type == "put":
-            found[name] = event.entry.value.decode(errors="surrogateescape")
+            values[self._name(event.key)] = _text(event.entry.value)
         else:
-            found.pop(name, None)
-
-    def _note(self, error: KvraftError) -> None:
-        self._error = error
-        if self.cut_off_at is None and self._read:
-            self.cut_off_at = boot_time() - OUTAGE_S
-            _LOG.warning("the settings under %r may be old: %s", self._prefix, error)
+            values.pop(self._name(event.key), None)
 
 
-_beginning = Lock()
+def _text(data: bytes) -> str:
+    return data.decode(errors="surrogateescape")
+
+
+_lock = RLock()
+"""Guards the replacement of copies."""
 _every: WeakValueDictionary[int, Settings] = WeakValueDictionary()
 
 
-def _forked() -> None:
-    """Let a forked process begin anew: the threads stayed in its parent."""
-    global _beginning  # noqa: PLW0603 - a thread of the parent may have held it
-    _beginning = Lock()
-    for each in _every.values():
-        each._copy = each._new = None  # noqa: SLF001 - the same module
+def _reset() -> None:
+    global _lock  # noqa: PLW0603 - a thread of the parent may have held it
+    _lock = RLock()
 
 
-def _close() -> None:
-    """Let the next use begin anew, perhaps with another cluster."""
+def _close_all() -> None:
     for each in [*_every.values()]:
         each.close()
 
 
-os.register_at_fork(after_in_child=_forked)
-shared.closing.append(_close)
+reset_in_child(_reset)
+shared.closing.append(_close_all)

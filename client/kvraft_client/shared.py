@@ -1,89 +1,120 @@
-"""The clients that a process shares, made at their first use in it, also after a fork.
+"""The clients that the integrations share: one per process, and one per event loop.
 
-They find the cluster by the variables that the shell uses: `KVRAFT_ENDPOINTS`, `KVRAFT_CLUSTER`,
-`KVRAFT_TLS_CA`, `KVRAFT_TLS_CERT` and `KVRAFT_TLS_KEY`.
+Each is created by `from_env` at its first use, and again after a fork or after it was closed.
 """
 
 import asyncio
 import atexit
-import os
-from collections.abc import Callable
-from threading import Lock
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from threading import RLock
 from typing import Any
 
 from kvraft_client._async.client import AsyncClient
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.runs import Runs
-from kvraft_client.config import parse_endpoints
-from kvraft_client.errors import InvalidRequest
+from kvraft_client.forks import detect_fork, is_uwsgi_master, reset_in_child
+from kvraft_client.variables import find_endpoints
 
-VARIABLES = {
-    "cluster": "KVRAFT_CLUSTER",
-    "ca": "KVRAFT_TLS_CA",
-    "cert": "KVRAFT_TLS_CERT",
-    "key": "KVRAFT_TLS_KEY",
-}
+LOOP_END_S = 1.0
+"""How long an ending event loop waits for the release of its lock; otherwise the TTL ends it."""
+
+
+class _ProcessRuns(Runs):
+    """The runs of a process."""
+
+    def leave(self, owner: Any, *, is_marked: bool = True) -> None:
+        """In uWSGI's master, release the lock after each run: renewing it would need a thread."""
+        super().leave(owner, is_marked=is_marked and not is_uwsgi_master())
+
+
+class _LoopRuns:
+    """The runs of the running event loop, which are closed when that loop shuts down."""
+
+    def __init__(self) -> None:
+        self.by_endpoints: dict[tuple[str, ...], AsyncRuns] = {}
+        self._created: list[AsyncRuns] = []
+        # The only shutdown hook of a loop is that it closes the asynchronous generators that were
+        # started on it. A task would not do: a program may wait for all tasks.
+        self._hook = self._close_at_shutdown()
+        with suppress(StopIteration):
+            self._hook.asend(None).send(None)
+
+    def get(self, endpoints: tuple[str, ...]) -> AsyncRuns:
+        found = self.by_endpoints.get(endpoints)
+        if found is None or found.kv.is_closed:
+            found = self.by_endpoints[endpoints] = AsyncRuns(AsyncClient.from_env(endpoints))
+            self._created = [*(each for each in self._created if not each.kv.is_closed), found]
+        return found
+
+    async def _close_at_shutdown(self) -> AsyncGenerator[None]:
+        try:
+            yield
+        finally:
+            for each in self._created:
+                try:
+                    await asyncio.wait_for(each.close(), LOOP_END_S)
+                except TimeoutError:
+                    await each.kv.close()
+
 
 closing: list[Callable[[], None]] = []
-"""What else `close` closes."""
-_making = Lock()
+"""Functions that `close` calls first, for objects that use the shared clients."""
+_lock = RLock()
 _of_process: dict[tuple[str, ...], Runs] = {}
-"""By endpoints."""
-_of_loops: dict[asyncio.AbstractEventLoop, dict[tuple[str, ...], AsyncRuns]] = {}
+_of_loops: dict[asyncio.AbstractEventLoop, _LoopRuns] = {}
 
 
 def runs(endpoints: str | None = None) -> Runs:
-    """Return the runs of this process, with their client: `shared.runs().kv`."""
-    where = _endpoints(endpoints)
-    with _making:
-        if where not in _of_process:
-            _of_process[where] = Runs(Client(where, **_options()))
-        return _of_process[where]
+    """Return the runs of this process; their client is `runs().kv`.
+
+    `endpoints` defaults to `KVRAFT_ENDPOINTS`. Raises InvalidRequest if there are none.
+    """
+    detect_fork()
+    where = find_endpoints(endpoints)
+    with _lock:
+        found = _of_process.get(where)
+        if found is None or found.kv.is_closed:
+            found = _of_process[where] = _ProcessRuns(Client.from_env(where))
+        return found
 
 
 def async_runs(endpoints: str | None = None) -> AsyncRuns:
-    """Return the runs of the running event loop, with their client."""
-    where, loop = _endpoints(endpoints), asyncio.get_running_loop()
-    with _making:
+    """Like `runs`, for the running event loop. Their client is closed when the loop shuts down."""
+    detect_fork()
+    where, loop = find_endpoints(endpoints), asyncio.get_running_loop()
+    with _lock:
         for each in [each for each in _of_loops if each.is_closed()]:
             del _of_loops[each]
-        of_loop = _of_loops.setdefault(loop, {})
-        if where not in of_loop:
-            of_loop[where] = AsyncRuns(AsyncClient(where, **_options()))
-        return of_loop[where]
+        if loop not in _of_loops:
+            _of_loops[loop] = _LoopRuns()
+        return _of_loops[loop].get(where)
 
 
 def close() -> None:
-    """Close the clients that this process shares, as its end does; the next use makes new ones."""
+    """Close the shared clients, as the end of the process does; the next use creates new ones.
+
+    Only its event loop can close an asynchronous client, so it is closed when that shuts down.
+    """
+    detect_fork()
     for each in closing:
         each()
-    with _making:
+    with _lock:
         every = [*_of_process.values()]
         _of_process.clear()
+        for of_loop in _of_loops.values():
+            of_loop.by_endpoints.clear()
     for of_cluster in every:
         of_cluster.close()
 
 
-def _forked() -> None:
-    """Begin anew in a forked process: a thread of its parent may have held the lock."""
-    global _making  # noqa: PLW0603 - as above
-    _making = Lock()
+def _reset() -> None:
+    global _lock  # noqa: PLW0603 - a thread of the parent may have held it
+    _lock = RLock()
     _of_process.clear()
     _of_loops.clear()
 
 
-os.register_at_fork(after_in_child=_forked)
+reset_in_child(_reset)
 atexit.register(close)
-
-
-def _endpoints(given: str | None) -> tuple[str, ...]:
-    found = given or os.environ.get("KVRAFT_ENDPOINTS")
-    if not found:
-        raise InvalidRequest("no endpoints: set KVRAFT_ENDPOINTS to HOST:PORT,..., or give them")
-    return parse_endpoints(found)
-
-
-def _options() -> dict[str, Any]:
-    """Return what the variables say; an empty one counts as not set."""
-    return {name: text for name, each in VARIABLES.items() if (text := os.environ.get(each))}

@@ -63,7 +63,7 @@ def test_the_examples_of_the_page_pass(run, name, code):
 
 
 def test_every_example_of_the_page_is_run():
-    assert len(EXAMPLES) == PAGE.count("```python\n") == 2
+    assert len(EXAMPLES) == PAGE.count("```python\n") == 3
 
 
 FAULTS = """

@@ -2,6 +2,7 @@
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import logging
+import os
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,12 +13,14 @@ from typing import Generic, TypeVar
 import grpc
 
 from kvraft.v1 import cluster_pb2, kv_pb2
+from kvraft_client import redirection
 from kvraft_client._async.discovery import Discovery
 from kvraft_client._backends import aio as backend
 from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
-from kvraft_client.environment import belongs_here, check_python
+from kvraft_client.environment import check_python
 from kvraft_client.errors import ClientClosed, error_for
+from kvraft_client.forks import belongs_here, check_grpc, detect_fork, is_uwsgi_master
 from kvraft_client.policy.retry import (
     OLDER_NODE,
     OTHER_CLUSTER,
@@ -152,8 +155,10 @@ class Caller:
 
     def __init__(self, config: ClientConfig) -> None:
         """Start without connections."""
-        self.config = config
+        self._own_config = config
+        self.config = config = redirection.redirected(config)
         self.now = config.clock
+        self._pid = os.getpid()
         self.uniform = config.random.random
         """Returns random numbers in [0, 1)."""
         self.metrics = Metrics()
@@ -176,6 +181,7 @@ class Caller:
         self._closed = False
         self._discovery = Discovery(self, self._endpoints) if config.discover else None
         belongs_here(self)
+        redirection.register(self)
 
     async def call(
         self,
@@ -197,7 +203,17 @@ class Caller:
                 method, request, method.effect, limit_s, attempt_s=attempt_s
             )
         finally:
-            caller.nesting.leave(before)
+            caller.end_call(before)
+
+    def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
+        """Leave the section that `nesting.enter` began."""
+        self.nesting.leave(before)
+        self.prepare_for_fork()
+
+    def prepare_for_fork(self) -> None:
+        """Close idle connections if this process may be forked without notice."""
+        if is_uwsgi_master():
+            backend.disconnect_if_idle(self.lock, self._channels, self.nesting)
 
     def here(self) -> "Caller":
         """Return this caller; or, if this thread is already inside a call on these connections
@@ -205,11 +221,12 @@ class Caller:
         """
         if is_finalizing():
             check_python()
+        detect_fork()
         if not self.nesting.inside:
             return self
         with self.lock:
             if self._spare is None:
-                self._spare = Caller(self.config)
+                self._spare = Caller(self._own_config)
                 self._spare.metrics, self._spare.lock = self.metrics, self.lock
                 self._spare._closed = self._closed  # noqa: SLF001 - its own kind
                 self._spare._endpoints.recall(self._endpoints)  # noqa: SLF001
@@ -282,7 +299,7 @@ class Caller:
             attempts = caller.attempts(effect, limit_s, self._settings(attempt_s))
             return await caller._until_answered(send, attempts)  # noqa: SLF001 - its own kind
         finally:
-            caller.nesting.leave(before)
+            caller.end_call(before)
 
     async def _until_answered(
         self,
@@ -467,6 +484,7 @@ class Caller:
 
     def channel(self, address: str) -> backend.Channel:
         check_python()
+        detect_fork()
         with self.lock:
             if self._parents is not None:
                 raise ClientClosed(
@@ -476,6 +494,7 @@ class Caller:
                 raise ClientClosed("the client is closed: create a new one")
             channel = self._channels.get(address)
             if channel is None:
+                check_grpc()
                 self._is_used = True
                 if self._discovery is not None:
                     self._discovery.start()
@@ -507,6 +526,24 @@ class Caller:
             if channel is not None:
                 await backend.shielded(partial(channel.close, why))
 
+    def reconfigure(self) -> None:
+        """Follow the start or the end of a redirection, and forget the previous cluster."""
+        config = redirection.redirected(self._own_config)
+        if config is self.config or self._closed:
+            return
+        with self.lock:
+            self.config, self.now = config, config.clock
+            # Calls in progress may still report on any of the current addresses.
+            self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
+            self._budget = RetryBudget()
+            channels = list(self._channels.values())
+            self._channels.clear()
+            if self._discovery is not None:
+                self._discovery.endpoints = self._endpoints
+        if channels:
+            why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the client was redirected", sent=False)
+            backend.later([partial(each.close, why) for each in channels], channels)
+
     def leave(self) -> None:
         """Close the connections for a fork; calls wait, then continue over new connections."""
         self._has_left = backend.leave(self.lock, self._channels, self.nesting)
@@ -517,20 +554,26 @@ class Caller:
             self._has_left = False
             self.lock.release()
 
-    def disown(self) -> None:
-        """Stop for good: this process was forked from the one that used the client."""
+    def disown(self) -> bool:
+        """Close the client in a forked process if the parent has used it.
+
+        Returns whether the parent had an open connection during the fork.
+        """
         self.lock = backend.Lock()  # a thread of the parent may have held it
-        if self._is_used:
+        self._pid, was_connected = os.getpid(), bool(self._channels)
+        if self._is_used and self._parents is None:
             self._parents, self._channels = self._channels, {}
             self._closed = True
+        return was_connected
 
     def __del__(self) -> None:
         """Close a client that nobody closed and nobody refers to, not even through a lock."""
-        if self.before_close is not None and self._channels:
+        if self.before_close is not None and self._channels and self._pid == os.getpid():
             backend.later((self.before_close, self.close), list(self._channels.values()))
 
     async def close(self) -> None:
         """Close every connection; calls in progress fail, later ones raise ClientClosed."""
+        self.prepare_for_fork()
         with self.lock:
             self._closed = True
             channels = list(self._channels.values())

@@ -24,7 +24,7 @@ class Discovery:
     def __init__(self, caller: "Caller", endpoints: Endpoints) -> None:
         """Prepare it; nothing runs before `start`."""
         self._caller = weakref.ref(caller)  # a client that nobody refers to is still collected
-        self._endpoints = endpoints
+        self.endpoints = endpoints
         self._nesting, self._uniform = caller.nesting, caller.uniform
         self._task: backend.Task | None = None
         self._is_running = False
@@ -72,7 +72,7 @@ class Discovery:
         return not caller.is_closed
 
     async def _look(self, caller: "Caller") -> None:
-        given, endpoints = caller.config.endpoints, self._endpoints
+        given, endpoints = caller.config.endpoints, self.endpoints
         for address in given:
             if not caller.cluster_id:
                 await caller.greet(address)
@@ -101,7 +101,7 @@ class Discovery:
         hearsay: list[str] = []
         while True:
             with caller.lock:
-                address = self._endpoints.choose(caller.now(), tried)
+                address = self.endpoints.choose(caller.now(), tried)
             if address is None:
                 return policy.Heard(hearsay=hearsay)
             tried.append(address)

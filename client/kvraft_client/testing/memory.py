@@ -23,6 +23,7 @@ from kvraft_client.config import MEMORY, ClientConfig
 from kvraft_client.environment import boot_time
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.fences import as_lock_name
+from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.policy.retry import RetrySettings
 from kvraft_client.requests import Data
 from kvraft_client.rpc import CallFailed
@@ -39,6 +40,11 @@ _LOG = logging.getLogger("kvraft_client")
 
 Result = TypeVar("Result")
 
+stand_ins: set[str] = set()
+"""Addresses of the stores that stood in for a program's cluster: those of the fixture, and those
+that "memory:" created. During a test, their clients use the test's store.
+"""
+
 
 class MemoryStore:
     """`with MemoryStore() as store:` is a store of its own, for `Client(store.endpoints)`.
@@ -52,7 +58,9 @@ class MemoryStore:
 
     def __init__(self) -> None:
         """Start with an empty store."""
-        self.endpoints = f"{MEMORY}{os.getpid()}/{next(self._numbers)}"
+        detect_fork()
+        self._pid = os.getpid()
+        self.endpoints = f"{MEMORY}{self._pid}/{next(self._numbers)}"
         """For `Client`, `AsyncClient` and $KVRAFT_ENDPOINTS, in this process."""
         self.is_cut = False
         self.lines: set[Line] = set()
@@ -80,6 +88,7 @@ class MemoryStore:
 
     def close(self) -> None:
         """Forget everything; later calls fail."""
+        detect_fork()
         if self._all.pop(self.endpoints, None) is None:
             return
         self.cut()
@@ -100,7 +109,7 @@ class MemoryStore:
         async def run() -> Result:
             return function()
 
-        if not self._thread.is_alive():
+        if self._pid != os.getpid() or not self._thread.is_alive():
             raise _gone(self.endpoints)
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
@@ -157,11 +166,14 @@ class MemoryStore:
     @classmethod
     def at(cls, address: str) -> "MemoryStore":
         """Return the store at an address. "memory:" is the newest, or a new one."""
+        detect_fork()
         if address == MEMORY:
             if cls._all:
                 return [*cls._all.values()][-1]
             _LOG.warning("this store is in the program's memory, and ends with it: for tests only")
-            return cls()
+            made = cls()
+            stand_ins.add(made.endpoints)
+            return made
         found = cls._all.get(address)
         if found is None:
             raise _gone(address)
@@ -175,7 +187,7 @@ def _gone(address: str) -> InvalidRequest:
     )
 
 
-os.register_at_fork(after_in_child=MemoryStore._all.clear)  # noqa: SLF001 - the same module
+reset_in_child(MemoryStore._all.clear)  # noqa: SLF001 - the same module
 
 
 # -- What clients ask for: `Client("memory:")`

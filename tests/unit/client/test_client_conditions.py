@@ -173,7 +173,7 @@ def test_text_needs_its_parser_and_the_message_says_how_to_get_it():
         [sys.executable, "-c", code], capture_output=True, text=True, check=True
     )
 
-    assert result.stdout.count("pip install kvraft[text]") == 2
+    assert result.stdout.count("pip install 'kvraft[text]'") == 2
 
 
 def test_text_is_accepted_wherever_a_condition_or_action_is(store, connect):

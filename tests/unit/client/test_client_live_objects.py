@@ -44,6 +44,11 @@ def test_the_error_says_what_to_pass_instead(store, advice):
     asyncio.run(with_async_client())
 
 
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_client_cannot_be_pickled(store, kind):
+    assert_refused(kind(store.endpoints), "the endpoints")
+
+
 def test_a_pickled_fence_and_lease_id_work_with_another_client(store):
     with Client(store.endpoints) as kv, Client(store.endpoints) as other:
         with kv.lock("job") as lock:

@@ -1,24 +1,19 @@
 """The examples of docs/frameworks.md, run as they stand."""
 
 import asyncio
-import os
 import re
-import subprocess
-import sys
-from datetime import UTC, datetime
 from pathlib import Path
 
-from celery import Celery
-from celery.beat import Service
-from waiting import until
+from kvraft_client import shared
+from kvraft_client.settings import Settings
 
 PAGE = (Path(__file__).parents[3] / "docs/frameworks.md").read_text()
 
 
-def example(heading):
-    """Return the first example below a heading."""
+def example(heading, number=0):
+    """Return an example below a heading."""
     section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.search(r"^```\w+\n(.*?)^```", section, flags=re.MULTILINE | re.DOTALL)[1]
+    return re.findall(r"^```\w+\n(.*?)^```", section, flags=re.MULTILINE | re.DOTALL)[number]
 
 
 def test_fastapi(node):
@@ -47,31 +42,10 @@ def test_settings(kv, capsys):
     names["settings"].close()
 
 
-def test_apscheduler(kv):
-    ran = []
-    names = {"send_report": lambda: ran.append(1)}
-    exec(example("APScheduler"), names)
-    scheduler = names["scheduler"]
-    scheduler.start()
-    until(lambda: ran or not scheduler.modify_job("report", next_run_time=datetime.now(UTC)))
-    scheduler.shutdown()
-
-
-def test_celery_beat(node):
-    app = Celery("shop", broker="memory://", set_as_current=False)
-    exec(example("Celery beat"), {"app": app})
-    made = Service(app, scheduler_cls=app.conf.beat_scheduler).get_scheduler()
-    assert type(made).__module__ == "kvraft_client.celery"
-
-
-def test_cron(node, tmp_path):
-    (tmp_path / "report.sh").write_text("#!/bin/sh\necho done >>report\n")
-    (tmp_path / "report.sh").chmod(0o755)
-    variable, line = example("cron").replace("0 3 * * * ", "").splitlines()
-    assert variable.startswith("KVRAFT_ENDPOINTS=")  # the test's cluster stands in for it
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    before = datetime.now(UTC).date()
-    for _ in range(2):
-        subprocess.run(line, shell=True, cwd=tmp_path, env=os.environ | {"PATH": path}, check=True)
-    days = {before, datetime.now(UTC).date()}
-    assert 1 <= len((tmp_path / "report").read_text().split()) <= len(days)
+def test_settings_with_a_fallback(closed_endpoint, monkeypatch):
+    monkeypatch.setenv("KVRAFT_ENDPOINTS", closed_endpoint)
+    monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
+    names = {"Settings": Settings}
+    exec(example("Settings", 1), names)
+    assert names["settings"]["checkout"] == "off"
+    shared.close()

@@ -96,20 +96,18 @@ def test_without_the_cluster_they_stay_and_say_since_when(
     found.close()
 
 
-def test_those_closed_during_their_first_read_begin_anew(settings, kv):
-    class Closed(Settings):
-        """Another thread closes them just before the copy is kept."""
+def test_settings_that_are_closed_during_their_first_read_load_again(settings, kv, monkeypatch):
+    watch = Client.watch
 
-        def __setattr__(self, name, value):
-            if name == "_copy" and value is not None and value is self._new:
-                self.close()
-            super().__setattr__(name, value)
+    def close_first(*given, **named):
+        monkeypatch.setattr(Client, "watch", watch)
+        settings.close()
+        return watch(*given, **named)
 
-    found = Closed("shop/")
-    assert found["colour"] == "blue"
+    monkeypatch.setattr(Client, "watch", close_first)
+    assert settings["colour"] == "blue"
     kv.put("shop/colour", "red")
-    until(lambda: found["colour"] == "red")
-    found.close()
+    until(lambda: settings["colour"] == "red")
 
 
 def test_those_that_nobody_has_any_more_leave_no_thread(kv):
@@ -144,13 +142,6 @@ def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_endpoi
             with pytest.raises(Unavailable):
                 each.result(30)
     down.close()
-    shared.close()
-
-
-def test_a_first_read_without_the_cluster_fails(closed_endpoint, monkeypatch):
-    monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 0.1)
-    with pytest.raises(Unavailable, match="could not be read"):
-        Settings("shop/", endpoints=closed_endpoint)["colour"]
     shared.close()
 
 

@@ -1,0 +1,124 @@
+"""Keeps a forked process from using what belongs to its parent.
+
+A child must not use its parent's clients: a session numbers the mutations of one process, so two
+processes would give different mutations the same request ID. In addition, gRPC only works in the
+child if no thread was inside it during the fork (src/core/lib/surface/fork_posix.cc); otherwise a
+new client hangs or ends the process. The parent must therefore be disconnected when it forks.
+
+`os.fork` runs Python's fork hooks, which disconnect the parent's clients for that moment. A fork
+made in C, such as uWSGI's, runs no hooks. The child detects it by its process ID (`detect_fork`),
+and uWSGI's master disconnects after every call (`is_uwsgi_master`).
+"""
+
+import os
+import sys
+import threading
+from collections.abc import Callable
+from typing import Protocol
+from weakref import WeakSet
+
+from kvraft_client.errors import ClientClosed
+
+
+class Inherited(Protocol):
+    """An object that belongs to the process that created it."""
+
+    def leave(self) -> None:
+        """Keep all threads out of gRPC until `go_on`."""
+
+    def go_on(self) -> None:
+        """Connect again if needed."""
+
+    def disown(self) -> bool:
+        """Become unusable in this forked process; return whether a connection was open."""
+
+
+class _Forks:
+    """Handles one fork at a time."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.objects: WeakSet[Inherited] = WeakSet()
+        self.resets: list[Callable[[], None]] = []
+        self.is_grpc_broken = False
+        self._locks: dict[int, threading.RLock] = {}
+        self._left: list[Inherited] = []
+
+    def _lock(self) -> threading.RLock:
+        """Return this process's lock; a thread of the parent may have held the parent's."""
+        return self._locks.setdefault(os.getpid(), threading.RLock())
+
+    def before(self) -> None:
+        detect_fork()
+        self._lock().acquire()
+        self._left = list(self.objects)
+        for each in self._left:
+            each.leave()
+
+    def in_parent(self) -> None:
+        left, self._left = self._left, []
+        for each in left:
+            each.go_on()
+        self._lock().release()
+
+    def in_child(self, *, ran_hooks: bool = True) -> None:
+        with self._lock():
+            if self.pid == os.getpid():  # another thread was faster
+                return
+            self._left = []
+            for each in list(self.objects):
+                if each.disown() and not ran_hooks:
+                    self.is_grpc_broken = True
+            for reset in self.resets:
+                reset()
+            self.pid = os.getpid()  # last, so that other threads wait for the lock until now
+
+
+_forks = _Forks()
+if hasattr(os, "register_at_fork"):  # Windows has no fork
+    os.register_at_fork(
+        before=_forks.before, after_in_parent=_forks.in_parent, after_in_child=_forks.in_child
+    )
+
+
+def detect_fork() -> None:
+    """Catch up on a fork that ran no hooks. Call this before using any per-process state."""
+    if _forks.pid != os.getpid():
+        _forks.in_child(ran_hooks=False)
+
+
+def belongs_here(made: Inherited) -> None:
+    """Register an object that must be told of forks."""
+    detect_fork()
+    _forks.objects.add(made)
+
+
+def reset_in_child(reset: Callable[[], None]) -> None:
+    """Register a function that discards per-process state in a forked process."""
+    detect_fork()
+    _forks.resets.append(reset)
+
+
+def check_grpc() -> None:
+    """Raise ClientClosed if a fork has left gRPC in a state in which it can hang."""
+    if _forks.is_grpc_broken:
+        raise ClientClosed(
+            "this process cannot connect: it was forked without Python's fork hooks while its "
+            "parent had an open connection, and gRPC would hang. Start uWSGI with --lazy-apps or "
+            "--py-call-uwsgi-fork-hooks, or close the parent's clients before the fork"
+        )
+
+
+_uwsgi = sys.modules.get("uwsgi")
+"""The module that uWSGI provides to the applications that it loads."""
+
+
+def is_uwsgi_master() -> bool:
+    """Whether this is the process from which uWSGI may fork a worker at any moment.
+
+    That process must keep neither connections nor threads: uWSGI forks without holding the global
+    interpreter lock, and the worker deadlocks if another thread holds it at that moment.
+    """
+    if _uwsgi is None or not hasattr(_uwsgi, "worker_id"):  # a project may have its own uwsgi.py
+        return False
+    return not (_uwsgi.worker_id() or _uwsgi.mule_id() or _uwsgi.i_am_the_spooler())

@@ -1,0 +1,50 @@
+"""Lets a test fixture send existing and new clients to a store in memory."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Protocol
+from weakref import WeakSet
+
+if TYPE_CHECKING:
+    from kvraft_client.config import ClientConfig
+
+Rule = Callable[["ClientConfig"], "ClientConfig"]
+"""Returns the configuration that a client must use: its argument, if the client is not affected."""
+
+
+class Redirectable(Protocol):
+    """The connections of a client."""
+
+    def reconfigure(self) -> None:
+        """Adopt the result of `redirected`."""
+
+
+_clients: WeakSet[Redirectable] = WeakSet()
+_rules: list[Rule] = []
+
+
+def register(client: Redirectable) -> None:
+    """Reconfigure a client whenever a redirection starts or ends."""
+    _clients.add(client)
+
+
+def redirected(config: "ClientConfig") -> "ClientConfig":
+    """Return the configuration that applies now to a client that was created with `config`."""
+    return _rules[-1](config) if _rules else config
+
+
+@contextmanager
+def redirecting(rule: Rule) -> Iterator[None]:
+    """Apply a rule to all clients of this process for the duration of a block."""
+    _rules.append(rule)
+    try:
+        _reconfigure()
+        yield
+    finally:
+        _rules.remove(rule)
+        _reconfigure()
+
+
+def _reconfigure() -> None:
+    for client in list(_clients):
+        client.reconfigure()

@@ -1,0 +1,43 @@
+"""Points a whole program at the store of one test, including the clients that it already has."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+from kvraft_client import shared
+from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig
+from kvraft_client.redirection import redirecting
+from kvraft_client.testing.memory import RETRY, MemoryStore, stand_ins
+
+
+@contextmanager
+def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
+    """Let `store` replace a program's cluster for the duration of a block.
+
+    `replaced` holds values of `KVRAFT_ENDPOINTS`. Clients of those endpoints, and clients of the
+    stores of earlier tests, use `store`. Settings and the shared clients start afresh.
+    """
+    addresses = {each for text in replaced for each in SEPARATOR.split(text)} - {MEMORY}
+
+    def rule(config: ClientConfig) -> ClientConfig:
+        if not any(each in addresses or each in stand_ins for each in config.endpoints):
+            return config
+        return replace(
+            config,
+            redirect=store.endpoints,
+            network=None,
+            cluster="",
+            clock=store.now,
+            retry=RETRY,
+            discover=False,
+        )
+
+    shared.close()
+    try:
+        with redirecting(rule):
+            try:
+                yield
+            finally:
+                shared.close()
+    finally:
+        stand_ins.add(store.endpoints)

@@ -1,0 +1,55 @@
+"""The environment variables that name a cluster, the same as for the command line."""
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from typing import TypedDict
+
+from kvraft_client.config import MEMORY, Network, Pem, Random, parse_endpoints
+from kvraft_client.errors import InvalidRequest
+
+VARIABLES = {
+    "cluster": "KVRAFT_CLUSTER",
+    "ca": "KVRAFT_TLS_CA",
+    "cert": "KVRAFT_TLS_CERT",
+    "key": "KVRAFT_TLS_KEY",
+}
+"""The variable for each argument of a client."""
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keyword arguments of a client."""
+
+    timeout: float
+    ca: Pem | None
+    cert: Pem | None
+    key: Pem | None
+    exactly_once: bool
+    sessions: bool
+    cluster: str | None
+    discover: bool
+    max_block: float | None
+    network: Network | None
+    clock: Callable[[], float]
+    random: Random
+
+
+def find_endpoints(given: str | Sequence[str] | None) -> tuple[str, ...]:
+    """Return the given endpoints, or else those of `KVRAFT_ENDPOINTS`."""
+    found = given or os.environ.get("KVRAFT_ENDPOINTS")
+    if found:
+        return parse_endpoints(found)
+    # A program may read a setting while pytest imports it, before any fixture can provide a store.
+    if getattr(sys.modules.get("kvraft.pytest_plugin"), "is_collecting", False):
+        return (MEMORY,)
+    raise InvalidRequest("no endpoints: set KVRAFT_ENDPOINTS to HOST:PORT,..., or give them")
+
+
+def find_options(endpoints: Sequence[str]) -> dict[str, str]:
+    """Return the arguments that the variables set; an empty variable counts as unset.
+
+    A store in memory has neither a name nor TLS, so the variables do not apply to it.
+    """
+    if endpoints[0].startswith(MEMORY):
+        return {}
+    return {name: text for name, each in VARIABLES.items() if (text := os.environ.get(each))}
