@@ -30,6 +30,12 @@ from kvraft_client.idempotency.responses import Response, refusal, replay
 from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
 
 _LOG = logging.getLogger("kvraft_client")
+STREAM_ERROR_WAIT_S = 0.25
+"""How long an error after the end of a stream without a length still counts as its failure.
+
+Starlette's `BaseHTTPMiddleware` ends a stream that failed like a complete one, and then raises the
+error at once. The wait has a limit because background tasks run before the application returns.
+"""
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -184,6 +190,7 @@ class _Handler:
         self._unread: bytes | None = body
         self._head: Response | None = None
         self._unsent: list[bytes] = []
+        self._is_stream = False
         self._complete = asyncio.Event()
 
     async def run(self) -> Response:
@@ -200,7 +207,12 @@ class _Handler:
             raise IncompleteResponse(
                 f"the application returned after {self.size} bytes of the body"
             )
-        return self._take_unsent()
+        response = self._take_unsent()
+        if response.announced_size is None and (self._is_stream or not self.size):
+            await asyncio.wait({task}, timeout=STREAM_ERROR_WAIT_S)
+            if task.done():
+                task.result()
+        return response
 
     async def _receive(self) -> Message:
         body, self._unread = self._unread, None
@@ -218,10 +230,12 @@ class _Handler:
             self.size += len(part)
             if not message.get("more_body", False):
                 self._complete.set()
-            elif self._can_stream():
+                return
+            self._is_stream = True
+            if self._can_send_early():
                 await self._connection.send(self._take_unsent(), more_body=True)
 
-    def _can_stream(self) -> bool:
+    def _can_send_early(self) -> bool:
         """Return whether the response is too large to store, and its end is still to come.
 
         The end is held back, so a client never has a whole response before the run has ended.

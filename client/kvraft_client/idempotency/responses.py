@@ -40,9 +40,9 @@ class Response:
 
     @property
     def announced_size(self) -> int | None:
-        """The size of the body that the headers promise, or None if they promise none."""
+        """The size of the body that status and headers promise, or None if they leave it open."""
         if self.status in _WITHOUT_BODY or any(map(self.header, _BODY_FROM_PROXY)):
-            return None
+            return 0
         length = self.header("content-length")
         return int(length) if length.isdecimal() else None
 

@@ -158,19 +158,51 @@ def test_asgi_large_stream_does_not_end_before_its_changes_are_committed(wrap, k
     assert sum(len(each["body"]) for each in web.sent[1:]) == len(LARGE) + (not headers)
 
 
-def test_asgi_stream_that_fails_inside_an_http_middleware_is_not_stored(node):
-    def lines():
-        yield b"paid 1"
+def test_asgi_stream_that_fails_is_not_stored(wrap):
+    async def app(scope, receive, send):
+        await sending(START, part(b"paid 1"))(scope, receive, send)
         raise ZeroDivisionError
 
+    web = wrap(app)
+    with pytest.raises(ZeroDivisionError):
+        web.request("/pay", **KEY)
+    assert web.sent == []
+    assert b"it is not repeated" in web.request("/pay", **KEY)[2]
+
+
+@pytest.mark.parametrize("sent", [[], [b"paid 1"]])
+def test_asgi_stream_that_fails_in_an_http_middleware_is_not_stored(wrap, kv, monkeypatch, sent):
+    def lines():
+        yield from sent
+        raise ZeroDivisionError
+
+    monkeypatch.setattr(asgi, "STREAM_ERROR_WAIT_S", 30)  # for a busy machine
     app = FastAPI()
-    app.add_middleware(asgi.IdempotencyMiddleware, caller=None)
     app.middleware("http")(lambda request, call_next: call_next(request))
     app.post("/pay")(lambda: StreamingResponse(lines()))
-    with closing(Asgi(app)) as web:
-        with pytest.raises((ZeroDivisionError, ExceptionGroup)):
-            web.request("/pay", **KEY)
-        assert b"it is not repeated" in web.request("/pay", **KEY)[2]
+    web = wrap(app)
+    with pytest.raises((ZeroDivisionError, ExceptionGroup)):
+        web.request("/pay", **KEY)
+    assert [job.state for job in Runs(kv).list()] == ["failed"]
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [START, part(b"paid", more=False)],
+        [START | {"status": 204}, part(b"", more=False)],
+        [START | {"headers": [(b"content-length", b"4")]}, part(b"paid"), part(b"", more=False)],
+    ],
+)
+def test_asgi_background_task_that_fails_leaves_the_response_stored(wrap, messages):
+    async def app(scope, receive, send):
+        await sending(*messages)(scope, receive, send)
+        raise ZeroDivisionError
+
+    web = wrap(app)
+    with pytest.raises(ZeroDivisionError):
+        web.request("/pay", **KEY)
+    assert web.request("/pay", **KEY)[::2] == (messages[0]["status"], messages[1]["body"])
 
 
 def test_asgi_application_sees_all_extensions_except_those_for_responses(wrap):
