@@ -7,11 +7,10 @@ new client hangs or ends the process. The parent must therefore be disconnected 
 
 `os.fork` runs Python's fork hooks, which disconnect the parent's clients for that moment. A fork
 made in C, such as uWSGI's, runs no hooks. The child detects it by its process ID (`detect_fork`),
-and uWSGI's master disconnects after every call (`is_uwsgi_master`).
+and uWSGI's master disconnects after every call (`_uwsgi`).
 """
 
 import os
-import sys
 import threading
 from collections.abc import Callable
 from typing import Protocol
@@ -107,18 +106,3 @@ def check_grpc() -> None:
             "parent had an open connection, and gRPC would hang. Start uWSGI with --lazy-apps or "
             "--py-call-uwsgi-fork-hooks, or close the parent's clients before the fork"
         )
-
-
-_uwsgi = sys.modules.get("uwsgi")
-"""The module that uWSGI provides to the applications that it loads."""
-
-
-def is_uwsgi_master() -> bool:
-    """Whether this is the process from which uWSGI may fork a worker at any moment.
-
-    That process must keep neither connections nor threads: uWSGI forks without holding the global
-    interpreter lock, and the worker deadlocks if another thread holds it at that moment.
-    """
-    if _uwsgi is None or not hasattr(_uwsgi, "worker_id"):  # a project may have its own uwsgi.py
-        return False
-    return not (_uwsgi.worker_id() or _uwsgi.mule_id() or _uwsgi.i_am_the_spooler())

@@ -12,11 +12,12 @@ from weakref import WeakValueDictionary
 from kvraft_client import shared
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.watching import Watch
+from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Event
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.environment import boot_time
 from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError, Unavailable
-from kvraft_client.forks import detect_fork, is_uwsgi_master, reset_in_child
+from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.requests import Data, as_prefix
 
 _LOG = logging.getLogger("kvraft_client")

@@ -14,7 +14,8 @@ from kvraft_client._async.client import AsyncClient
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.client import Client
 from kvraft_client._sync.runs import Runs
-from kvraft_client.forks import detect_fork, is_uwsgi_master, reset_in_child
+from kvraft_client._uwsgi import is_uwsgi_master, wait_for_first_workers
+from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.variables import find_endpoints
 
 LOOP_END_S = 1.0
@@ -72,6 +73,7 @@ def runs(endpoints: str | None = None) -> Runs:
     `endpoints` defaults to `KVRAFT_ENDPOINTS`. Raises InvalidRequest if there are none.
     """
     detect_fork()
+    wait_for_first_workers()
     where = find_endpoints(endpoints)
     with _lock:
         found = _of_process.get(where)

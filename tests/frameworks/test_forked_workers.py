@@ -58,6 +58,17 @@ CHARGE = charge("at import")
 TITLE = settings.get("title", "shop")
 """
 
+SCHEDULER = """
+import threading, time
+
+def use_the_store():
+    for _ in range(10):
+        shared.runs().kv.update("jobs", "value += 1")
+
+threading.Thread(target=use_the_store, daemon=True).start()
+time.sleep(0.002)  # the rest of the import: the thread is connecting when the server forks
+"""
+
 UWSGI = (
     "uwsgi --virtualenv {prefix} --module shop --need-app --http-socket fd://{fd} --processes 2 "
     "--disable-logging"
@@ -76,14 +87,14 @@ SERVERS = {
 class Server:
     """A server that runs the application, on a socket that the test has opened."""
 
-    def __init__(self, command, folder, endpoints):
-        (folder / "shop.py").write_text(APPLICATION)
-        self._log = folder / "server.log"
+    def __init__(self, command, folder, endpoints, application=APPLICATION):
+        (folder / "shop.py").write_text(application)
+        self.log = folder / "server.log"
         self._listener = socket.create_server(("127.0.0.1", 0))
         fd = self._listener.fileno()
         program, *words = (each.format(prefix=sys.prefix, fd=fd) for each in command.split())
         variables = {name: each for name, each in os.environ.items() if name != "GRPC_EXPERIMENTS"}
-        with self._log.open("w") as log:
+        with self.log.open("w") as log:
             self._process = subprocess.Popen(
                 [Path(sys.executable).with_name(program), *words],
                 env=variables | {"KVRAFT_ENDPOINTS": endpoints, "HOME": str(folder)},
@@ -112,12 +123,12 @@ class Server:
         until(have_both, 60)
         return list(answers.values())
 
-    def stop(self):
+    def close(self):
         with suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
         self._listener.close()
-        sys.stdout.write(self._log.read_text())  # pytest shows it if the test has failed
+        sys.stdout.write(self.log.read_text())  # pytest shows it if the test has failed
 
 
 @pytest.fixture
@@ -128,9 +139,8 @@ def kv(kvraft_cluster):
 @pytest.fixture
 def server(request, kv, kvraft_cluster, tmp_path):
     kv.put("shop/checkout", "on")
-    started = Server(SERVERS[request.param], tmp_path, kvraft_cluster.endpoints)
-    yield started
-    started.stop()
+    with closing(Server(SERVERS[request.param], tmp_path, kvraft_cluster.endpoints)) as started:
+        yield started
 
 
 def kill(worker):
@@ -190,3 +200,16 @@ def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(
 def test_the_master_of_uwsgi_holds_no_lock(server, kv):
     server.ask_both()
     assert list(kv.list_locks()) == []
+
+
+@pytest.mark.parametrize("name", ["uwsgi", "uwsgi-no-master", "uwsgi-fork-hooks"])
+def test_a_thread_that_starts_at_import_does_not_break_the_workers(
+    name, kv, kvraft_cluster, tmp_path
+):
+    kv.put("shop/checkout", "on")
+    started = Server(SERVERS[name], tmp_path, kvraft_cluster.endpoints, APPLICATION + SCHEDULER)
+    with closing(started) as server:
+        server.ask_both("/store", accept=is_fresh("on"))
+        until(lambda: kv.get("jobs") == "10")
+        if name == "uwsgi":
+            assert "a background thread uses kvraft" in server.log.read_text()

@@ -16,11 +16,12 @@ from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client import redirection
 from kvraft_client._async.discovery import Discovery
 from kvraft_client._backends import aio as backend
+from kvraft_client._uwsgi import is_uwsgi_master
 from kvraft_client.answers import Metrics
 from kvraft_client.config import ClientConfig, check_timeout
 from kvraft_client.environment import check_python
 from kvraft_client.errors import ClientClosed, error_for
-from kvraft_client.forks import belongs_here, check_grpc, detect_fork, is_uwsgi_master
+from kvraft_client.forks import belongs_here, check_grpc, detect_fork
 from kvraft_client.policy.retry import (
     OLDER_NODE,
     OTHER_CLUSTER,
