@@ -25,9 +25,10 @@ def run(program, **variables):
 SHORT_LOOPS = """
 import asyncio
 from kvraft_client import Client, shared
+from kvraft_client._backends import aio
 from kvraft_client.idempotency import idempotent
 
-shared.LOOP_END_S = 30.0  # however busy the machine is
+shared.LOOP_END_S = aio.CLOSE_TIMEOUT_S = 30.0  # however busy the machine is
 
 @idempotent("double", key="number")
 async def double(number):
