@@ -330,6 +330,10 @@ class _WatchedCopy(_Copy):
         changes: list[Event] = []
         while request == self._requested and not self._is_closed:
             event = watch.next(timeout=HEARTBEAT_S)
+            if boot_time() - self.fresh_at > STALL_S:
+                # gRPC's threads may have stalled too, so only a new load proves freshness.
+                self.is_cut_off = True
+                return
             if event is not None:
                 changes.append(event)
                 if (watch.revision or 0) < event.revision:  # more changes of this revision follow

@@ -122,17 +122,18 @@ def test_settings_without_a_thread_say_that_they_are_stale(settings, kv, monkeyp
     until(lambda: settings["colour"] == "red")
 
 
-def test_a_thread_that_hangs_is_reported(settings, monkeypatch):
+def test_a_thread_that_hangs_is_reported_and_loads_again_afterwards(settings, kv, monkeypatch):
     assert settings["colour"] == "blue"
     released = Event()
-    with monkeypatch.context() as patch:
-        patch.setattr("kvraft_client.settings.STALL_S", 0.1)
-        interrupt_watch(patch, released.wait)
-        try:
-            until(lambda: settings.cut_off_s > 0.6)
-        finally:
-            released.set()
+    interrupt_watch(monkeypatch, released.wait)  # from now on, the watch delivers no changes
+    monkeypatch.setattr("kvraft_client.settings.STALL_S", 0.1)
+    try:
+        kv.put("shop/colour", "red")
+        until(lambda: settings.cut_off_s > 0.2)
+    finally:
+        released.set()
     until(lambda: settings.cut_off_s == 0)
+    assert settings["colour"] == "red"
 
 
 def test_idle_settings_stay_fresh(settings, monkeypatch):
