@@ -91,8 +91,14 @@ def test_a_shared_client_that_was_closed_is_replaced(node):
     assert asyncio.run(main()) == "v"
 
 
+# With a real fork in C, CPython itself deadlocks if another thread was waiting for the global
+# interpreter lock. So only the client's hooks are left out; tests/frameworks has real uWSGI.
 FORK_IN_C = """
-import ctypes, os
+import os
+from unittest.mock import patch
+
+with patch("os.register_at_fork"):
+    import kvraft_client.forks
 from kvraft_client import Client, KvraftError, shared
 from kvraft_client.settings import Settings
 
@@ -103,7 +109,7 @@ def show(use):
         print(type(error).__name__, error, flush=True)
 
 def in_child(*uses):
-    child = ctypes.PyDLL(None).fork()
+    child = os.fork()
     if child == 0:
         for each in uses:
             show(each)
