@@ -1,4 +1,5 @@
-"""APScheduler 3 in several processes: each due job runs in one of them.
+"""APScheduler 3 in several processes: together they run what one process with a persistent job
+store would run.
 
     scheduler = BackgroundScheduler(executors={"default": OnceExecutor("shop")})
 
@@ -8,161 +9,252 @@ For `AsyncIOScheduler` there is `AsyncIOOnceExecutor`.
 # APScheduler has no types.
 
 import asyncio
-import logging
-from copy import copy
-from datetime import UTC, datetime, timedelta
+from concurrent.futures import Future, ThreadPoolExecutor
+from datetime import UTC, datetime
 from functools import partial
-from re import fullmatch
-from types import SimpleNamespace
+from threading import Event, Thread, main_thread
 from typing import Any
 
-from apscheduler.events import EVENT_JOB_ERROR
-from apscheduler.executors.asyncio import AsyncIOExecutor
-from apscheduler.executors.base import run_coroutine_job, run_job
-from apscheduler.executors.pool import ThreadPoolExecutor
-from apscheduler.triggers.date import DateTrigger
+from apscheduler import events
+from apscheduler.executors.base import BaseExecutor
+from apscheduler.schedulers.base import STATE_RUNNING
 from apscheduler.util import iscoroutinefunction_partial
 
-from kvraft_client._sync.runs import Run
+from kvraft_client._scheduling.background import WAIT_S, delaying_exit, in_background
+from kvraft_client._scheduling.batch import Batch
+from kvraft_client._scheduling.dispatcher import Dispatcher
+from kvraft_client._scheduling.identity import name_of
+from kvraft_client._scheduling.timelines import Change, Notice
 from kvraft_client.errors import InvalidRequest
-from kvraft_client.marks import running
-from kvraft_client.schedules import Schedule, end
+from kvraft_client.schedules import Schedule
+
+__all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
+
+_CHANGES = {
+    events.EVENT_JOB_ADDED: Change.ADDED,
+    events.EVENT_JOB_MODIFIED: Change.MODIFIED,
+    events.EVENT_JOB_REMOVED: Change.REMOVED,
+    events.EVENT_JOB_SUBMITTED: Change.SEEN,  # the scheduler has advanced `next_run_time`
+}
+_SCHEDULER_EVENTS = (
+    events.EVENT_SCHEDULER_STARTED
+    | events.EVENT_SCHEDULER_PAUSED
+    | events.EVENT_SCHEDULER_RESUMED
+    | events.EVENT_JOBSTORE_ADDED
+)
 
 
-class OnceExecutor(ThreadPoolExecutor):
-    """Runs in threads the jobs that no other process has run.
-
-    Processes with the same `name` share their jobs, which are told apart by their ID, or by what
-    they call and when if you gave none. When a job ran last stands in the store.
-    """
+class OnceExecutor(BaseExecutor):
+    """An executor that runs each due job in a thread of one of the processes that have the job."""
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 10) -> None:
-        """Name the schedule; nothing is sent before a job is due."""
-        super().__init__(max_workers)
-        self._schedule = Schedule(f"apscheduler/{name}", endpoints)
+        """Create the executor. It contacts the cluster in the background once it has jobs.
 
-    def _do_submit_job(self, job: Any, run_times: list[datetime]) -> None:
-        name_of(job)  # refused here, where the scheduler logs it as an error
-        if iscoroutinefunction_partial(job.func):  # it would count as done, and no line has run
+        Args:
+            name: processes with the same name share their jobs. A job is recognized by its ID, or
+                else by its function, arguments and trigger.
+            endpoints: the cluster; by default `KVRAFT_ENDPOINTS`.
+            max_workers: how many jobs run at once in threads. While all threads are busy, this
+                process leaves due jobs to the other processes.
+
+        """
+        super().__init__()
+        self._schedule = Schedule(f"apscheduler/{name}", endpoints)
+        self._max_workers = int(max_workers)
+        self._in_threads: set[Future[Any]] = set()
+
+    def start(self, scheduler: Any, alias: str) -> None:
+        """Begin to follow the jobs of a scheduler; the scheduler calls this."""
+        super().start(scheduler, alias)
+        self._alias = alias
+        self._pool = ThreadPoolExecutor(self._max_workers)
+        self._dispatcher = Dispatcher(self._schedule, self, self._logger)
+        self._wakeup, self._stopping = Event(), Event()
+        scheduler.add_listener(self._on_job_event, sum(_CHANGES))
+        scheduler.add_listener(self._on_scheduler_event, _SCHEDULER_EVENTS)
+        self._on_scheduler_event(None)
+        self._start_thread()
+
+    def shutdown(self, wait: bool = True) -> None:  # noqa: FBT001, FBT002 - APScheduler's signature
+        """Stop claiming jobs. With `wait`, wait for running jobs, and up to 3 s for the store."""
+        self._scheduler.remove_listener(self._on_job_event)
+        self._scheduler.remove_listener(self._on_scheduler_event)
+        self._stopping.set()
+        self._wakeup.set()
+        if wait:
+            self._thread.join(WAIT_S)
+        self._pool.shutdown(wait)
+
+    def submit_job(self, job: Any, run_times: list[datetime]) -> None:
+        """Note that the scheduler has found a job due; the store decides when and where it runs.
+
+        Raises:
+            InvalidRequest: the job cannot be run by this executor. The scheduler logs the error.
+
+        """
+        self._check(job)
+        now, last = datetime.now(UTC), run_times[-1]
+        is_final = job.trigger.get_next_fire_time(last, now.astimezone(last.tzinfo)) is None
+        key = _key_of(job)
+        self._send(
+            Notice(Change.SUBMITTED, now, key, job, run_times[0], last.astimezone(UTC), is_final)
+        )
+
+    def _check(self, job: Any) -> None:
+        name_of(job)
+        if iscoroutinefunction_partial(job.func):  # it would count as done without having run
             raise InvalidRequest(
                 f"{job.name} is a coroutine, which a thread does not await: use AsyncIOScheduler "
                 "with AsyncIOOnceExecutor"
             )
-        future = self._pool.submit(_run, self._schedule, job, run_times, self._logger.name)
-        future.add_done_callback(partial(_ended, self, job.id))
 
+    # -- Notices for the dispatcher
 
-class AsyncIOOnceExecutor(AsyncIOExecutor):
-    """The same for jobs that are coroutines, on the scheduler's event loop."""
+    def _on_job_event(self, event: Any) -> None:
+        change, key = _CHANGES[event.code], (event.jobstore, event.job_id)
+        if self._scheduler.running:  # else the jobs are read when the scheduler has started
+            is_gone = change is Change.REMOVED
+            self._notify(change, key, None if is_gone else self._scheduler.get_job(key[1], key[0]))
 
-    def __init__(self, name: str, *, endpoints: str | None = None) -> None:
-        """Name the schedule; nothing is sent before a job is due."""
-        super().__init__()
-        self._schedule = Schedule(f"apscheduler/{name}", endpoints)
+    def _on_scheduler_event(self, _event: Any) -> None:
+        if self._scheduler.running:
+            for job in self._scheduler.get_jobs():
+                self._notify(Change.SEEN, _key_of(job), job)
+        self._dispatcher.is_paused = self._scheduler.state != STATE_RUNNING
+        self._wakeup.set()
 
-    def _do_submit_job(self, job: Any, run_times: list[datetime]) -> None:
-        name_of(job)  # as above
-        given = (self._schedule, job, run_times, self._logger.name)
-        if iscoroutinefunction_partial(job.func):
-            future: Any = self._eventloop.create_task(_run_coroutine(*given))
+    def _notify(self, change: Change, key: tuple[str, str], job: Any) -> None:
+        now = datetime.now(UTC)
+        if job is None or not self._can_run(job):
+            self._send(Notice(change, now, key))
         else:
-            future = self._eventloop.run_in_executor(None, _run, *given)
-        future.add_done_callback(partial(_ended, self, job.id))
-        self._pending_futures.add(future)
-        future.add_done_callback(self._pending_futures.discard)
+            at = job.next_run_time
+            is_new = change in (Change.ADDED, Change.SEEN)  # else the program has paused the job
+            has_ended = is_new and not (at or job.trigger.get_next_fire_time(None, now))
+            self._send(Notice(change, now, key, job, at, is_final=has_ended))
 
+    def _can_run(self, job: Any) -> bool:
+        try:
+            self._check(job)
+        except InvalidRequest:  # `submit_job` reports it whenever the job is due
+            return False
+        return bool(job.executor == self._alias)
 
-def _ended(executor: Any, job_id: str, future: Any) -> None:
-    """Tell the scheduler what became of a job."""
-    try:
-        events = future.result()
-    except BaseException as error:  # noqa: BLE001 - it is logged
-        executor._run_job_error(job_id, error, error.__traceback__)  # noqa: SLF001 - its subclass
-    else:
-        executor._run_job_success(job_id, events)  # noqa: SLF001
+    def _send(self, notice: Notice) -> None:
+        self._dispatcher.notices.append(notice)
+        self._wakeup.set()
 
+    # -- The dispatcher's thread, and its view of the executor (`Host`)
 
-def _run(schedule: Schedule, job: Any, run_times: list[datetime], log: str) -> list[Any]:
-    events: list[Any] = []
-    for at in run_times:
-        if _is_late(job, at):
-            events += run_job(job, job._jobstore_alias, [at], log)  # noqa: SLF001 - says so
-        elif (run := _claim(schedule, job, at, log)) is not None:
-            before = running.set(run)
-            found = run_job(_in_time(job), job._jobstore_alias, [at], log)  # noqa: SLF001
-            running.reset(before)
-            end(run, _error(found))
-            events += found
-    return events
+    def _start_thread(self) -> None:
+        given = self._dispatcher, self._wakeup, self._stopping
+        self._thread = Thread(target=_dispatch, args=given, name="kvraft-schedule", daemon=True)
+        self._thread.start()
 
+    def poll(self, key: tuple[str, str]) -> None:
+        """See `Host`."""
+        if self._scheduler.running:  # else `shutdown` holds the lock that `get_job` needs
+            job = self._scheduler.get_job(key[1], key[0])
+            if self._scheduler.running:
+                self._notify(Change.POLLED, key, job)
 
-async def _run_coroutine(
-    schedule: Schedule, job: Any, run_times: list[datetime], log: str
-) -> list[Any]:
-    events: list[Any] = []
-    for at in run_times:
-        store = job._jobstore_alias  # noqa: SLF001 - as its own executors do
-        if _is_late(job, at):
-            events += await run_coroutine_job(job, store, [at], log)
-        elif (run := await asyncio.to_thread(_claim, schedule, job, at, log)) is not None:
-            before = running.set(run)
-            found = await run_coroutine_job(_in_time(job), store, [at], log)
-            running.reset(before)
-            await asyncio.to_thread(end, run, _error(found))
-            events += found
-    return events
+    def has_room(self, job: Any) -> bool:
+        """See `Host`."""
+        try:
+            self._pool.submit(bool).cancel()
+        except RuntimeError:  # the executor or the interpreter is shutting down
+            return False
+        return iscoroutinefunction_partial(job.func) or len(self._in_threads) < self._max_workers
 
-
-def _is_late(job: Any, at: datetime) -> bool:
-    """Whether the scheduler itself was too late for this run."""
-    grace_s = job.misfire_grace_time
-    return grace_s is not None and datetime.now(UTC) - at > timedelta(seconds=grace_s)
-
-
-def _in_time(job: Any) -> Any:
-    """Return the job as `run_job` needs it: waiting for the store has not made it late."""
-    return SimpleNamespace(id=job.id, func=job.func, args=job.args, kwargs=job.kwargs,
-                           misfire_grace_time=None, name=job.name)  # fmt: skip
-
-
-def _error(events: list[Any]) -> BaseException | None:
-    return next((each.exception for each in events if each.code == EVENT_JOB_ERROR), None)
-
-
-def _claim(schedule: Schedule, job: Any, at: datetime, log: str) -> Run | None:
-    run = schedule.claim(name_of(job), lambda last: at if _is_due(job.trigger, at, last) else None)
-    if run is None:
-        logging.getLogger(log).info(
-            'Job "%s" (scheduled at %s) does not run here: it ran since its trigger fired',
-            job.name,
-            at,
-        )
-    return run
-
-
-def name_of(job: Any) -> str:
-    """Return what a job is called in every process. InvalidRequest: it needs an ID for that."""
-    if not fullmatch("[0-9a-f]{32}", job.id):  # else the ID is a random one of this process
-        return str(job.id)
-    where = f"{job.func.__module__}:{getattr(job.func, '__qualname__', '<lambda>')}"
-    given = f" {job.args}{job.kwargs}" if job.args or job.kwargs else ""
-    if "<lambda>" in where or " at 0x" in given:
-        raise InvalidRequest(
-            f"{job.name}: other processes cannot tell this job from others by its function and "
-            "arguments: give add_job(..., id=NAME)"
-        )
-    return f"{where}{given} {job.trigger}"
-
-
-def _is_due(trigger: Any, at: datetime, last: datetime | None) -> bool:
-    """Whether a trigger fires between the last run and this one."""
-    if last is None:
+    def launch(self, batch: Batch) -> bool:
+        """See `Host`."""
+        try:
+            super().submit_job(batch, batch.times)
+        except RuntimeError:  # the pool, the event loop or the interpreter has shut down
+            return False
         return True
-    if isinstance(trigger, DateTrigger):  # it has no next time, but an ID can be used again
-        return last < at
-    jitter = timedelta(seconds=getattr(trigger, "jitter", None) or 0)
-    if jitter:
-        trigger = copy(trigger)
-        trigger.jitter = None
-    following = trigger.get_next_fire_time(last + jitter, last + jitter)
-    return following is not None and following - 2 * jitter <= at
+
+    def _do_submit_job(self, batch: Batch, _run_times: list[datetime]) -> None:
+        future = self._pool.submit(batch.run)
+        self._in_threads.add(future)
+        future.add_done_callback(partial(self._on_thread_done, batch))
+
+    def _on_thread_done(self, batch: Batch, future: "Future[list[Any]]") -> None:
+        self._in_threads.discard(future)
+        self._wakeup.set()
+        self._report(batch, future)
+
+    def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
+        """Pass the events of a batch to the scheduler's listeners."""
+        try:
+            found = future.result()
+        except BaseException as error:  # noqa: BLE001 - it is logged
+            self._run_job_error(batch.id, error, error.__traceback__)
+        else:
+            self._run_job_success(batch.id, found)
+
+
+class AsyncIOOnceExecutor(OnceExecutor):
+    """For `AsyncIOScheduler`: coroutines run on its event loop, and functions in threads."""
+
+    def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 32) -> None:
+        """Create the executor; the arguments are those of `OnceExecutor`."""
+        super().__init__(name, endpoints=endpoints, max_workers=max_workers)
+        self._tasks: set[asyncio.Task[Any] | None] = set()
+
+    def start(self, scheduler: Any, alias: str) -> None:
+        """Begin to follow the jobs of a scheduler; the scheduler calls this."""
+        self._loop = scheduler._eventloop  # noqa: SLF001 - as APScheduler's own executor does
+        super().start(scheduler, alias)
+
+    def shutdown(self, wait: bool = True) -> None:  # noqa: ARG002, FBT001, FBT002 - as above
+        """Stop claiming jobs and cancel running coroutines, without blocking the event loop."""
+        super().shutdown(wait=False)
+        for task in self._tasks:
+            if task is not None:
+                task.cancel()
+
+    def _check(self, job: Any) -> None:
+        name_of(job)
+
+    def _do_submit_job(self, batch: Batch, run_times: list[datetime]) -> None:
+        if not iscoroutinefunction_partial(batch.job.func):
+            super()._do_submit_job(batch, run_times)
+        elif self._stopping.is_set():
+            raise RuntimeError("the executor has shut down")
+        else:
+            self._loop.call_soon_threadsafe(self._create_task, batch)
+
+    def _create_task(self, batch: Batch) -> None:
+        task = self._loop.create_task(self._run_coroutine(batch))
+        task.add_done_callback(partial(super()._report, batch))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _run_coroutine(self, batch: Batch) -> list[Any]:
+        if batch.claim is not None and self._stopping.is_set():
+            in_background(partial(self._schedule.withdraw, batch.claim))
+            return []
+        self._tasks.add(asyncio.current_task())
+        return await batch.run_coroutine()
+
+    def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
+        """Call the listeners on the event loop, as APScheduler does."""
+        if not self._loop.is_closed():
+            self._loop.call_soon_threadsafe(super()._report, batch, future)
+
+
+def _key_of(job: Any) -> tuple[str, str]:
+    return job._jobstore_alias, job.id  # noqa: SLF001 - every executor needs the alias
+
+
+def _dispatch(dispatcher: Dispatcher, wakeup: Event, stopping: Event) -> None:
+    """Run the dispatcher. After `stopping`, it handles the jobs that were submitted before."""
+    while main_thread().is_alive():  # afterwards, Python's thread pools accept no work
+        wakeup.clear()
+        is_last = stopping.is_set()
+        with delaying_exit():
+            pause_s = dispatcher.step()
+        if pause_s > 0:
+            if is_last:
+                return
+            wakeup.wait(pause_s)

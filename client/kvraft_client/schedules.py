@@ -1,82 +1,232 @@
-"""Jobs that every process schedules, and one of them runs each time they are due."""
+"""The records through which the processes of one schedule agree on each run of a job.
 
+A job has up to three kinds of keys:
+
+    kvraft/last/SCHEDULE/JOB         the time of the last run, in ISO 8601
+    kvraft/jobs/SCHEDULE/JOB         JSON: what else the scheduler keeps across restarts
+    kvraft/once/SCHEDULE/JOB/TIME    the record of one run
+
+One transaction claims a run and writes all three. Release 0.3.0 knows the first and the third, so
+its processes and newer ones exclude each other.
+"""
+
+import json
 import logging
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
-from time import sleep, time
+from typing import Any
+from urllib.parse import quote
 
-from kvraft_client import shared
-from kvraft_client._sync.leases import LOOK_S
+from kvraft_client import operations, shared
+from kvraft_client._sync.client import Client
+from kvraft_client._sync.elections import state_of
 from kvraft_client._sync.runs import Run
-from kvraft_client.errors import Exhausted, Unavailable
-from kvraft_client.marks import ended
+from kvraft_client.conditions import Condition, exists, mod_revision, value
+from kvraft_client.errors import KvraftError, OutcomeUnknown, SessionExpired
+from kvraft_client.marks import ended, marker_of
+from kvraft_client.operations import Operation
+from kvraft_client.policy.identity import Identity
 from kvraft_client.values import Entry
 
 _LOG = logging.getLogger("kvraft_client")
 CLOCKS_S = 60.0
-"""The clocks of machines may differ by so much without a warning."""
+"""The clocks of machines may differ by this much without a warning."""
+RETRY_S = 1.0
+"""The pause between two attempts while the store is unavailable."""
 LAST_PREFIX = "kvraft/last/"
-"""When a job ran last stands in this key plus the schedule's name, a slash and the job's."""
+STATE_PREFIX = "kvraft/jobs/"
+
+State = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """A key as it was read; `entry` is None if the key did not exist."""
+
+    key: str
+    entry: Entry | None
+
+    @property
+    def text(self) -> str | None:
+        """The value, or None."""
+        return None if self.entry is None else self.entry.value.decode()
+
+    def is_unchanged(self) -> Condition:
+        """Return the condition that the key is still as it was read."""
+        if self.entry is None:
+            return ~exists(self.key)
+        return mod_revision(self.key) == self.entry.mod_revision
+
+    def restore(self) -> Operation:
+        """Return the operation that makes the key as it was read."""
+        if self.entry is None:
+            return operations.delete(self.key)
+        return operations.put(self.key, self.entry.value)
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """What the store has of one job."""
+
+    job: str
+    last_key: Stored
+    state_key: Stored
+
+    @property
+    def last(self) -> datetime | None:
+        """The time of the last run, with a fixed UTC offset."""
+        text = self.last_key.text
+        return None if text is None else datetime.fromisoformat(text)
+
+    @property
+    def state(self) -> State:
+        """The scheduler's state of the job; empty if there is none."""
+        state: State = json.loads(self.state_key.text or "{}")
+        return state
+
+    def is_unchanged(self) -> Condition:
+        """Return the condition that no process has changed the record."""
+        return self.last_key.is_unchanged() & self.state_key.is_unchanged()
+
+    def changes(self, last: datetime | None, state: State | None) -> Iterator[Operation]:
+        """Yield the operations that store the parts which are not None."""
+        if last is not None:
+            yield operations.put(self.last_key.key, last.isoformat())
+        if state is not None:
+            yield operations.put(self.state_key.key, json.dumps(state))
+
+
+@dataclass(slots=True)
+class Claim:
+    """The exclusive right to run a job for one due time."""
+
+    run: Run
+    before: Record
+    at: datetime
+    request_id: Identity | None = None
+    """Set if the outcome of the claiming transaction is unknown."""
 
 
 class Schedule:
-    """The jobs of one schedule, by name. All its processes ask, and the store decides.
-
-    When a job ran last stands in the store, so it does not matter which process was first, which
-    ones have died, or when they were started.
-    """
+    """The records of one schedule. Each method makes one attempt, and raises KvraftError."""
 
     def __init__(self, name: str, endpoints: str | None = None) -> None:
-        """Name the schedule; nothing is sent yet."""
+        """Name the schedule and its cluster; nothing is sent yet."""
         self.name, self._endpoints = name, endpoints
+        self._state_prefix = f"{STATE_PREFIX}{quote(name, safe='')}/"
+        self._unused: list[Claim] = []
+        """Claims whose jobs were not started, and which are still to be withdrawn."""
+        self.is_unavailable = False
 
-    def last(self, job: str) -> datetime | None:
-        """Return when a job ran last; waits for the store."""
-        return _moment(self._entry(job))
+    @property
+    def kv(self) -> Client:
+        """The client of this process."""
+        return shared.runs(self._endpoints).kv
 
-    def claim(self, job: str, due: Callable[[datetime | None], datetime | None]) -> Run | None:
-        """Begin the run of a job, unless it ran since it was due; waits for the store.
+    def read(self, job: str, now: datetime) -> Record:
+        """Return the record of a job; warn if its last run is later than `now`."""
+        self.withdraw_unused()  # such a claim would hide a run that is still due
+        keys = f"{LAST_PREFIX}{self.name}/{job}", self._state_prefix + job
+        record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
+        if record.last is not None and record.last.timestamp() > now.timestamp() + CLOCKS_S:
+            _LOG.warning(
+                "%r records a last run at %s, which is in the future by this machine's clock, so "
+                "the job is not due before then. Correct the clock that is wrong; if it was that "
+                "of another machine, also delete the key",
+                keys[0],
+                record.last,
+            )
+        return record
 
-        `due` returns the time of this run, given that of the last one; None: it is not due.
+    def states(self) -> Iterator[tuple[str, Stored]]:
+        """Yield every job that has a state, with the key of that state."""
+        for entry in self.kv.list(self._state_prefix):
+            key = entry.key.decode()
+            yield key.removeprefix(self._state_prefix), Stored(key, entry)
+
+    def write(
+        self, record: Record, *, last: datetime | None = None, state: State | None = None
+    ) -> bool:
+        """Change a record without a run. Return False if another process has changed it."""
+        return self.kv.txn(when=record.is_unchanged(), then=record.changes(last, state)).succeeded
+
+    def claim(self, record: Record, at: datetime, state: State | None = None) -> Claim | None:
+        """Claim the run for the time `at`. Return None if another process has changed the record.
+
+        If the outcome is unknown, the next `read` withdraws the claim, so the run is due again.
         """
-        entry = self._entry(job)
-        at = due(_moment(entry))
-        if at is None:
-            return None
-        now = at.isoformat()
-        runs = shared.runs(self._endpoints)
-        return runs.claim(f"{self.name}/{job}", now, last=self._key(job), before=entry, now=now)
+        run = shared.runs(self._endpoints).prepare(f"{self.name}/{record.job}", at.isoformat())
+        claim = Claim(run, record, at)
+        try:
+            won = self.kv.txn(
+                when=record.is_unchanged(),
+                then=[operations.put(run.marker, run.mark.text), *record.changes(at, state)],
+                fence=run,
+            )
+        except OutcomeUnknown as unknown:
+            claim.request_id = unknown.identity
+            self._unused.append(claim)
+            raise
+        except KvraftError:
+            run.discard()
+            raise
+        if not won:
+            run.discard()
+        return claim if won else None
 
-    def _key(self, job: str) -> str:
-        return f"{LAST_PREFIX}{self.name}/{job}"
+    def withdraw(self, claim: Claim) -> None:
+        """Give up a claim whose job was not started, so that another process can run it."""
+        run, before = claim.run, claim.before
+        if claim.request_id is not None:
+            with suppress(SessionExpired):
+                self.kv.outcome(claim.request_id)  # a delayed copy can no longer be applied
+        restore = operations.txn(
+            when=value(before.last_key.key) == claim.at.isoformat(),
+            then=[before.last_key.restore(), before.state_key.restore()],
+        )
+        is_stored = value(run.marker) == run.mark.text
+        self.kv.txn(when=is_stored, then=[operations.delete(run.marker), restore])
+        run.discard()
 
-    def _entry(self, job: str) -> Entry | None:
-        while True:
-            try:
-                return shared.runs(self._endpoints).kv.get(self._key(job))
-            except (Unavailable, Exhausted):
-                sleep(LOOK_S)
+    def withdraw_unused(self) -> None:
+        """Withdraw the claims whose outcome was unknown."""
+        while self._unused:
+            self.withdraw(self._unused[-1])
+            self._unused.pop()
+
+    def begin(self, job: str, at: datetime) -> Run:
+        """Write the run record for a time that a claim for a later time includes."""
+        run = shared.runs(self._endpoints).prepare(f"{self.name}/{job}", at.isoformat())
+        try:
+            self.kv.put(run.marker, run.mark.text)
+        except KvraftError as error:
+            # The claim already excludes other processes, so the job can run without its record.
+            _LOG.warning("%r may be missing from the list of runs: %s", run.marker, error)
+        return run
+
+    def is_running(self, job: str, at: str) -> bool:
+        """Return whether the run for the time `at` is in progress in a live process."""
+        marker = self.kv.get(marker_of(f"{self.name}/{job}".encode(), at.encode()))
+        return marker is not None and state_of(self.kv, marker) == "running"
+
+    def report(self, error: KvraftError | None) -> None:
+        """Log the start and the end of an outage, given the result of each attempt."""
+        if error is not None and not self.is_unavailable:
+            _LOG.warning("due jobs of schedule %r wait for the store: %s", self.name, error)
+        elif error is None and self.is_unavailable:
+            _LOG.warning("schedule %r has reached the store again", self.name)
+        self.is_unavailable = error is not None
 
 
 def end(run: Run, error: BaseException | None) -> None:
-    """Mark a run as done, or as failed with an error."""
+    """Record a run as done, or as failed with `error`. A failure of the store is logged."""
     if error is None:
-        run.done(ended(run.mark, None))
-    else:
+        try:
+            run.done(ended(run.mark, None))
+        except KvraftError as refused:
+            _LOG.error("the end of %r was not recorded: %s", run.marker, refused)
+            error = refused
+    if error is not None and not run.is_over:
         run.failed(error)
-
-
-def _moment(entry: Entry | None) -> datetime | None:
-    """Return when a job ran last; warn if that is still to come."""
-    if entry is None:
-        return None
-    last = datetime.fromisoformat(entry.value.decode())
-    if last.timestamp() > time() + CLOCKS_S:
-        _LOG.warning(
-            "%r says that a job ran last at %s, which is still to come by this machine's clock: it "
-            "is not due before. Set the clock that is wrong; if it was the other one, delete the "
-            "key",
-            entry.key,
-            last,
-        )
-    return last

@@ -1,0 +1,60 @@
+"""Store calls on daemon threads, so that an outage cannot keep a process from exiting."""
+
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from contextlib import contextmanager
+from threading import Thread
+from typing import Any, TypeVar
+
+from kvraft_client import shared
+from kvraft_client.forks import reset_in_child
+
+WAIT_S = 3.0
+"""The longest that a job's thread, a shutdown or the exit waits for such a call."""
+
+Result = TypeVar("Result")
+_pending: "set[Future[Any]]" = set()
+
+
+def in_background(function: Callable[[], Result]) -> "Future[Result]":
+    """Call a function on a new daemon thread, and return its future, which cannot be cancelled."""
+    future: Future[Result] = _tracked()
+
+    def call() -> None:
+        try:
+            future.set_result(function())
+        except Exception as error:  # noqa: BLE001 - the future raises it
+            future.set_exception(error)
+
+    try:
+        Thread(target=call, name="kvraft-schedule-call", daemon=True).start()
+    except RuntimeError:  # Python 3.12 starts no thread while the interpreter exits
+        call()
+    return future
+
+
+@contextmanager
+def delaying_exit() -> Iterator[None]:
+    """Let the exit of the process wait for a block that runs on a daemon thread."""
+    future = _tracked()
+    try:
+        yield
+    finally:
+        future.set_result(None)
+
+
+def _tracked() -> "Future[Any]":
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+    _pending.add(future)
+    future.add_done_callback(_pending.discard)
+    return future
+
+
+def _wait_for_pending() -> None:
+    """Let pending calls finish before the client closes, or their runs would count as crashed."""
+    wait(_pending.copy(), WAIT_S)
+
+
+shared.closing.append(_wait_for_pending)
+reset_in_child(_pending.clear)

@@ -1,0 +1,157 @@
+"""The due runs of one APScheduler job that this process has claimed, and their execution."""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from concurrent.futures import Future, wait
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from math import inf
+from typing import Any, ClassVar
+
+from apscheduler.events import (
+    EVENT_JOB_ERROR,
+    EVENT_JOB_MAX_INSTANCES,
+    EVENT_JOB_MISSED,
+    JobExecutionEvent,
+    JobSubmissionEvent,
+)
+from apscheduler.executors.base import run_coroutine_job, run_job
+
+from kvraft_client._scheduling.background import WAIT_S, in_background
+from kvraft_client._sync.runs import Run
+from kvraft_client.errors import KvraftError
+from kvraft_client.marks import running
+from kvraft_client.schedules import Claim, Schedule, end
+
+
+def is_missed(job: Any, at: datetime, now: datetime) -> bool:
+    """Return whether the fire time `at` is past the job's misfire grace time."""
+    grace_s = job.misfire_grace_time
+    return grace_s is not None and now.timestamp() - at.timestamp() > grace_s
+
+
+class _OnTime:
+    """A job as `run_job` needs it, without a grace time: the batch has checked that already."""
+
+    misfire_grace_time = None
+
+    def __init__(self, job: Any) -> None:
+        self.id, self.func, self.args, self.kwargs = job.id, job.func, job.args, job.kwargs
+        self._text = str(job)
+
+    def __str__(self) -> str:
+        return self._text
+
+
+@dataclass(eq=False)
+class Batch:
+    """Consecutive runs that count as one instance of their job. They are several without
+    `coalesce`, and none if the batch only carries events for the scheduler's listeners.
+    """
+
+    max_instances: ClassVar[float] = inf
+    """For `BaseExecutor.submit_job`: the dispatcher has counted the instances of all processes."""
+    job: Any
+    jobstore: str
+    schedule: Schedule
+    logger: logging.Logger
+    claim: Claim | None = None
+    """The claim for the last of `times`; it includes the earlier ones."""
+    times: list[datetime] = field(default_factory=list)
+    waited: timedelta = timedelta()
+    """The time spent waiting for the store, which does not count towards a misfire."""
+    events: list[Any] = field(default_factory=list)
+    is_over: bool = False
+
+    @property
+    def id(self) -> str:
+        """The job's ID, for `BaseExecutor.submit_job`."""
+        return str(self.job.id)
+
+    def miss(self, at: datetime) -> None:
+        """Report a missed fire time as APScheduler does."""
+        self.events.append(JobExecutionEvent(EVENT_JOB_MISSED, self.id, self.jobstore, at))
+        late = datetime.now(UTC) - at
+        self.logger.warning('Run time of job "%s" was missed by %s', self.job, late)
+
+    def skip(self, times: list[datetime]) -> None:
+        """Report fire times at which the job had `max_instances` instances, as APScheduler does."""
+        event = JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, self.id, self.jobstore, times)
+        self.events.append(event)
+        self.logger.warning(
+            'Execution of job "%s" skipped: maximum number of running instances reached (%d)',
+            self.job,
+            self.job.max_instances,
+        )
+
+    def run(self) -> list[Any]:
+        """Run the job on this thread, and return the events."""
+        for at in self._in_time():
+            run = self._begin(at)
+            with _inside(run):
+                events = run_job(_OnTime(self.job), self.jobstore, [at], self.logger.name)
+            wait([self._end(run, events)], WAIT_S)
+        return self.events
+
+    async def run_coroutine(self) -> list[Any]:
+        """Await the job, and return the events. The event loop never waits for the store.
+
+        As in APScheduler, a cancellation ends only the job's current run.
+        """
+        for at in self._in_time():
+            run = self.claim.run if self.claim is not None and at is self.times[-1] else None
+            if run is None:
+                with suppress(asyncio.CancelledError):
+                    run = await asyncio.wrap_future(in_background(partial(self._begin, at)))
+            with _inside(run):
+                job = _OnTime(self.job)
+                events = await run_coroutine_job(job, self.jobstore, [at], self.logger.name)
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([asyncio.wrap_future(self._end(run, events))], timeout=WAIT_S)
+        return self.events
+
+    def _in_time(self) -> Iterator[datetime]:
+        """Yield the fire times that the duration of the earlier runs has not made late."""
+        for at in self.times:
+            if at is self.times[0] or not is_missed(self.job, at, datetime.now(UTC) - self.waited):
+                yield at
+            else:
+                self.miss(at)
+                if at is self.times[-1]:
+                    self._end(self._begin(at), [])
+
+    def _begin(self, at: datetime) -> Run | None:
+        """Return the run for a fire time; None if an outage leaves it without a record."""
+        assert self.claim is not None
+        if at is self.times[-1]:
+            return self.claim.run
+        try:
+            return self.schedule.begin(self.claim.before.job, at)
+        except KvraftError as error:
+            self.logger.warning('Job "%s" runs without a run record: %s', self.job, error)
+            return None
+
+    def _end(self, run: Run | None, events: list[Any]) -> "Future[None]":
+        self.events += events
+        error = next((each.exception for each in events if each.code == EVENT_JOB_ERROR), None)
+
+        def record() -> None:
+            if run is not None:
+                end(run, error)
+            if self.claim is not None and run is self.claim.run:
+                self.is_over = True
+
+        return in_background(record)
+
+
+@contextmanager
+def _inside(run: Run | None) -> Iterator[None]:
+    """Make `this_run()` return a run."""
+    before = running.set(run)
+    try:
+        yield
+    finally:
+        running.reset(before)

@@ -1,0 +1,64 @@
+"""How processes recognize the same APScheduler job and the same trigger."""
+
+import re
+from datetime import date
+from typing import Any
+
+from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
+from apscheduler.triggers.combining import BaseCombiningTrigger
+from apscheduler.triggers.date import DateTrigger
+from apscheduler.triggers.interval import IntervalTrigger
+
+from kvraft_client.errors import InvalidRequest
+
+
+def has_id(job: Any) -> bool:
+    """Return whether the program chose the job's ID; a generated one differs between processes."""
+    return not re.fullmatch("[0-9a-f]{32}", job.id)
+
+
+def name_of(job: Any) -> str:
+    """Return the name of a job's record, which is the same in every process.
+
+    Raises:
+        InvalidRequest: the job has no such name without an ID.
+
+    """
+    if has_id(job):
+        return str(job.id)
+    where = f"{job.func.__module__}:{getattr(job.func, '__qualname__', '<lambda>')}"
+    given = f" {job.args}{job.kwargs}" if job.args or job.kwargs else ""
+    if "<lambda>" in where or " at 0x" in given:
+        raise InvalidRequest(
+            f"{job.name}: other processes cannot tell this job from others by its function and "
+            "arguments: give add_job(..., id=NAME)"
+        )
+    return f"{where}{given} {job.trigger}"
+
+
+def recurs(trigger: Any) -> bool:
+    """Return whether a trigger needs a state; every process knows the time of a date trigger."""
+    return not isinstance(trigger, DateTrigger)
+
+
+def describe(trigger: Any) -> str:
+    """Return a text that changes when the program changes a trigger, but not when it restarts.
+
+    APScheduler derives a default start date from the current time, so such a date is left out.
+    """
+    if not recurs(trigger):
+        return f"date {trigger.run_date.isoformat()}"
+    if isinstance(trigger, BaseCombiningTrigger):
+        parts = [describe(each) for each in trigger.triggers]
+        return f"{type(trigger).__name__} {parts} {trigger.jitter}"
+    text = f"{trigger!r} {getattr(trigger, '__dict__', '')}"
+    if _has_default_start(trigger):
+        text = re.sub("start_date='[^']*'", "", text)
+    return re.sub(" at 0x[0-9a-f]+", "", text)
+
+
+def _has_default_start(trigger: Any) -> bool:
+    if isinstance(trigger, IntervalTrigger):
+        return bool(trigger.start_date.microsecond)
+    today = date.today()  # noqa: DTZ011 - as APScheduler does
+    return isinstance(trigger, CalendarIntervalTrigger) and trigger.start_date == today

@@ -1,0 +1,157 @@
+"""The jobs of one APScheduler executor, kept current by the notices of its scheduler."""
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from enum import Enum, auto
+from typing import Any
+
+from kvraft_client._scheduling.identity import describe, name_of, recurs
+from kvraft_client._scheduling.timeline import LONG_AGO, NEVER, Timeline
+
+_LOG = logging.getLogger("kvraft_client")
+
+
+class Change(Enum):
+    """Why a notice was sent."""
+
+    ADDED = auto()
+    MODIFIED = auto()
+    REMOVED = auto()
+    SUBMITTED = auto()
+    """The scheduler has found the job due."""
+    SEEN = auto()
+    """The scheduler has started, or has advanced the job's `next_run_time`."""
+    POLLED = auto()
+    """The dispatcher has asked, because a job store in a database can change without events."""
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """The state of a job in the scheduler at one moment."""
+
+    change: Change
+    at: datetime
+    key: tuple[str, str]
+    """The alias of the job store, and the job's ID."""
+    job: Any = None
+    """None if the job is gone, or belongs to another executor."""
+    next_run_time: datetime | None = None
+    """None if the job is paused or has ended. For SUBMITTED: the first of the submitted times."""
+    submitted: datetime = LONG_AGO
+    """The last of the submitted times."""
+    is_final: bool = False
+    """Whether the trigger has no later fire time. The store may still have one that is due."""
+
+
+class Timelines:
+    """The timelines of each job, oldest first. Only the newest can be active."""
+
+    def __init__(self) -> None:
+        """Begin without jobs."""
+        self._by_key: dict[tuple[str, str], list[Timeline]] = {}
+        self._by_name: dict[str, list[Timeline]] = {}
+        self._paused: dict[tuple[str, str], Timeline] = {}
+        """The last timeline of each paused job, so that the job's removal can be recorded."""
+
+    def __iter__(self) -> Iterator[Timeline]:
+        """Yield the oldest timeline of each job: its due runs precede those of its successors."""
+        return (timelines[0] for timelines in self._by_key.values())
+
+    def apply(self, notice: Notice, *, is_paused: bool) -> None:
+        """Start, update or end the timeline of a job. `is_paused`: the scheduler is paused."""
+        before = self._by_key.get(notice.key, [None])[-1]
+        timeline = before if before is not None and before.until is None else None
+        if timeline is not None and not _continues(timeline, notice):
+            # A run that was due before the change still takes place, as in APScheduler.
+            was_due = timeline.read_at and not is_paused and notice.change is not Change.POLLED
+            timeline.until = notice.at if was_due else timeline.submitted
+            self._paused[notice.key], timeline = timeline, None
+        if notice.job is None:
+            self._forget(notice)
+            return
+        if timeline is None and notice.next_run_time is None and not notice.is_final:
+            return
+        self._paused.pop(notice.key, None)
+        timeline = timeline or self._start(notice, before)
+        if timeline is None:
+            return
+        timeline.job = notice.job
+        if notice.change is not Change.POLLED:  # a poll can overtake the event of a modification
+            timeline.local_next = notice.next_run_time
+        if notice.change is Change.SUBMITTED:
+            timeline.submitted = notice.submitted
+            timeline.until = NEVER if notice.is_final else None
+            if any(each.submitted == notice.submitted for each in self._namesakes(timeline)):
+                _log_collision(timeline)
+
+    def drop(self, timeline: Timeline) -> None:
+        """Forget a timeline."""
+        _remove(self._by_key, timeline.key, timeline)
+        _remove(self._by_name, timeline.name, timeline)
+
+    def _forget(self, notice: Notice) -> None:
+        timeline = self._paused.pop(notice.key, None)
+        if timeline is not None and notice.change is Change.REMOVED:
+            timeline.is_removed = True
+            if timeline not in self._by_key.get(notice.key, ()):
+                self._add(timeline)
+
+    def _add(self, timeline: Timeline) -> None:
+        self._by_key.setdefault(timeline.key, []).append(timeline)
+        self._by_name.setdefault(timeline.name, []).append(timeline)
+
+    def _start(self, notice: Notice, before: Timeline | None) -> Timeline | None:
+        if not recurs(notice.job.trigger) and notice.change is not Change.SUBMITTED:
+            return None  # the scheduler's own timer is sufficient
+        first = notice.next_run_time
+        at = None if first is None else first.astimezone(UTC)
+        is_replacement = notice.change is Change.ADDED and before is not None
+        is_due = at is not None and at <= notice.at
+        is_requested = is_replacement or is_due or notice.change is Change.MODIFIED
+        timeline = Timeline(notice.key, notice.job, notice.at, first, at if is_requested else None)
+        if any(each.description == timeline.description for each in self._namesakes(timeline)):
+            _log_collision(timeline)
+            return None
+        if before is not None and before.until == NEVER:
+            before.until = notice.at
+        self._add(timeline)
+        return timeline
+
+    def _namesakes(self, timeline: Timeline) -> list[Timeline]:
+        """Return the timelines of other jobs that have the same record."""
+        return [
+            each
+            for each in self._by_name.get(timeline.name, ())
+            if each.key != timeline.key and each.until in (None, NEVER)
+        ]
+
+
+def _remove(index: dict[Any, list[Timeline]], key: object, timeline: Timeline) -> None:
+    index[key].remove(timeline)
+    if not index[key]:
+        del index[key]
+
+
+def _continues(timeline: Timeline, notice: Notice) -> bool:
+    """Return whether a notice leaves the name and the fire times of a job as they are."""
+    job = notice.job
+    if job is None or notice.change is Change.ADDED:
+        return False
+    if notice.next_run_time is None and timeline.local_next is not None:
+        return False  # the job is paused
+    if notice.change is Change.MODIFIED and notice.next_run_time != timeline.local_next:
+        return False
+    return name_of(job) == timeline.name and (
+        job.trigger is timeline.trigger or describe(job.trigger) == timeline.description
+    )
+
+
+def _log_collision(timeline: Timeline) -> None:
+    _LOG.error(
+        "job %r does not run: another job has the same record, %r. Give each of them an ID of its "
+        "own with add_job(..., id=NAME)",
+        timeline.job.name,
+        timeline.name,
+    )

@@ -1,0 +1,20 @@
+"""The differential tests of the schedulers, with 500 seeds for each framework."""
+
+import logging
+
+import apscheduler_differential
+import beat_differential
+import pytest
+
+SEEDS, GROUP = 500, 20
+
+
+@pytest.mark.parametrize("first", range(0, SEEDS, GROUP))
+@pytest.mark.parametrize(
+    "framework", [apscheduler_differential, beat_differential], ids=["apscheduler", "celery"]
+)
+def test_no_seed_shows_a_difference(framework, first, caplog):
+    caplog.set_level(logging.CRITICAL, "apscheduler")
+    runs, differences = zip(*map(framework.difference, range(first, first + GROUP)), strict=True)
+    assert [each for each in differences if each] == []
+    assert sum(runs) > 5 * GROUP
