@@ -16,14 +16,13 @@ from typing import Final
 from kvraft.config import ServerConfig
 from kvraft.consensus.addresses import AddressBook
 from kvraft.consensus.connection import Address, read_address
-from kvraft.consensus.log import JournalError
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello, HelloRefused
 from kvraft.consensus.transport import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
-from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError
+from kvraft.storage.errors import StorageError
 from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.standing import Standing, read_standing
 
@@ -35,15 +34,6 @@ LEFT_ADVICE: Final = (
     "nothing was changed, and the next start tries again. If a majority is damaged, save what "
     "their directories have together: kvraft snapshot save --data-dir A --data-dir B FILE"
 )
-
-
-def damage_in(error: Exception) -> str | None:
-    """Return what is damaged, if an empty directory helps; not, say, for a newer version's file."""
-    if isinstance(error, JournalError):  # whole files that do not fit together
-        return str(error).partition("; ")[0]
-    if isinstance(error, DamagedFile) and error.what_to_do == REJOIN_ADVICE:
-        return error.fact
-    return None
 
 
 def standing_of(config: ServerConfig) -> Standing:
@@ -181,7 +171,7 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
                     roll_call.news.clear()
         await transport.close()
         if why := next(obstacles(directory, roll_call.others(), roll_call.heard), None):
-            raise StorageError(f"{damage}; it cannot rejoin now, as {why}; {LEFT_ADVICE}")
+            raise StorageError(f"{damage}; it cannot rejoin now, as {why}", LEFT_ADVICE)
         folder = directory.set_aside()
     logger.warning(
         "%s; its data is set aside in %s, and it gets that of the others; check its disk",

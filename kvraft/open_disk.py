@@ -29,7 +29,6 @@ from kvraft.core.snapshot import StateLoader, restored, revision_of
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk
 from kvraft.storage.errors import (
-    REJOIN_ADVICE,
     AlreadyLocked,
     DamagedFile,
     DiskFull,
@@ -206,12 +205,9 @@ def refuse_stopped(directory: DataDirectory) -> None:
     """
     if directory.facts.standing.is_removed:
         raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
-    reason = directory.facts.standing.stopped
+    name, reason = directory.identity.node_name, directory.facts.standing.stopped
     if reason:
-        raise StorageError(
-            f"{directory.path}: {directory.identity.node_name} stopped because {reason}; "
-            f"{STOPPED_ADVICE}"
-        )
+        raise StorageError(f"{directory.path}: {name} stopped because {reason}", STOPPED_ADVICE)
 
 
 def open_idle(disk: Disk, path: str, if_it_runs: str) -> DataDirectory:
@@ -243,7 +239,8 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
     if name and cluster not in ("", name):
         raise WrongDirectory(
             f"{path} has data of the cluster {name}, which keeps its name, and --cluster says "
-            f"{cluster}; {COPY_ADVICE}"
+            f"{cluster}",
+            COPY_ADVICE,
         )
 
 
@@ -276,13 +273,15 @@ def check_members(
     if 1 in (len(members), len(peers)):  # also without a cluster ID, as one node is a majority
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
-            f"{directory.path} has data of a cluster of {names}: start it as before, with "
-            f"{option}; or save a backup of it, and --restore that into a new directory"
+            f"{directory.path} has data of a cluster of {names}",
+            f"start it as before, with {option}; or save a backup of it, and --restore that into a "
+            "new directory",
         )
     if directory.identity.cluster_id:
         raise WrongDirectory(
             f"--peers names {', '.join(sorted(peers))}, but the members of this cluster are "
-            f"{names}: {NAMES_ADVICE}"
+            f"{names}",
+            NAMES_ADVICE,
         )
 
 
@@ -295,8 +294,8 @@ def refuse_single(directory: DataDirectory) -> None:
         and not directory.identity.rejoining
     ):
         raise WrongDirectory(
-            f"--join: {directory.path} has the data of a store of one node; start that with "
-            "--single, or join with an empty directory"
+            f"--join: {directory.path} has the data of a store of one node",
+            "start that with --single, or join with an empty directory",
         )
 
 
@@ -356,19 +355,22 @@ def restore(opened: OpenDisk, path: str) -> None:
             return
         if is_another:
             raise WrongDirectory(
-                f"{opened.directory.path} was restored from another backup than {path}; start on "
-                "an empty directory"
+                f"{opened.directory.path} was restored from another backup than {path}",
+                "start on an empty directory",
             )
         return
     if identity.cluster_id or opened.wal.sequence or opened.snapshots.current is not None:
         raise WrongDirectory(
             f"{opened.directory.path}: --restore needs an empty directory, this one holds the data "
-            f"of {identity.node_name}; start without --restore, or name an empty directory"
+            f"of {identity.node_name}",
+            "start without --restore, or name an empty directory",
         )
     try:
         backup, state = read_backup(opened.disk, path)
     except DamagedFile as error:
-        raise WrongDirectory(f"--restore: {error}; nothing was restored") from error
+        raise WrongDirectory(
+            f"--restore: {error.fact}", f"{error.advice}; nothing was restored"
+        ) from error
     machine = restored(state, index=RESTORED_INDEX)
     writer = opened.snapshots.create(RESTORED_INDEX, 0, b"")
     frozen = machine.freeze()
@@ -390,13 +392,14 @@ def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
     head = disk.read(path, 0, max(map(len, COMPRESSED)))
     for start, program in COMPRESSED.items():
         if head.startswith(start):
-            raise StorageError(f"{path} is compressed by {program}: unpack it first")
+            raise StorageError(f"{path} is compressed by {program}", "unpack it first")
     try:
         backup = verify_backup(disk, path)
         return backup, load_state(backup)
     except DamagedFile as error:
-        advice = ANOTHER_BACKUP if error.offset else UNPACKED_OR_ANOTHER
-        error.args = (str(error).replace(REJOIN_ADVICE, advice),)
+        if error.needs_rejoin:  # the remedy for a node's own files does not apply to a backup
+            error.needs_rejoin = False
+            error.advice = ANOTHER_BACKUP if error.offset else UNPACKED_OR_ANOTHER
         raise
 
 

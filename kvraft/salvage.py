@@ -21,6 +21,8 @@ from kvraft.storage.segment import MARK
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotFile
 
+_MORE_DATA = "add another node's, or restore a backup"
+
 
 class _Id(NamedTuple):
     """Names an entry; the order is that of elections."""
@@ -95,7 +97,8 @@ class _Pieces:
             if at not in self._entries:
                 raise StorageError(
                     f"entry {at.log_index} is damaged or gone in all of these directories, and no "
-                    "snapshot that has it is whole: add another node's, or restore a backup"
+                    "snapshot that has it is whole",
+                    _MORE_DATA,
                 )
             found.append(self._entries[at])
             # Without a link, only an entry of the same term is certain to be the one before it.
@@ -152,8 +155,8 @@ def _doubts(logs: Mapping[str, _Log], last_index: int) -> list[str]:
     committed = max(log.committed_index for log in logs.values())
     if last_index < committed:
         raise StorageError(
-            f"entry {committed} was committed, and none of these directories has it whole: add "
-            "another node's, or restore a backup"
+            f"entry {committed} was committed, and none of these directories has it whole",
+            _MORE_DATA,
         )
     return [
         f"the end of the log in {path} is damaged: writes behind entry {last_index} may have been "

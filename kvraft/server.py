@@ -30,7 +30,7 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import damage_in, give_up, standing_of
+from kvraft.damaged_directory import give_up, standing_of
 from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
@@ -45,7 +45,14 @@ from kvraft.service.cluster import HostStatus
 from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, ClientServer, build_server
 from kvraft.settings_watch import SettingsWatch
-from kvraft.storage.errors import DamagedFile, DiskFailed, Removed, StorageError
+from kvraft.storage.errors import (
+    REJOIN_TAG,
+    AdvisedError,
+    DamagedFile,
+    DiskFailed,
+    Removed,
+    StorageError,
+)
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
 from kvraft.tls import Certificates, TlsError
@@ -528,11 +535,10 @@ def _is_alone(config: ServerConfig) -> bool:
 
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:
     """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
-    damage = damage_in(error)
-    if damage is None or not config.rejoin or _is_alone(config):
+    if not error.needs_rejoin or not config.rejoin or _is_alone(config):
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)
-    return asyncio.run(give_up(config, peer_transport(config, tls, Timing()), damage))
+    return asyncio.run(give_up(config, peer_transport(config, tls, Timing()), error.fact))
 
 
 def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
@@ -560,9 +566,9 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
             return 0
         _serve(config, read_again, ceiling.stop)
     except CANNOT_START as error:
-        reason = str(error)
-        if "--rejoin" in reason and _is_alone(config):
-            reason = f"{reason.partition('; ')[0]}; {ONLY_COPY}"
-        logger.critical("cannot start: %s%s", reason, owner_advice(error, config.data_dir))
+        reason = f"{error}{owner_advice(error, config.data_dir)}"
+        if isinstance(error, AdvisedError) and error.needs_rejoin:
+            reason = f"{error.fact}; {ONLY_COPY}" if _is_alone(config) else f"{reason} {REJOIN_TAG}"
+        logger.critical("cannot start: %s", reason)
         return REMOVED_STATUS if isinstance(error, Removed) else 1
     return 0

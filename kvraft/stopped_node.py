@@ -24,7 +24,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.open_disk import load_state, open_contents, open_idle
 from kvraft.salvage import salvage
 from kvraft.storage.disk import Disk
-from kvraft.storage.errors import REJOIN_ADVICE, DamagedFile, StorageError, WrongDirectory
+from kvraft.storage.errors import DamagedFile, StorageError, WrongDirectory
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
@@ -78,7 +78,7 @@ def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) 
     try:
         return stored_state(disk, paths[0], before)
     except DamagedFile as damage:
-        if damage.what_to_do != REJOIN_ADVICE:
+        if not damage.needs_rejoin:
             raise
         try:
             stored = _combined_state(disk, paths, before)

@@ -112,9 +112,7 @@ def _absence_at(address: str) -> _Absence | None:
 
 def explain(error: Any, endpoints: str) -> None:
     """Add a plain explanation to an error if the endpoints cannot be reached."""
-    if type(error).__name__ == "Unreachable" and (
-        "Connection refused" in str(error) or "resolving" in str(error)
-    ):
+    if type(error).__name__ == "Unreachable":
         try:
             look_for_nodes(endpoints)
         except NobodyListens as found:

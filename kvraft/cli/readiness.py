@@ -18,6 +18,7 @@ from kvraft.cli.local_cluster import (
     stop,
     stopped_on_failure,
 )
+from kvraft.storage.errors import REJOIN_TAG
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
 from kvraft_client import Client, NodeStatus
 
@@ -58,8 +59,9 @@ def wait_until_ready(
                 raise ClusterError("; ".join(failed.values()) or silent)
             time.sleep(POLL_S)
     if failed:
+        lost = [node for node in failed if _needs_rejoin(node, answers[node], disks)]
         stop([node for node in failed if node in started])
-        raise ClusterError(_gone_on_without(cluster, failed))
+        raise ClusterError(_gone_on_without(cluster, failed, lost))
     forget_restore(cluster.directory)
 
 
@@ -96,20 +98,29 @@ def _failure(
     """Return why a node will not count; None: it may still do so."""
     if node.pid() is None:
         return f"{node.name} ended: {node.last_words()}"
-    known = (disks or {}).get(node.name)
-    if known and answer.disk_id not in ("", known) and answer.role != "rejoining":
+    if _needs_rejoin(node, answer, disks):
         return f"{node.name} is refused: its data was lost or replaced, so it needs --rejoin"
     return f"{node.name} is not ready: {node.last_words()}" if late else None
 
 
-def _gone_on_without(cluster: LocalCluster, failed: Mapping[LocalNode, str]) -> str:
+def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None) -> bool:
+    """Return whether a node has lost its data, or runs on a disk that the cluster does not know."""
+    if node.pid() is None:
+        return node.last_words().endswith(REJOIN_TAG)
+    known = (disks or {}).get(node.name)
+    return bool(known) and answer.disk_id not in ("", known) and answer.role != "rejoining"
+
+
+def _gone_on_without(
+    cluster: LocalCluster, failed: Mapping[LocalNode, str], lost: Sequence[LocalNode]
+) -> str:
     text = f"{'; '.join(failed.values())}. The other nodes run and answer"
-    lost = "".join(f" --rejoin {node.name}" for node, why in failed.items() if "--rejoin" in why)
     if not lost:
         return text
     directory = shlex.quote(str(cluster.directory))
     where = "" if cluster.directory == DEFAULT_DIRECTORY else f" --dir {directory}"
-    return f"{text}; to copy the data from them: kvraft cluster start{where}{lost}"
+    options = "".join(f" --rejoin {node.name}" for node in lost)
+    return f"{text}; to copy the data from them: kvraft cluster start{where}{options}"
 
 
 class Patience:

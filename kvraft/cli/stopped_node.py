@@ -47,7 +47,7 @@ def read_directories(
     from kvraft.consensus.port import ApplyError  # noqa: PLC0415 - the server's
     from kvraft.stopped_node import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
-    from kvraft.storage.errors import REJOIN_ADVICE  # noqa: PLC0415
+    from kvraft.storage.errors import AdvisedError  # noqa: PLC0415
 
     paths = [str(each) for each in data_dirs]
     if len({each.resolve() for each in data_dirs}) < len(paths):
@@ -66,5 +66,6 @@ def read_directories(
         )
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
     except CANNOT_READ as error:
-        problem = str(error).replace(REJOIN_ADVICE, ANOTHER)
-        raise typer.BadParameter(problem, param_hint="'--data-dir'") from error
+        if isinstance(error, AdvisedError) and error.needs_rejoin:
+            error.advice = ANOTHER
+        raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error

@@ -518,8 +518,8 @@ class RaftEngine:
             shared.journal.trim(current.index, shared.flow.log_tail_bytes)
         elif shared.journal.first_index != FIRST_INDEX:
             raise JournalError(
-                f"the log begins at entry {shared.journal.first_index} and there is no snapshot; "
-                "restore the directory, or start with --rejoin"
+                f"the log begins at entry {shared.journal.first_index} and there is no snapshot",
+                "restore the directory, or start with --rejoin",
             )
 
     # -- links

@@ -41,8 +41,9 @@ class CommittedHistory:
         if kept is not None and kept.log_index > journal.last_index:
             raise JournalError(
                 f"the log ends at entry {journal.last_index}, but entry {kept.log_index} was "
-                "committed on this disk: the directory is damaged, or was copied while its node "
-                "ran; use a whole copy, or start on an empty directory with --rejoin"
+                "committed on this disk: the directory is damaged, or was copied while it was "
+                "in use",
+                "use a whole copy, or start on an empty directory with --rejoin",
             )
 
     @property

@@ -16,6 +16,7 @@ from zlib import crc32
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.consensus.settings import Flow
 from kvraft.storage.directory import DataDirectory
+from kvraft.storage.errors import AdvisedError
 from kvraft.storage.scrub import Damage, Progress, Scrubber
 from kvraft.storage.snapshot_file import SnapshotFile
 from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
@@ -360,8 +361,10 @@ class Log(Protocol):
         ...
 
 
-class JournalError(Exception):
+class JournalError(AdvisedError):
     """The log contradicts the snapshot, or SyncObj asks for something that it must never do."""
+
+    needs_rejoin = True
 
 
 class Journal:
@@ -568,7 +571,8 @@ class Journal:
         if self.first_index > index and self.first_index > FIRST_INDEX:
             raise JournalError(
                 f"the log begins at entry {self.first_index}, the snapshot ends at {index}: "
-                "entries between are missing; restore the directory, or start with --rejoin"
+                "entries between are missing",
+                "restore the directory, or start with --rejoin",
             )
         if term > self.vote.term:
             # The record of this term was lost in a crash, the snapshot was not. No vote of this

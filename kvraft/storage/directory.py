@@ -11,6 +11,7 @@ from kvraft.storage.errors import (
     DamagedFile,
     DiskFailed,
     DiskFull,
+    MissingIdentity,
     StorageError,
     WrongDirectory,
 )
@@ -196,8 +197,8 @@ def _opened(disk: Disk, path: str, node_name: str, *, rejoin: bool, new_disk_id:
     identity = _read(disk, path)
     if identity.node_name != node_name:
         raise WrongDirectory(
-            f"{path}: this directory belongs to {identity.node_name}, not to {node_name}; "
-            "check --name and --data-dir"
+            f"{path}: this directory belongs to {identity.node_name}, not to {node_name}",
+            "check --name and --data-dir",
         )
     # A process killed before its own directory fsync left a name that only the cache knows.
     disk.sync_dir(path)
@@ -219,10 +220,10 @@ def _created(
     _refuse_a_folder_beside(disk, path, names)
     strange = [name for name in names if name not in _HARMLESS]
     if strange:
-        raise WrongDirectory(
-            f"{path}: no identity file, but the directory is not empty (it holds {strange[0]}); "
+        raise MissingIdentity(
+            f"{path}: no identity file, but the directory is not empty (it holds {strange[0]})",
             "if it was this node's, keep it for inspection and start on an empty directory with "
-            "--rejoin"
+            "--rejoin",
         )
     identity = Identity(
         node_name=node_name, cluster_id=0, disk_id=new_disk_id, rejoining=rejoin, origin=0
@@ -240,7 +241,7 @@ def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None
             if other and disk.exists(f"{other}/{_IDENTITY}"):
                 owner = _read(disk, other).node_name
         if owner is not None:
-            raise WrongDirectory(f"{path}: the data of {owner} is in {other}; check --data-dir")
+            raise WrongDirectory(f"{path}: the data of {owner} is in {other}", "check --data-dir")
 
 
 def _encoded(identity: Identity) -> bytes:

@@ -4,38 +4,43 @@ Only what a running node fails to read again it can replace, as its memory has a
 """
 # ruff: noqa: N818 - the names say what was found ("a damaged log"), as operators read them
 
-REJOIN_ADVICE = (
+_REJOIN = (
     "stop this node, keep the directory for inspection, and start the node on an empty directory "
     "with --rejoin"
 )
 NEWER_ADVICE = "start the version of kvraft that wrote it"
+REJOIN_TAG = "[NEEDS_REJOIN]"
+"""Ends the last log line of a node that cannot start because of an error with `needs_rejoin`."""
 
 
-class StorageError(Exception):
+class AdvisedError(Exception):
+    """An error for operators: what was found (`fact`), and what to do about it (`advice`)."""
+
+    needs_rejoin = False
+    """Whether the node's data is unusable, so that it must get the data from the other members."""
+
+    def __init__(self, fact: str, advice: str = "") -> None:
+        super().__init__(fact)
+        self.fact = fact
+        self.advice = advice
+
+    def __str__(self) -> str:
+        return f"{self.fact}; {self.advice}" if self.advice else self.fact
+
+
+class StorageError(AdvisedError):
     """Base of all storage failures. What was being written then is UNKNOWN until a restart."""
-
-    @property
-    def fact(self) -> str:
-        """What was found, without the advice for a node that it stops."""
-        return str(self)
 
 
 class DamagedFile(StorageError):
     """Bytes on disk that no crash of this node can explain; names the file and the offset."""
 
-    def __init__(
-        self, file: str, offset: int, problem: str, what_to_do: str = REJOIN_ADVICE
-    ) -> None:
-        self._fact = f"{file} is damaged at offset {offset}: {problem}"
-        super().__init__(f"{self._fact}; {what_to_do}")
+    def __init__(self, file: str, offset: int, problem: str, advice: str = "") -> None:
+        """`advice`: what to do if rejoining is not the remedy."""
+        super().__init__(f"{file} is damaged at offset {offset}: {problem}", advice or _REJOIN)
         self.file = file
         self.offset = offset
-        self.what_to_do = what_to_do
-
-    @property
-    def fact(self) -> str:
-        """See `StorageError`."""
-        return self._fact
+        self.needs_rejoin = not advice
 
 
 class DamagedLog(DamagedFile):
@@ -57,6 +62,12 @@ class WrongDirectory(StorageError):
     """The data directory belongs to another node, or is not one that can be used this way."""
 
 
+class MissingIdentity(WrongDirectory):
+    """The data directory has files, but no identity file."""
+
+    needs_rejoin = True
+
+
 class AlreadyLocked(StorageError):
     """Another process has the data directory open."""
 
@@ -71,8 +82,8 @@ class DiskFull(StorageError):
     def __init__(self, path: str, free_bytes: int, operation: str) -> None:
         used_up = "it may be the number of files (df -i), a quota or ulimit -f; "
         super().__init__(
-            f"disk full: {operation} of {path} failed with {free_bytes} bytes free; "
-            f"{used_up if free_bytes > NO_BYTES else ''}free some space and start the node again"
+            f"disk full: {operation} of {path} failed with {free_bytes} bytes free",
+            f"{used_up if free_bytes > NO_BYTES else ''}free some space and start the node again",
         )
         self.path = path
         self.free_bytes = free_bytes

@@ -231,6 +231,14 @@ def test_a_damaged_log_stops_the_node_with_file_offset_and_advice(cluster) -> No
     assert (node.directory / "data.old-1/wal" / segment.name).exists(), "kept for inspection"
 
 
+def test_a_cluster_starts_without_its_damaged_node_and_explains_how_it_rejoins(cluster) -> None:
+    local_cluster.stop(list(cluster.nodes))
+    shutil.rmtree(cluster.nodes[1].data / "wal")
+
+    with pytest.raises(ClusterError, match=r"n2 ended: .*kvraft cluster start .*--rejoin n2$"):
+        start(cluster)
+
+
 def test_a_member_without_its_log_does_not_start(cluster) -> None:
     """It has lost its votes and acknowledgements."""
     node = cluster.nodes[1]

@@ -87,6 +87,26 @@ def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_pa
     assert "--rejoin" not in line
 
 
+@pytest.mark.parametrize(
+    ("file", "fact", "advice"),
+    [
+        ("identity", "is damaged at offset 0", "no other node has this data"),
+        ("unknown", "the directory is not empty", "no other node has this data"),
+        ("LOCK/file", "failed", ""),
+    ],
+)
+def test_the_advice_for_a_single_node_does_not_depend_on_its_path(tmp_path, file, fact, advice):
+    data = tmp_path / "a; b --rejoin"
+    (data / file).parent.mkdir(parents=True)
+    (data / file).write_bytes(b"rubbish")
+    command = [sys.executable, "-m", "kvraft", "serve", "--single", "--name", "n1"]
+    process = subprocess.Popen([*command, "--data-dir", data], stderr=subprocess.PIPE, text=True)
+    found, _, advised = refused(process).partition(str(data))[2].partition("; ")
+
+    assert fact in found
+    assert advised.partition(":")[0] == advice
+
+
 def test_an_unknown_host_is_one_line_of_error(idle_cluster) -> None:
     options = ("--listen", "no-such-host.invalid:1")
     line = refused(serve(idle_cluster, idle_cluster.nodes[0], *options))

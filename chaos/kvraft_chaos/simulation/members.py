@@ -195,7 +195,7 @@ class MemberNemesis(Nemesis):
         return self._machines[fault.nodes[0]]
 
     def _start(self, node: SimulatedNode) -> None:
-        if "was removed" in (node.refusal or ""):
+        if node.is_removed:
             self._cluster.in_use.discard(node.name)
         if node.name in self._cluster.in_use:
             super()._start(node)

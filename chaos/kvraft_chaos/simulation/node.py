@@ -1,7 +1,7 @@
 """A simulated machine, which runs at most one process of the real node."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import NoReturn, Protocol, TypeVar
@@ -15,19 +15,18 @@ from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedS
 from kvraft.consensus.membership import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
-from kvraft.consensus.repair import GOES_ON
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.commands import members_in
 from kvraft.core.members import voters
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import damage_in, obstacles, other_members
+from kvraft.damaged_directory import obstacles, other_members
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft.storage.standing import Standing
+from kvraft.storage.standing import Standing, read_standing
 from kvraft.storage.wal import WriteAheadLog
 from kvraft.turn import Turn
 from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, Store
@@ -261,6 +260,7 @@ class Process:
         self._settings = settings
         self.fatal_reason: str | None = None
         self.disk_failed = False
+        self._damaged_files = 0
         self.events: list[str] = []
         """Readable log lines."""
         self.book: dict[str, str] = {}
@@ -492,10 +492,10 @@ class Process:
 
     def event(self, text: str, *, warning: bool = False) -> None:
         """Add a line to the readable log."""
-        del warning
         self.events.append(text)
         self._node.note(text)
-        if GOES_ON in text:
+        if warning and self._inside.counters["damaged_files"] > self._damaged_files:
+            self._damaged_files += 1
             self._node.shared.count("files_healed")
             if not self._node.disk.damaged:
                 self._node.shared.invariants.report("false-damage", f"{self._node.name}: {text}")
@@ -631,6 +631,7 @@ class SimulatedNode:
         """IDs of the read requests that its processes sent to leaders."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
+        self._refused_with = Standing()  # the node metadata on the disk at that time
         settings = shared.settings
         self.switches = settings.switches
         self._poll_pause, self._poll_jitter = settings.timing.tick_ms / 1000.0, settings.tick_jitter
@@ -739,10 +740,25 @@ class SimulatedNode:
         jitter = 1.0 + self._poll_jitter * self.random()
         scheduler.after(pause * jitter - since, lambda: self._poll(process))
 
+    def _refuse(self, reason: str) -> None:
+        self.refusal, self._refused_with = reason, Standing()
+        with suppress(StorageError):
+            self._refused_with = read_standing(self.disk.clone(), DATA)
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether it refuses to run because it was removed from its cluster."""
+        return self.refusal is not None and self._refused_with.is_removed
+
+    @property
+    def is_diverged(self) -> bool:
+        """Whether it refuses to run because another node contradicts its committed entries."""
+        return self.refusal is not None and bool(self._refused_with.stopped)
+
     def _stopped_itself(self, reason: str) -> None:
         """Handle a process that stopped itself, which is allowed only after a fault."""
         self.note(f"stops: {reason}")
-        self.refusal = reason
+        self._refuse(reason)
         self.shared.count("stops")
         expected = self.process is not None and self.process.disk_failed
         self.crash()
@@ -751,7 +767,7 @@ class SimulatedNode:
 
     def _failed(self, error: AssertionError) -> None:
         self.note(f"fails: {error}")
-        self.refusal = f"assertion: {error}"
+        self._refuse(f"assertion: {error}")
         self.crash()
         self.shared.invariants.report("assertion", f"{self.name}: {error}")
 
@@ -773,7 +789,7 @@ class SimulatedNode:
             self._keep_stored()
             return False
         except (StorageError, FatalError) as error:
-            self.refusal = str(error)
+            self._refuse(str(error))
             self.note(f"refuses to start: {error}")
             self.disk.kill()
             self._keep_stored()
@@ -795,16 +811,15 @@ class SimulatedNode:
         try:
             return Process(self, self.shared.settings)
         except (DamagedFile, JournalError) as error:
-            damage = damage_in(error)
-            if damage is None or not self.rejoin:
+            if not (error.needs_rejoin and self.rejoin):
                 raise
             self.disk.kill()
             heard = self._roll_call()
             others = other_members(self.name, self.peers, heard)
             with closing(DamagedDirectory(self.disk, DATA)) as directory:
                 if why := next(obstacles(directory, others, heard), None):
-                    raise StorageError(f"{damage}; {why}") from error
-                self.note(f"sets its data aside: {damage}")
+                    raise StorageError(f"{error.fact}; {why}") from error
+                self.note(f"sets its data aside: {error.fact}")
                 self.shared.count("disks_set_aside")
                 self.wiped = True
                 directory.set_aside()

@@ -10,7 +10,6 @@ from itertools import permutations
 from math import inf
 
 from kvraft.consensus.log import NO_OP, payload_of
-from kvraft.consensus.membership import STOPPED_ADVICE
 from kvraft.consensus.port import Consensus, Failure, Hello, HelloRefused
 from kvraft.consensus.settings import Switches
 from kvraft.storage.directory import DataDirectory
@@ -449,7 +448,7 @@ class Operators:
             if node.name in self._astray:
                 replaced |= any("has lost entries" in line for line in lines)
                 replaced |= self._is_apart(node)
-                replaced |= node.process is None and "stays stopped" in (node.refusal or "")
+                replaced |= node.is_diverged
             elif replaced and self._copied:
                 self._report("replaced-by-a-copy", f"{node.name}: {_problems(node)}")
             if replaced and self._runs_without(node):
@@ -764,7 +763,7 @@ class Operators:
         No majority was in contact when it appeared; or a member was away, and its copy, which had
         gone on by itself, came first.
         """
-        contradicted = any(STOPPED_ADVICE in (node.refusal or "") for node in self._nodes)
+        contradicted = any(node.is_diverged for node in self._nodes)
         return 2 * len(self._astray) > len(self._nodes) or (bool(self._astray) and contradicted)
 
     def _keep_all(self) -> None:

@@ -74,7 +74,7 @@ def test_a_compressed_backup_is_not_called_damaged(kvraft, backup, program, comp
 
     assert refused.exit_code == 1
     assert refused.stderr == (
-        f"kvraft: error: {backup} is compressed by {program}: unpack it first\n"
+        f"kvraft: error: {backup} is compressed by {program}; unpack it first\n"
     )
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from kvraft.consensus.membership import STOPPED_ADVICE
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.operators import SPARES, Operators, history_on
@@ -326,7 +325,7 @@ class Copied(Operators):
             pairs = zip(everyone, committed, strict=True)
             return findings(
                 gave_up_committed=any(history_on(node)[: len(had)] != had for node, had in pairs),
-                not_stopped=any(STOPPED_ADVICE not in (node.refusal or "") for node in everyone),
+                not_stopped=not all(node.is_diverged for node in everyone),
                 serves=any(node.process and node.engine().quorum_reachable() for node in everyone),
             )
 
