@@ -17,9 +17,10 @@ from kvraft.config import ServerConfig
 from kvraft.consensus.addresses import AddressBook
 from kvraft.consensus.connection import Address, read_address
 from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
-from kvraft.consensus.port import Hello, HelloRefused
+from kvraft.consensus.port import Hello
 from kvraft.consensus.transport import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.problems import Problem
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import StorageError
@@ -126,7 +127,7 @@ class _RollCall:
     def hello(self) -> Hello:
         return self._hello
 
-    def check_hello(self, hello: Hello) -> HelloRefused | None:
+    def check_hello(self, hello: Hello) -> Problem | None:
         del hello
         return None
 
@@ -144,7 +145,7 @@ class _RollCall:
             self._book.hear(peer, hello.address)
             self._dial(peer)
 
-    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         del refusal
         self._book.failed(peer, address)
         self._dial(peer)

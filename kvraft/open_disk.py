@@ -20,12 +20,12 @@ from kvraft.consensus.log import (
     payload_of,
 )
 from kvraft.consensus.membership import REMOVED_ADVICE, STOPPED_ADVICE
-from kvraft.consensus.naming import COPY_ADVICE
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
+from kvraft.problems import COPY_ADVICE
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk
 from kvraft.storage.errors import (

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
+from kvraft.problems import Code, Problem
 from kvraft.tls import Certificates, TlsError
 
 logger = logging.getLogger("kvraft")
@@ -24,22 +25,23 @@ class Renewal:
         """Return when TLS ends to work for each use."""
         return {use: each.end for use, each in self._used.items() if each.end}
 
-    def problems(self) -> Iterator[str]:
+    def problems(self) -> Iterator[Problem]:
         """Yield what an operator must do about the files."""
         for each in self._used.values():
             if each.trouble is not None:
-                yield f"{each.trouble}; the node uses what it read before, and cannot start again"
+                yield Code.TLS_FILES_INVALID.of(detail=each.trouble)
         yield from self._due()
 
-    def _due(self) -> Iterator[str]:
+    def _due(self) -> Iterator[Problem]:
         """Yield what is wrong with the files in use."""
-        yield from filter(None, (each.without_grpc for each in self._used.values()))
+        for why in filter(None, (each.without_grpc for each in self._used.values())):
+            yield Code.TLS_UNUSABLE_FOR_GRPC.of(detail=why)
         now = datetime.now(UTC)
         first = {place: one for each in self._used.values() for place, one in each.first.items()}
         for place, found in first.items():
             if found.is_due(now):
-                verb = "ends" if found.end > now else "has ended"
-                yield f"{place} {verb} on {found.end.date()}: renew it"
+                code = Code.CERTIFICATE_EXPIRING if found.end > now else Code.CERTIFICATE_EXPIRED
+                yield code.of(certificate=place, date=found.end.date())
 
     async def run(self) -> None:
         """Use files that have changed from the next connection on; ends only if cancelled."""
@@ -55,5 +57,5 @@ class Renewal:
                     logger.warning("%s; what was read before stays in use", error)
 
     def _tell(self) -> None:
-        for text in self._due():
-            logger.warning("%s", text)
+        for problem in self._due():
+            logger.warning("%s", problem)

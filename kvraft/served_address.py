@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from kvraft.consensus.connection import Address
+from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")
 
@@ -45,9 +46,9 @@ class ServedAddresses:
         """`moved` is called once a host name leads to another address of this machine."""
         self._served = {each: _places(each) for each in listeners}
         self._moved = moved
-        self._trouble: tuple[str, ...] = ()
+        self._trouble: tuple[Problem, ...] = ()
 
-    def problems(self) -> Iterator[str]:
+    def problems(self) -> Iterator[Problem]:
         """Yield where no client reaches this node any more."""
         yield from self._trouble
 
@@ -68,13 +69,10 @@ class ServedAddresses:
                         self._moved()
                         return
             before = self._trouble
-            self._trouble = tuple(
-                f"no client reaches {each}: this machine does not have that address any more"
-                for each in lost
-            )
-            for text in self._trouble:
-                if text not in before:
-                    logger.warning("%s", text)
+            self._trouble = tuple(Code.ADDRESS_LOST.of(address=each) for each in lost)
+            for problem in self._trouble:
+                if problem not in before:
+                    logger.warning("%s", problem)
 
 
 def _places(address: Address) -> tuple[_Place, ...]:

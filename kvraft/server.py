@@ -36,6 +36,7 @@ from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.memory import Ceiling, allowed_bytes, return_what_is_free
 from kvraft.open_disk import OpenDisk, open_disk
+from kvraft.problems import Code, Problem
 from kvraft.renewal import Renewal
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
@@ -81,39 +82,10 @@ OWN_FILES = 128
 the others for the log, snapshots, peers and gRPC itself."""
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster: starting it again is of no use."""
-GROWN = (
-    "this store has grown beyond one node, and its settings do not have rejoin = true: if this "
-    "node's directory were missing one day, it would begin an empty store beside the others"
-)
-CLIENTS_ARE_PEERS = (
-    "--peer-tls-ca and --client-tls-ca share a CA: anybody with a client certificate can pose as a "
-    "node, and change or destroy everything; use a separate CA for peers"
-)
-ANYBODY_IS_A_PEER = (
-    "--peer-tls-optional: anybody who reaches the peer port can still pose as a node; remove the "
-    "option once all nodes have certificates"
-)
-NO_REJOIN = (
-    "the settings do not have rejoin = true: if all data directories were missing one day, because "
-    "volumes are not mounted, an empty store would begin by itself (for a store that may do that, "
-    "set rejoin = false)"
-)
-UNREACHABLE = (
-    "no other machine can reach the peer port: here the name {} means {} (see /etc/hosts); set "
-    "--peer-listen, 0.0.0.0:PORT for example"
-)
-UNREACHABLE_FOR_CLIENTS = (
-    "no client on another machine can reach {}; set --listen to an address of this machine, or "
-    "--advertise if a proxy leads here"
-)
 ALONE = "as a store of one node: it is down while this node is, and lost with its disk"
 ONLY_COPY = (
     "no other node has this data: --restore a backup into a new directory; `kvraft snapshot save "
     "--data-dir` may still be able to make one"
-)
-SET_ASIDE = (
-    "damaged data was set aside in {}: check the disk, and delete that folder once this node is a "
-    "follower again"
 )
 SLOW_GRPC = "with grpcio %s a node serves fewer calls a second than with 1.84 or 1.85"
 CANNOT_START = (
@@ -147,7 +119,7 @@ class Server:
         self._stop = asyncio.Event()
         self._starts_again = False
         """Whether another process takes the place of this one once it has stopped."""
-        self._warnings: list[str] = []
+        self._warnings: list[Problem] = []
         """What is wrong with the settings, for as long as the process runs."""
         host = parse_address(config.advertise, option="--advertise").host
         self._client_tls = self._peer_tls = None
@@ -196,9 +168,9 @@ class Server:
         self._heed_signals(loop)
         peers = await self._meet_peers()
         if serves_only_here(config):
-            self._warn(UNREACHABLE_FOR_CLIENTS.format(config.listen))
+            self._warn(Code.CLIENT_PORT_LOOPBACK.of(address=config.listen))
         if config.rejoin is None and config.restore is None:
-            self._warn(NO_REJOIN)
+            self._warn(Code.REJOIN_UNSET.of())
         self._driver.start()
         await service.start()
         http = await self._serve_http(service)
@@ -222,7 +194,7 @@ class Server:
         await self._transport.start(self._engine)
         host, address = config.peer_listen.host, self._transport.address
         if is_loopback_by_name(host, address.host):
-            self._warn(UNREACHABLE.format(host, address.host))
+            self._warn(Code.PEER_PORT_LOOPBACK.of(host=host, address=address.host))
         is_alone = config.is_single and not self._engine.status().peers
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
@@ -239,17 +211,17 @@ class Server:
         self._starts_again = True
         self._stop.set()
 
-    def _warn(self, text: str) -> None:
+    def _warn(self, problem: Problem) -> None:
         """Log a warning that `kvraft status` goes on to show."""
-        self._warnings.append(text)
-        logger.warning("%s", text)
+        self._warnings.append(problem)
+        logger.warning("%s", problem)
 
-    def _problems(self) -> Iterator[str]:
+    def _problems(self) -> Iterator[Problem]:
         """Yield what is wrong with the settings, the certificates and the way to other nodes."""
         yield from self._warnings
-        yield from (SET_ASIDE.format(each) for each in self._set_aside if Path(each).exists())
+        yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._set_aside if Path(it).exists())
         if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
-            yield GROWN
+            yield Code.REJOIN_UNSET_AFTER_GROWTH.of()
         yield from self._settings.problems()
         yield from self._renewal.problems()
         yield from self._served.problems()
@@ -258,8 +230,8 @@ class Server:
         if not replica.machine.cluster_id or not is_cut_off:
             yield from unreached
         else:
-            why = "; ".join(unreached) or "it follows no leader"
-            yield f"{replica.name} reaches no majority, and refuses its clients: {why}"
+            why = "; ".join(map(str, unreached)) or "it follows no leader"
+            yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
     async def _serve_http(self, service: ClientServer) -> "HttpServer | None":
         """Open the ports for HTTP, if there are any."""
@@ -344,11 +316,11 @@ class Server:
         config = self._config
         tls = self._peer_tls
         if tls and self._client_tls and tls.shares_authority(self._client_tls):
-            self._warn(CLIENTS_ARE_PEERS)
+            self._warn(Code.SHARED_CA.of())
         if tls and (fault := tls.fault):
             logger.warning("other nodes will refuse this one: %s", fault)
         if config.peer_tls_optional:
-            self._warn(ANYBODY_IS_A_PEER)
+            self._warn(Code.PEER_TLS_OPTIONAL.of())
         return peer_transport(config, tls, self._timing)
 
     def _on_durable(self, sequence: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvraft.config import ConfigError
+from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")
 
@@ -21,10 +22,10 @@ class SettingsWatch:
         self._read = read
         self._trouble = ""
 
-    def problems(self) -> Iterator[str]:
-        """Yield what is wrong with them, if anything is."""
+    def problems(self) -> Iterator[Problem]:
+        """Yield a warning if the settings have an error."""
         if self._trouble:
-            yield f"{self._trouble}; this node runs, but could not start again"
+            yield Code.SETTINGS_INVALID.of(detail=self._trouble)
 
     async def run(self, pause_s: float = LOOK_S) -> None:
         """Look again and again; ends only if cancelled."""

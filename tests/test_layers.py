@@ -45,7 +45,13 @@ def test_core_is_pure(path: Path) -> None:
 
 @pytest.mark.parametrize("path", REPLICA, ids=[path.stem for path in REPLICA])
 def test_replica_imports_nothing_that_does_io(path: Path) -> None:
-    own = ("kvraft.core", "kvraft.replica", "kvraft.consensus.port", "kvraft.printable")
+    own = (
+        "kvraft.core",
+        "kvraft.replica",
+        "kvraft.consensus.port",
+        "kvraft.printable",
+        "kvraft.problems",
+    )
 
     assert foreign(path, CORE_MAY_IMPORT, own) == set()
 

@@ -15,24 +15,25 @@ from ipaddress import ip_address
 from typing import NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
+from kvraft.consensus.legacy_refusals import legacy_text, read_refusal
 from kvraft.consensus.port import (
     Committed,
     EventDoor,
     Hello,
-    HelloRefused,
     LinkListener,
     ProtocolError,
     TermStart,
 )
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.listener import open_sockets
+from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor
 #
-# Prelude: magic, version u16, kind u8, body length u16, crc32 u32 of all else. The prelude and the
-# body of a refusal never change, so that every version can read why another one refuses it. Later
-# versions append fields to the body of HELLO, and older ones skip them; `version` changes only when
-# that is not enough.
+# Prelude: magic, version u16, kind u8, body length u16, crc32 u32 of all else. The prelude never
+# changes, and a refusal is plain text unless the HELLO says `reads_codes`, so that every version
+# can read why another one refuses it. Later versions append fields to the body of HELLO, and older
+# ones skip them; `version` changes only when that is not enough.
 
 
 HELLO_VERSION = 1
@@ -49,7 +50,7 @@ _START = struct.Struct(">QQI")  # start of a term: index, term, digest; the newe
 _MEMBER = struct.Struct(">QB")  # disk id, bytes of the name that follows
 _TAG = struct.Struct(">BB")  # since 0.3, behind all else: which field, bytes that follow; or none
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
-_CONFIGURED, _LEARNER = 1, 2
+_CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
 """What versions before 0.3 read; no cluster with a configuration in its log has one of them."""
@@ -74,10 +75,13 @@ def encode_ack(hello: Hello) -> bytes:
     return _framed(_ACK, _hello_body(hello))
 
 
-def encode_refused(refused: HelloRefused) -> bytes:
-    """Encode the acceptor's refusal; a reason over 512 bytes is cut."""
-    reason = refused.reason.encode()[:MAX_REASON_BYTES]
-    return _framed(_REFUSED, reason.decode(errors="ignore").encode())
+def encode_refused(refusal: Problem, *, with_code: bool) -> bytes:
+    """Encode the acceptor's refusal, cut to the length that the dialler reads."""
+    if with_code:
+        body = refusal.encode()[:MAX_BODY_BYTES]
+    else:
+        body = legacy_text(refusal).encode()[:MAX_REASON_BYTES]
+    return _framed(_REFUSED, body.decode(errors="ignore").encode())
 
 
 class HelloReader:
@@ -87,7 +91,7 @@ class HelloReader:
         self._kinds = (_ACK, _REFUSED) if answer else (_HELLO,)
         self._held = b""
 
-    def feed(self, data: bytes) -> Hello | HelloRefused | None:
+    def feed(self, data: bytes) -> Hello | Problem | None:
         """Return the message once it is complete.
 
         ProtocolError: the bytes are no handshake message, or more follows them.
@@ -117,7 +121,7 @@ class HelloReader:
             raise ProtocolError("bytes behind the handshake message")
         if crc32(body, crc32(self._held[: _CHECKED.size])) != checksum:
             raise ProtocolError("a handshake message with a wrong checksum")
-        return _refusal(body) if kind == _REFUSED else _hello(body)
+        return read_refusal(_text(body)) if kind == _REFUSED else _hello(body)
 
 
 def _framed(kind: int, body: bytes) -> bytes:
@@ -169,6 +173,7 @@ def _added(hello: Hello, room: int) -> bytes:
 def _tagged(hello: Hello) -> bytes:
     """Encode the fields that are sent only where they say something."""
     flags = _CONFIGURED * hello.is_configured | _LEARNER * hello.is_learner
+    flags |= _READS_CODES * hello.reads_codes
     fields = {
         _CLUSTER_NAME: _bounded("cluster name", hello.cluster_name, MAX_NAME_BYTES),
         _NEXT_DISK_ID: hello.next_disk_id.to_bytes(8) if hello.next_disk_id else b"",
@@ -224,6 +229,7 @@ def _hello(body: bytes) -> Hello:
         is_learner=bool(added.flags & _LEARNER),
         address=added.address,
         meant_for=added.meant_for,
+        reads_codes=bool(added.flags & _READS_CODES),
     )
 
 
@@ -282,12 +288,6 @@ def _read_tagged(data: bytes, at: int) -> dict[int, bytes]:
             raise ProtocolError("a HELLO that is shorter than it says")
         fields[tag] = data[at - size : at]
     return fields
-
-
-def _refusal(body: bytes) -> HelloRefused:
-    # Only printable characters: a stranger's text is shown on terminals.
-    reason = _text(body[:MAX_REASON_BYTES])
-    return HelloRefused("".join(c if c.isprintable() else "?" for c in reason))
 
 
 def _text(data: bytes) -> str:

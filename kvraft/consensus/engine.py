@@ -7,7 +7,7 @@ from kvraft.consensus import messages as m
 from kvraft.consensus.configuration import Configuration
 from kvraft.consensus.contacts import Contacts
 from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact, Transfer
-from kvraft.consensus.handshake import REMOVED, Handshake
+from kvraft.consensus.handshake import Handshake
 from kvraft.consensus.inbox import Inbox
 from kvraft.consensus.laggards import Laggards
 from kvraft.consensus.links import Links
@@ -21,7 +21,6 @@ from kvraft.consensus.port import (
     Doors,
     Failure,
     Hello,
-    HelloRefused,
     Listed,
     PeerStatus,
     ProposeDone,
@@ -37,6 +36,7 @@ from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
 from kvraft.consensus.snapshots import OwnSnapshot, SnapshotReceiver, SnapshotSender
 from kvraft.consensus.syncobj import CANDIDATE, LEADER, SyncObjNode
+from kvraft.problems import Code, Problem
 
 # PySyncObj elects leaders, counts acks and applies entries. Each part around it corrects something
 # that it gets wrong (gap table in ARCHITECTURE.md). Everything runs on one thread, driven by
@@ -237,7 +237,6 @@ class RaftEngine:
         """Return the present state; cheap."""
         shared, current = self._shared, self._shared.disk.current
         now, leader = shared.doors.now(), self._elections.leader
-        refusals = self._links.refusals().items()
         return ConsensusStatus(
             name=shared.name,
             role=self.role,
@@ -258,7 +257,7 @@ class RaftEngine:
                 *self._membership.cluster.lacking(
                     self._links.hellos().values(), self._membership.identity.command_version
                 ),
-                *(f"{peer} refuses {shared.name}: {reason}" for peer, reason in refusals),
+                *self._links.refusals().values(),
                 *self._handshake.outdated(),
                 *self._repair.problems(),
                 *self._laggards.problems(),
@@ -294,7 +293,7 @@ class RaftEngine:
         """Return what this node says of itself in a handshake."""
         return self._membership.hello()
 
-    def check_hello(self, hello: Hello) -> HelloRefused | None:
+    def check_hello(self, hello: Hello) -> Problem | None:
         """Return why this peer's connection must be refused or closed, or None."""
         return self._handshake.check(hello)
 
@@ -346,12 +345,13 @@ class RaftEngine:
         self._suspect(peer)
 
     @entry_point
-    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
         self._contacts.on_dial_failed(peer, address)
+        is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
         # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
-        if refusal == REMOVED.format(self._shared.name) and not self._inbox.leader_alive:
+        if is_removed and not self._inbox.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
 

@@ -3,17 +3,13 @@
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import NO_MEMBER, PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
-from kvraft.consensus.port import ANY_MEMBER, Hello, HelloRefused
+from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
+from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
 
-TWO_PROCESSES: Final = "two processes run as "
-"""Beginning of the refusal of a second process. A refusal carries only text, and the refused node
-must recognise this one, so the words are part of the protocol."""
-LOST_ENTRIES: Final = "has lost entries that it acknowledged"
-"""Part of the refusal of a process whose log is not whole; part of the protocol too."""
-REMOVED: Final = "{} was removed from this cluster"
-"""The refusal of a node that is no member any more; part of the protocol too."""
+_DOUBTS: Final = (Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
+"""Refusals that say that this process must not count anywhere."""
 
 
 class Handshake:
@@ -23,12 +19,12 @@ class Handshake:
         self._shared = shared
         self._links = links
         self._membership = membership
-        self._forgetful: dict[int, str] = {}  # boot id -> description of what it has lost
+        self._forgetful: dict[int, Problem] = {}  # boot id -> the refusal of that process
         self._replacing: set[int] = set()
         """Boot ids of processes whose snapshot would replace what is committed here."""
         self.version = 0
         """The version that the cluster uses; who does not know it could not read the log."""
-        self._outdated: dict[str, str] = {}  # member -> the refusal of its older kvraft
+        self._outdated: dict[str, Problem] = {}  # member -> the refusal of its older kvraft
         self._reached_id = 0  # the cluster that a dial of this node has reached first
 
     def is_of_cluster(self, hello: Hello) -> bool:
@@ -43,27 +39,27 @@ class Handshake:
         if self._membership.identity.rejoining:
             self._reached_id = self._reached_id or hello.cluster_id
 
-    def outdated(self) -> list[str]:
+    def outdated(self) -> list[Problem]:
         """Return why members are refused that run an older kvraft; the first release is silent."""
         away = [peer for peer in self._shared.peers if not self._links[peer].up]
         return [self._outdated[peer] for peer in away if peer in self._outdated]
 
-    def check(self, hello: Hello) -> HelloRefused | None:
+    def check(self, hello: Hello) -> Problem | None:
         """Return why a connection with this peer must be refused, or None."""
         stranger = self._membership.cluster.refusal(hello)
         if stranger is not None and self._shared.switches.cluster_names:
-            return HelloRefused(stranger)  # what else it says does not concern this cluster
+            return stranger  # what else it says does not concern this cluster
         self._outdated.pop(hello.name, None)
         reason = self._stranger(hello)
         if reason is None:
             self._membership.saw(hello)
             reason = self._other_cluster(hello) or self._other_disk(hello)
             if reason is not None and self._is_elsewhere(hello):
-                reason = self._wrong_address(hello.name)
+                reason = Code.WRONG_ADDRESS.of(node=hello.name, peer=self._shared.name)
             reason = reason or self._forgetful.get(self._distrusted(hello))
         if reason is None and self._shared.switches.keep_holder:
             return self._taken(hello)
-        return None if reason is None else HelloRefused(reason)
+        return reason
 
     def distrust(self, peer: str, acknowledged: int) -> None:
         """Refuse a process that has lost acknowledged entries.
@@ -72,13 +68,10 @@ class Handshake:
         """
         hello = self._links[peer].hello
         assert hello is not None, f"{peer} has answered"
-        reason = (
-            f"{peer} {LOST_ENTRIES}, up to {acknowledged} (its log was cut "
-            "short, or its directory is an old copy); start it with --rejoin on an empty directory"
-        )
+        reason = Code.LOST_ENTRIES.of(node=peer, index=acknowledged)
         self._forgetful[self._distrusted(hello)] = reason
         self._membership.suspect(hello.disk_id)
-        self._shared.doors.reset(peer, reason, warning=True)
+        self._shared.doors.reset(peer, str(reason), warning=True)
 
     def may_replace(self, peer: str) -> bool:
         """Return whether a snapshot of this peer may replace what is committed here.
@@ -95,7 +88,7 @@ class Handshake:
         self._replacing.add(hello.boot_id)
         reason = self._other_disk(hello)
         if reason is not None:
-            self._shared.doors.reset(peer, reason, warning=True)
+            self._shared.doors.reset(peer, str(reason), warning=True)
         return reason is None
 
     def _distrusted(self, hello: Hello) -> int:
@@ -109,15 +102,15 @@ class Handshake:
                 continue
             refused = self.check(link.hello)
             if refused is not None:
-                self._shared.doors.reset(peer, refused.reason, warning=True)
+                self._shared.doors.reset(peer, str(refused), warning=True)
 
-    def refused_by(self, peer: str, reason: str | None) -> None:
+    def refused_by(self, peer: str, reason: Problem | None) -> None:
         """Note the reason with which a peer refused our dial, or None if it gave none.
 
         A peer that is not there any more may have been right: only its consent ends a doubt.
         """
         before = self._links[peer].refusal
-        if reason is not None or (before is not None and not _is_doubt(before)):
+        if reason is not None or (before is not None and before.code not in _DOUBTS):
             self._links[peer].refusal = reason
             self._count_doubts()
 
@@ -127,30 +120,33 @@ class Handshake:
         self._count_doubts()
 
     def _count_doubts(self) -> None:
-        self._membership.doubt(doubted=any(map(_is_doubt, self._links.refusals().values())))
+        refusals = self._links.refusals().values()
+        self._membership.doubt(doubted=any(each.code in _DOUBTS for each in refusals))
 
-    def _stranger(self, hello: Hello) -> str | None:
+    def _stranger(self, hello: Hello) -> Problem | None:
         mine = self._shared.name
         if hello.name == mine:
-            return f"it says it is {mine}, which is this node"
+            return Code.OWN_NAME.of(node=mine)
         if why := self._no_member(hello):
             return why
         if hello.protocol_max < PROTOCOL_MIN or hello.protocol_min > PROTOCOL_MAX:
-            return (
-                f"{hello.name} speaks peer protocol {hello.protocol_min} to {hello.protocol_max}, "
-                f"{mine} {PROTOCOL_MIN} to {PROTOCOL_MAX}"
+            theirs, ours = (
+                f"{hello.protocol_min} to {hello.protocol_max}",
+                f"{PROTOCOL_MIN} to {PROTOCOL_MAX}",
+            )
+            return Code.PROTOCOL_MISMATCH.of(
+                node=hello.name, protocols=theirs, peer=mine, peer_protocols=ours
             )
         if hello.command_version < self.version:
-            self._outdated[hello.name] = (
-                f"{hello.name} runs an older kvraft, which cannot read what this cluster writes by "
-                f"now: it knows version {hello.command_version}, version {self.version} is in use"
+            self._outdated[hello.name] = Code.VERSION_TOO_OLD.of(
+                node=hello.name, version=hello.command_version, cluster_version=self.version
             )
             return self._outdated[hello.name]
         others, members = hello.members.keys(), self._shared.configuration.members
         if others and others != members and self._compares_names(hello):
-            return (
-                f"--peers of {hello.name} names {', '.join(sorted(others))}, "
-                f"that of {mine} {', '.join(sorted(members))}"
+            theirs, ours = ", ".join(sorted(others)), ", ".join(sorted(members))
+            return Code.MEMBERS_DIFFER.of(
+                node=hello.name, members=theirs, peer=mine, peer_members=ours
             )
         return None
 
@@ -170,11 +166,11 @@ class Handshake:
             and not membership.committed_history.differs(hello)
         )
 
-    def _no_member(self, hello: Hello) -> str | None:
+    def _no_member(self, hello: Hello) -> Problem | None:
         """Return why a node is refused that is no member here; None: this node may just lag."""
         shared, name = self._shared, hello.name
         if self._was_removed(hello):
-            return REMOVED.format(name)
+            return Code.REMOVED.of(node=name)
         if name in self._membership.configurations.names:
             return None
         if hello.is_configured and hello.cluster_id and shared.name in hello.members:
@@ -184,9 +180,9 @@ class Handshake:
                 return None
         if not shared.configuration.voters:
             shared.doors.dial_now(ANY_MEMBER)
-            return f"{shared.name} knows no members yet: it asks {ANY_MEMBER} for them"
+            return Code.MEMBERS_UNKNOWN.of(peer=shared.name)
         known = ", ".join(sorted(shared.configuration.members | {shared.name}))
-        return f"{NO_MEMBER.format(name)}, which is {known}"
+        return Code.NOT_A_MEMBER.of(node=name, members=known)
 
     def _compares_names(self, hello: Hello) -> bool:
         """Return whether both nodes must have the same members: one may vote by its `--peers`."""
@@ -199,23 +195,19 @@ class Handshake:
         )
         return self._shared.switches.compare_names and not by_the_log
 
-    def _taken(self, hello: Hello) -> HelloRefused | None:
+    def _taken(self, hello: Hello) -> Problem | None:
         """Refuse a process while another one has its name."""
         name, mine = hello.name, self._shared.name
         taken = self._links.is_taken(hello)
         if taken is None or self._may_be_copy(hello):
-            return HelloRefused(f"another process runs as {name}, or did a moment ago", yet=True)
+            return Code.NAME_CONTESTED.of(node=name)
         if not taken:
             return None
         holder = self._links[name].hello
         assert holder is not None, f"somebody runs as {name}"
         if hello.disk_id == holder.disk_id:
-            return HelloRefused(
-                f"{TWO_PROCESSES}{name}, with one disk: the one that says this of itself, and one "
-                f"at the address of {name} in --peers of {mine}; stop the wrong one, or correct "
-                "the address"
-            )
-        return HelloRefused(self._wrong_address(name))
+            return Code.DUPLICATE_PROCESS.of(node=name, peer=mine)
+        return Code.WRONG_ADDRESS.of(node=name, peer=mine)
 
     def _is_elsewhere(self, hello: Hello) -> bool:
         """Return whether the peer that answers here has nothing to do with this process."""
@@ -223,13 +215,6 @@ class Handshake:
         if holder is None or holder.boot_id == hello.boot_id:
             return False
         return family(holder.disk_id) != family(hello.disk_id)
-
-    def _wrong_address(self, name: str) -> str:
-        mine = self._shared.name
-        return (
-            f"another {name} answers at the address that {mine} has for it; correct the "
-            f"address of {mine} in --peers of {name}, or that of {name} in --peers of {mine}"
-        )
 
     def _may_be_copy(self, hello: Hello) -> bool:
         """Return whether this may be the copy for which members are taking other identities.
@@ -242,24 +227,22 @@ class Handshake:
         drawn = known.next_disk_id if known is not None else 0
         return self._membership.renews and is_new and not hello.is_disk(drawn)
 
-    def _other_cluster(self, hello: Hello) -> str | None:
+    def _other_cluster(self, hello: Hello) -> Problem | None:
         mine = self._membership.hello()
         ours, theirs = mine.cluster_id, hello.cluster_id
         if ours and theirs and ours != theirs:
-            return (
-                f"{hello.name} belongs to cluster {theirs:016x}, this node to {ours:016x}; delete "
-                "neither: save a backup of each, and restore the right one on all nodes"
+            return Code.CLUSTER_ID_MISMATCH.of(
+                node=hello.name, cluster_id=f"{theirs:016x}", peer_cluster_id=f"{ours:016x}"
             )
         if not ours and not theirs and mine.origin and hello.origin and mine.origin != hello.origin:
-            return (
-                f"{hello.name} starts from another backup ({hello.origin:016x}, this node from "
-                f"{mine.origin:016x}): restore all nodes from the same one"
+            return Code.BACKUP_MISMATCH.of(
+                node=hello.name, backup=f"{hello.origin:016x}", peer_backup=f"{mine.origin:016x}"
             )
         if ours and not theirs and hello.origin and hello.origin != mine.origin:
-            return f"{hello.name} was restored from a backup, but this cluster runs already"
+            return Code.RESTORE_TOO_LATE.of(node=hello.name)
         return None
 
-    def _other_disk(self, hello: Hello) -> str | None:
+    def _other_disk(self, hello: Hello) -> Problem | None:
         if not self._shared.switches.disk_identity:
             return None
         membership, name, mine = self._membership, hello.name, self._shared.name
@@ -271,22 +254,12 @@ class Handshake:
             return None
         other = f"knows another one of {mine}" if knows_another and not membership.outside else ""
         if same_cluster and (other := other or self._other_history(hello)):
-            return (
-                f"{name} comes with a different disk than {mine} knows, and {other}: one of them "
-                "was replaced, or has gone on with a copy of this cluster. Keep the one that works "
-                "with the majority, and start the other with --rejoin on an empty directory"
-            )
+            return Code.HISTORY_MISMATCH.of(node=name, peer=mine, detail=other)
         if not known or (same_cluster and hello.members_index > members.index):
             return None  # if our table is older: accept its messages, but do not count them
         if knows_another:
-            return (
-                f"{name} belongs to another cluster, which has another {mine}; "
-                f"correct the address of {name} in --peers of {mine}"
-            )
-        return (
-            f"{name} comes with a different disk, or a copy of it: stop it if it is a copy; if its "
-            "disk was lost, start it with --rejoin on an empty directory"
-        )
+            return Code.FOREIGN_NODE.of(node=name, peer=mine)
+        return Code.DISK_MISMATCH.of(node=name)
 
     def _other_history(self, hello: Hello) -> str:
         """Return what is wrong with the history of a process that does not count here, or ""."""
@@ -312,8 +285,3 @@ class Handshake:
             other.is_disk(disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
             for peer, other in self._links.hellos().items()
         )
-
-
-def _is_doubt(refusal: str) -> bool:
-    """Return whether a refusal says that this process must not count anywhere."""
-    return refusal.startswith(TWO_PROCESSES) or LOST_ENTRIES in refusal

@@ -15,6 +15,7 @@ from kvraft.consensus.links import Links
 from kvraft.consensus.replication import Replication
 from kvraft.consensus.shared import Shared
 from kvraft.consensus.snapshots import SnapshotSender
+from kvraft.problems import Code, Problem
 
 LOOK_S: Final = 0.25
 """Pause between two looks at the followers."""
@@ -97,7 +98,7 @@ class Laggards:
         for peer, follower in self._followers.items():
             self._watch(peer, now)
             if follower.behind_looks == WARNED_LOOKS:
-                self._shared.doors.event(self._warning(peer))
+                self._shared.doors.event(str(self._warning(peer)))
 
     def _watch(self, peer: str, now: float) -> None:
         follower, position = self._followers[peer], self._position(peer)
@@ -155,22 +156,19 @@ class Laggards:
         positions = {peer: self._position(peer) for peer in behind}
         return {peer: self._lacks(at) for peer, at in positions.items() if at.log_index >= first}
 
-    def problems(self) -> Iterator[str]:
+    def problems(self) -> Iterator[Problem]:
         """Yield a warning for each follower that has been a laggard for a while, and still is."""
         for peer, follower in self._followers.items():
             if follower.behind_looks >= WARNED_LOOKS and self._is_behind(peer):
                 yield self._warning(peer)
 
-    def _warning(self, peer: str) -> str:
-        follower = self._followers[peer]
-        lacks = f"{(follower.lacks_bytes >> 20) + 1} MiB"
-        how = f"is catching up, and lacks {lacks}"
+    def _warning(self, peer: str) -> Problem:
+        follower, is_learner = self._followers[peer], peer in self._shared.configuration.learners
+        code = Code.LEARNER_LAGGING if is_learner else Code.FOLLOWER_LAGGING
         is_new = follower.behind_looks * LOOK_S < self._shared.timing.laggard_ms / 1000
         if self._shared.doors.now() >= follower.awaited_until and not is_new:
-            how = f"lacks {lacks}, and gets no nearer (check its link, disk and processor)"
-        if peer in self._shared.configuration.learners:
-            return f"{peer} {how}"
-        return f"{peer} {how}: stop no other node, or writes may have to wait for it"
+            code = Code.LEARNER_STALLED if is_learner else Code.FOLLOWER_STALLED
+        return code.of(peer=peer, lag_mib=(follower.lacks_bytes >> 20) + 1)
 
     def _is_behind(self, peer: str) -> bool:
         position = self._position(peer)

@@ -9,6 +9,7 @@ from kvraft.consensus import messages
 from kvraft.consensus.messages import Message, Ping, Pong
 from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Problem
 
 # -- Connections
 #
@@ -43,7 +44,7 @@ class Link:
     """The address at which our dial reached that process."""
     inbound_hello: Hello | None = None
     """HELLO of the process that dialled us last."""
-    refusal: str | None = None
+    refusal: Problem | None = None
     """Why the peer refused our last dial, if it did."""
     waiting: deque[bytes] = field(default_factory=lambda: deque(maxlen=_WAITING_MESSAGES))
     rival: Hello | None = None
@@ -100,9 +101,13 @@ class Links:
         reached = {peer: link.hello for peer, link in links.items() if link.is_reached}
         return {peer: hello for peer, hello in reached.items() if hello is not None}
 
-    def refusals(self) -> dict[str, str]:
-        """Return why peers refuse this node."""
-        return {peer: link.refusal for peer, link in self._of.items() if link.refusal is not None}
+    def refusals(self) -> dict[str, Problem]:
+        """Return why peers refuse this node, as warnings with the field `refused_by`."""
+        return {
+            peer: link.refusal.after(f"{peer} refuses {self._shared.name}: ", refused_by=peer)
+            for peer, link in self._of.items()
+            if link.refusal is not None
+        }
 
     def one_way(self, since: float) -> list[str]:
         """Return the peers that have answered our dial by that time, and do not dial us."""

@@ -13,6 +13,7 @@ from kvraft.consensus.naming import ClusterName
 from kvraft.consensus.port import ANY_MEMBER, Committed, Hello, Listed, TermStart
 from kvraft.consensus.reconfiguration import Configurations
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
 from kvraft.storage.standing import Standing
 
 # -- The beginning of a cluster: when an empty disk may cast its first vote
@@ -20,29 +21,6 @@ from kvraft.storage.standing import Standing
 # Every member must have been heard, and none may have data that the new cluster would leave behind.
 # This is recorded, with the disks that were heard, before the first vote. After a crash of all
 # nodes, a disk that is in the record of a member which may vote may therefore vote too.
-
-
-NO_MEMBER: Final = "{} is no member of this cluster"
-"""Beginning of the refusal of a node that was not added, which recognises it by these words."""
-JOIN_EMPTY: Final = (
-    "check --data-dir and its volume; if the disk of this node was lost, start it with --rejoin"
-)
-JOIN_CHANGED: Final = (
-    "to return to it, start this node with --join and the address of a present member"
-)
-JOIN_RESTORED: Final = (
-    "to join it, start this node on an empty directory with --rejoin; to replace it by the backup, "
-    "stop all nodes and restore on all"
-)
-BEGIN_WITHOUT: Final = (
-    "start it; if there was data before, check --data-dir and its volume here too; only for a new, "
-    "empty store: `kvraft begin --without"
-)
-BEGIN_RESTORED: Final = "start it; only if its machine and data are gone: `kvraft begin --without"
-BEGIN_NEW: Final = (
-    "For a new store, run `kvraft begin` once all members are there. If there was data before, do "
-    "not: mount its volumes, and check --data-dir on every node"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,36 +53,33 @@ class Beginning:
             counted = hello.members.get(mine.name) == mine.disk_id
             if counted and not (mine.rejoining and hello.cluster_id) and not self._has_others(mine):
                 return FirstMembers(hello.members, mine.origin or hello.origin)
-        if self.obstacles(mine, without):
+        is_minority = not self._shared.configuration.is_quorum({mine.name, *heard})
+        if self.obstacles(mine, without) or (without is not None and is_minority):
             return None
         disks = {peer: heard[peer].disk_id if peer in heard else 0 for peer in self._shared.peers}
         origins = {mine.origin, *(hello.origin for hello in heard.values())}
         return FirstMembers({**disks, mine.name: mine.disk_id}, max(origins))
 
-    def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[str]:
-        """Return what keeps this disk from beginning a cluster, one line of text each."""
-        heard = self._heard()
+    def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[Problem]:
+        """Return what keeps this disk from bootstrapping a cluster."""
+        heard, refusals = self._heard(), self._links.refusals()
         found = []
         for peer in self._shared.peers:
             hello = heard.get(peer) or self.seen.get(peer)
             if hello is not None and (data := _data_of(hello, mine.name)):
-                found.append(f"{data} ({JOIN_RESTORED if mine.origin else JOIN_EMPTY})")
-            elif (refusal := self._links[peer].refusal) is not None:
-                found.append(f"{peer} refuses it: {refusal}")
+                code = Code.RESTORE_CLUSTER_EXISTS if mine.origin else Code.CLUSTER_EXISTS
+                found.append(code.of(peer=peer, detail=data))
+            elif peer in refusals:
+                found.append(refusals[peer])
             elif peer not in heard and peer not in (without or ()):
-                advice = BEGIN_RESTORED if mine.origin else BEGIN_WITHOUT
-                found.append(f"{peer} is not there ({advice} {peer}`)")
+                code = Code.RESTORE_MEMBER_ABSENT if mine.origin else Code.MEMBER_ABSENT
+                found.append(code.of(peer=peer))
         if self.stranger is not None:
-            found.append(f"{_data_of(self.stranger, mine.name)} ({JOIN_CHANGED})")
-        if without is not None:
-            if not self._shared.configuration.is_quorum({mine.name, *heard}):
-                found.append("a majority must be heard")
-        elif not mine.origin and not any(hello.origin for hello in heard.values()):
+            found.append(_members_changed(self.stranger))
+        if without is None and not any(hello.origin for hello in (mine, *heard.values())):
             back = sorted(hello.name for hello in (mine, *heard.values()) if hello.rejoining)
             if back:
-                found.append(
-                    f"{', '.join(back)} has rejoin = true, and waits for data. {BEGIN_NEW}"
-                )
+                found.append(Code.MEMBERS_AWAIT_DATA.of(members=", ".join(back)))
         return found
 
     def with_data(self) -> list[str]:
@@ -124,11 +99,17 @@ class Beginning:
 def _data_of(hello: Hello, name: str) -> str | None:
     """Return which data of the peer a new cluster with `name` would leave behind, or None."""
     if hello.cluster_id:
-        return f"{hello.name} has the data of cluster {hello.cluster_id:016x}"
+        return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):
         other = "with another disk of" if hello.members.get(name) else "without"
-        return f"{hello.name} has begun {other} {name}"
+        return f"has begun {other} {name}"
     return None
+
+
+def _members_changed(stranger: Hello) -> Problem:
+    such_as = f", such as {stranger.address}" if stranger.address else ""
+    cluster_id = f"{stranger.cluster_id:016x}"
+    return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)
 
 
 # -- Whose votes count, and the way back after a lost disk
@@ -432,6 +413,7 @@ class Membership:
             is_configured=self.configurations.is_recorded,
             is_learner=self._shared.name in self._shared.configuration.learners,
             address=identity.addresses.own or (listed.address if listed else ""),
+            reads_codes=True,
         )
 
     def _named(self) -> dict[str, int]:
@@ -605,7 +587,7 @@ class Membership:
         obstacles = self._beginning.obstacles(self.hello(), without)
         first = self._beginning.members(self.hello(), without)
         if first is None:
-            return "; ".join(obstacles)
+            return "; ".join(map(str, obstacles)) or "a majority must be heard"
         self._begin(first)
         self._greet_again()
         return None
@@ -662,95 +644,68 @@ class Membership:
     def _report(self, now: float, leader: str | None) -> None:
         if now - self._told_at > self._shared.timing.rejoin_report_ms / 1000:
             self._told_at = now
-            for line in self.problems(leader):
-                self._shared.doors.event(line, warning=True)
+            for problem in self.problems(leader):
+                self._shared.doors.event(str(problem), warning=True)
 
-    def problems(self, leader: str | None) -> list[str]:
+    def problems(self, leader: str | None) -> list[Problem]:
         """Return why a node takes no part, or would take none if another failed."""
-        name = self._shared.name
         if self._lost_disk or self._slot_empty:
-            return [self._rejoining(leader)]
+            return (self._cluster_unknown() if leader is None else []) or self._rejoining(leader)
         if self.waits:
-            obstacles = "; ".join(self._beginning.obstacles(self.hello()))
             what = "was restored from a backup" if self.identity.origin else "is empty"
-            return [f"{name} takes no part yet. Its data directory {what}, and {obstacles}"]
+            context = f"{self._shared.name} takes no part yet. Its data directory {what}, and "
+            return [each.after(context) for each in self._beginning.obstacles(self.hello())]
         if leader is None:
-            lost = self._undialled()
-            found = [f"{name} has no leader, and {lost}"] if lost else []
-            return [*found, *self._without_place()]
+            return [*self._undialled(), *self._without_place()]
         # All is well until another node fails, and nobody would know why it is not then.
-        lost = self._undialled(for_ms=self._shared.timing.rejoin_report_ms)
-        return [f"{name} does not hear every member: {lost}; their logs say why"] if lost else []
+        return self._undialled(for_ms=self._shared.timing.rejoin_report_ms)
 
-    def _without_place(self) -> list[str]:
+    def _without_place(self) -> list[Problem]:
         """Return which members can help to elect no leader, and the way out if one is needed."""
         if not self._placeless:
             return []
         away, others = ", ".join(self._placeless), ", ".join(sorted(self.members.disks))
-        text = (
-            f"{away} cannot vote until {others} have a leader: it was away when the "
-            "cluster began, or when a copy of a member's directory was in use. If too many of "
-            f"{others} are lost for good, save the data with `kvraft snapshot save --data-dir` and "
-            "start all nodes on empty directories with --restore"
-        )
-        return [text]
+        return [Code.CANNOT_VOTE.of(absent=away, members=others)]
 
-    def _undialled(self, for_ms: int = 0) -> str:
+    def _undialled(self, for_ms: int = 0) -> list[Problem]:
         """Return which peers answer this node and do not dial it, as if they had an old address."""
         peers = ", ".join(self._links.one_way(self._shared.doors.now() - for_ms / 1000))
         if not peers:
-            return ""
-        where, advice = f"in --peers of {peers}", ""
-        if self.configurations.is_recorded or self.identity.addresses.join:
-            where, advice = f"at {peers}", " (see `kvraft member list`, and its --peer-advertise)"
-        return (
-            f"its address {where} does not lead here{advice}, or their packets are lost on the way"
-        )
+            return []
+        by_the_log = self.configurations.is_recorded or self.identity.addresses.join
+        where = "at" if by_the_log else "in --peers of"
+        return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
 
-    def _cluster_unknown(self) -> str:
+    def _cluster_unknown(self) -> list[Problem]:
         """Return why an empty node has not found the members, where they may have changed."""
-        name, addresses, stranger = (
-            self._shared.name,
-            self.identity.addresses,
-            self._beginning.stranger,
-        )
+        name, join = self._shared.name, self.identity.addresses.join
         if self.identity.cluster_id:
-            return ""
+            return []
         if (refusal := self._links[ANY_MEMBER].refusal) is not None:
-            if not refusal.startswith(NO_MEMBER.format(name)):
-                return f"{name} is refused by {ANY_MEMBER}, at {addresses.join}: {refusal}"
-            own = addresses.own or "HOST:PORT"
-            return f"{name} waits to be added: run `kvraft member add {name}={own}`"
-        if stranger is not None:
-            such_as = f", such as {stranger.address}" if stranger.address else ""
-            return f"{name} is empty, and {_data_of(stranger, name)}; {JOIN_CHANGED}{such_as}"
-        if addresses.join and (lost := self._undialled()):
-            return f"{name} is added, but {lost}"
-        return f"{name} has not reached {ANY_MEMBER}, at {addresses.join}" if addresses.join else ""
+            if not refusal.is_about(name, Code.NOT_A_MEMBER):
+                return [refusal.after(f"{name} is refused by {ANY_MEMBER}, at {join}: ")]
+            own = self.identity.addresses.own or "HOST:PORT"
+            return [Code.NOT_ADDED.of(node=name, address=own)]
+        if self._beginning.stranger is not None:
+            return [_members_changed(self._beginning.stranger).after(f"{name} is empty, and ")]
+        if not join:
+            return []
+        return self._undialled() or [Code.JOIN_UNREACHABLE.of(node=name, address=join)]
 
-    def _rejoining(self, leader: str | None) -> str:
-        name = self._shared.name
-        missing = [peer for peer in self._shared.peers if not self._links[peer].up]
-        if leader is None and (unknown := self._cluster_unknown()):
-            return unknown
-        if self.waits and leader is None and not self._beginning.with_data():
-            absent = f"; not there yet: {', '.join(missing)}" if missing else ""
-            return f"{name} waits, as its data directory is empty{absent}. {BEGIN_NEW}"
+    def _rejoining(self, leader: str | None) -> list[Problem]:
+        name, full = self._shared.name, self._beginning.with_data()
+        missing = ", ".join(peer for peer in self._shared.peers if not self._links[peer].up)
+        if self.waits and leader is None and not full:
+            absent = f"; not there yet: {missing}" if missing else ""
+            return [Code.DIRECTORY_EMPTY.of(node=name, detail=absent)]
         doing = "joining" if name in self._shared.configuration.learners else "rejoining"
-        text = (
-            f"{name} is {doing}, and does not vote yet; leader: {leader or 'none'}; "
-            f"not connected: {', '.join(missing) or 'nobody'}"
+        joining = Code.JOINING.of(
+            node=name, detail=doing, leader=leader or "none", absent=missing or "nobody"
         )
-        if lost := self._undialled():
-            text += f"; {lost}"
-        full = [] if leader or missing else self._beginning.with_data()
-        if full and not self._shared.configuration.is_quorum(full):
-            text += (
-                f"; only {', '.join(full)} has data, and that is no majority: mount the volumes of "
-                "the others, or save it with `kvraft snapshot save --data-dir` and start all nodes "
-                "on empty directories with --restore"
-            )
-        return text
+        found = [joining, *self._undialled()]
+        if full and not (leader or missing or self._shared.configuration.is_quorum(full)):
+            found.append(Code.DATA_IN_MINORITY.of(members=", ".join(full)))
+        return found
 
     # -- disk
     def _contradicted(self, reason: str) -> None:

@@ -4,14 +4,11 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from kvraft.consensus.port import Hello
+from kvraft.problems import COPY_ADVICE, Code, Problem
 
 NODE_NAME_BYTES: Final = 64
 """Longest name of a node, as it is in every HELLO and status."""
 NODE_NAME_RULE: Final = f"at most {NODE_NAME_BYTES} printable ASCII characters"
-COPY_ADVICE: Final = (
-    "to copy a cluster, save a backup of it (`kvraft snapshot save`), and start the copy from "
-    "that, with --restore, on empty directories"
-)
 
 
 def is_node_name(name: str) -> bool:
@@ -44,8 +41,8 @@ class ClusterName:
         self.name, self._is_agreed = name, True
         return None
 
-    def lacking(self, hellos: Collection[Hello], version: int) -> list[str]:
-        """Return who keeps the name from being agreed on: lines for people.
+    def lacking(self, hellos: Collection[Hello], version: int) -> list[Problem]:
+        """Return a warning if members without the name keep it from being agreed on.
 
         `version`: this node's. While any runs an older one, the name has to wait anyway.
         """
@@ -53,13 +50,12 @@ class ClusterName:
         old = [each.name for each in hellos if each.command_version < version]
         if self._is_agreed or not self.name or not silent or old:
             return []
-        return [f"the name {self.name} is not in force yet: {', '.join(silent)} has no --cluster"]
+        return [Code.CLUSTER_NAME_PENDING.of(cluster=self.name, members=", ".join(silent))]
 
-    def refusal(self, hello: Hello) -> str | None:
+    def refusal(self, hello: Hello) -> Problem | None:
         """Return why a node of another cluster is not talked to, or None."""
         if not (self.name and hello.cluster_name) or self.name == hello.cluster_name:
             return None
-        return (
-            f"{hello.name} is of the cluster {hello.cluster_name}, this node of {self.name}; nodes "
-            f"that belong together need the same --cluster; {COPY_ADVICE}"
+        return Code.CLUSTER_NAME_MISMATCH.of(
+            node=hello.name, cluster=hello.cluster_name, peer_cluster=self.name
         )

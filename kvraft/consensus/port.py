@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from enum import Enum, StrEnum
 from typing import Final, NamedTuple, NoReturn, Protocol
 
+from kvraft.problems import Problem
+
 ANY_MEMBER: Final = "the node of --join"
 """The peer name under which `--join` is dialled, as the name of that node is unknown."""
 
@@ -87,8 +89,8 @@ class ConsensusStatus:
     disk_id: int = 0
     """The identity that the member table knows this node's disk by; 0: unknown."""
     counters: Mapping[str, int] = field(default_factory=dict)
-    problems: tuple[str, ...] = ()
-    """Why this node does not take part, who refuses it, and who is too old: lines for people."""
+    problems: tuple[Problem, ...] = ()
+    """Why this node does not take part, which peers refuse it, and which are too old."""
     voters: tuple[str, ...] = ()
     """By this node's log, and by name. Empty, as the learners, while it does not know them."""
     learners: tuple[str, ...] = ()
@@ -155,19 +157,12 @@ class Hello:
     """Where other nodes reach it; empty: unknown."""
     meant_for: str = ""
     """Whom a dialler wants to reach; empty: unknown, or anybody."""
+    reads_codes: bool = False
+    """Whether it reads encoded refusals and warnings; nodes of 0.1 to 0.3 read only text."""
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether this is its disk, by the identity that it has or the one it takes next."""
         return bool(disk_id) and disk_id in (self.disk_id, self.next_disk_id)
-
-
-@dataclass(frozen=True, slots=True)
-class HelloRefused:
-    """Why a peer may not join the conversation; the text is for people, on both sides."""
-
-    reason: str
-    yet: bool = False
-    """It may be accepted soon: close the connection without an answer, so that it dials again."""
 
 
 class SnapshotSource(Protocol):
@@ -369,7 +364,7 @@ class LinkListener(Protocol):
         """What this node says of itself now."""
         ...
 
-    def check_hello(self, hello: Hello) -> HelloRefused | None:
+    def check_hello(self, hello: Hello) -> Problem | None:
         """May this peer's connection be accepted (or, for an answer, kept)?"""
         ...
 
@@ -408,7 +403,7 @@ class LinkListener(Protocol):
         """A link that was full has room for bulk again."""
         ...
 
-    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         """A dial was refused, closed or timed out (the fast path of an election waits for this).
 
         `refusal`: why the peer does not want to talk to this node.

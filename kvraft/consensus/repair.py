@@ -11,6 +11,7 @@ from typing import Final
 
 from kvraft.consensus.log import FIRST_INDEX
 from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
 from kvraft.storage.errors import StorageError
 from kvraft.storage.scrub import Damage, Part, Progress
 from kvraft.storage.snapshot_file import SnapshotFile
@@ -58,11 +59,10 @@ class Repair:
         shared.counters["damaged_files"] += 1
         shared.doors.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
 
-    def problems(self) -> Iterator[str]:
-        """Yield a line for each damage whose replacement was not read back yet."""
-        name = self._shared.name
+    def problems(self) -> Iterator[Problem]:
+        """Yield a warning for each damage whose replacement was not read back yet."""
         for fact in self._found.values():
-            yield f"{name} is replacing a damaged file; do not restart it now: {fact}"
+            yield Code.FILE_DAMAGED.of(node=self._shared.name, detail=fact)
 
     def poll(self, now: float) -> None:
         """Take the next step of a repair, or else of the scrubber."""

@@ -33,14 +33,12 @@ from kvraft.consensus.port import (
     ANY_MEMBER,
     EventDoor,
     Hello,
-    HelloRefused,
     LinkListener,
     ProtocolError,
 )
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.listener import Listener
-
-_WRONG_NODE = "{} answers at its address in --peers of {}; correct that, or replace the member"
+from kvraft.problems import Code, Problem
 
 # -- Inbound: a connection that a peer dialled
 
@@ -100,7 +98,7 @@ class InboundConnection(asyncio.Protocol):
             else:
                 self._plane.outbox.corked(self._deliver, data)
         except UnknownHelloVersionError as error:
-            self._refuse(HelloRefused(str(error)), "a peer")
+            self._refuse(Code.UNSPECIFIED.of(detail=error), "a peer", with_code=False)
         except ProtocolError as error:
             self._plane.malformed(self.peer, error)
             self.abort()
@@ -138,11 +136,12 @@ class InboundConnection(asyncio.Protocol):
             return
         assert isinstance(hello, Hello)
         refused = self._check(hello)
-        if refused is not None and refused.yet:
+        if refused is not None and refused.code is Code.NAME_CONTESTED:
             self.abort()
             return
         if refused is not None:
-            self._refuse(refused, hello.name if hello.name in self._plane.peers else "a stranger")
+            who = hello.name if hello.name in self._plane.peers else "a stranger"
+            self._refuse(refused, who, with_code=hello.reads_codes)
             return
         assert self._transport is not None
         self._transport.write(encode_ack(self._plane.consensus.hello()))
@@ -151,20 +150,19 @@ class InboundConnection(asyncio.Protocol):
         self._done()
         self._accepted(self)
 
-    def _check(self, hello: Hello) -> HelloRefused | None:
+    def _check(self, hello: Hello) -> Problem | None:
         if hello.meant_for:  # before its connection can replace the one that it means for this node
             mine = self._plane.consensus.hello().name
             if mine not in (hello.meant_for, hello.name):
-                return HelloRefused(_WRONG_NODE.format(mine, hello.name))
+                return Code.WRONG_NODE.of(node=hello.name, peer=mine)
         return self._plane.consensus.check_hello(hello)
 
-    def _refuse(self, refused: HelloRefused, who: str) -> None:
+    def _refuse(self, refused: Problem, who: str, *, with_code: bool) -> None:
         self._plane.count("hellos_refused")
-        text = f"refused {who}: {refused.reason}"
-        self._plane.events.say(f"refused {who}", text, warning=True)
+        self._plane.events.say(f"refused {who}", f"refused {who}: {refused}", warning=True)
         self._dead = True
         assert self._transport is not None
-        self._transport.write(encode_refused(refused))
+        self._transport.write(encode_refused(refused, with_code=with_code))
         # If the peer does not read the answer, the acceptor's time limit applies.
         self._transport.close()
 
@@ -195,7 +193,7 @@ class DialFailure:
     reason: str
     refused: bool = False
     """Whether a HELLO check refused it, on either side; dialling again at once would not help."""
-    by_peer: str | None = None
+    by_peer: Problem | None = None
     """The peer's reason, if the peer refused."""
 
 
@@ -322,9 +320,8 @@ class OutboundConnection(asyncio.Protocol):
         answer = self._reader.feed(data)
         if answer is None:
             return
-        if isinstance(answer, HelloRefused):
-            text = f"{self._peer} refuses us: {answer.reason}"
-            self._refuse("refused by", text, by_peer=answer.reason)
+        if isinstance(answer, Problem):
+            self._refuse("refused by", f"{self._peer} refuses us: {answer}", by_peer=answer)
             return
         if self._peer == ANY_MEMBER:
             self.handshake.set_result(None)
@@ -332,15 +329,15 @@ class OutboundConnection(asyncio.Protocol):
             self._plane.consensus.on_introduced(answer)
             return
         if answer.name != self._peer:
-            text = _WRONG_NODE.format(answer.name, self._plane.consensus.hello().name)
-            self._refuse("refused", f"{self._peer} refused: {text}", by_peer=text)
+            wrong = Code.WRONG_NODE.of(node=self._plane.consensus.hello().name, peer=answer.name)
+            self._refuse("refused", f"{self._peer} refused: {wrong}", by_peer=wrong)
             return
         refused = self._plane.consensus.check_hello(answer)
-        if refused is not None and refused.yet:
-            self.abort(refused.reason)
+        if refused is not None and refused.code is Code.NAME_CONTESTED:
+            self.abort(str(refused))
             return
         if refused is not None:
-            self._refuse("refused", f"{self._peer} refused: {refused.reason}")
+            self._refuse("refused", f"{self._peer} refused: {refused}")
             return
         self.ack = answer
         self._boot_seen(self._peer, answer.boot_id)
@@ -348,7 +345,7 @@ class OutboundConnection(asyncio.Protocol):
         self._up = True
         self._plane.consensus.on_outbound_up(self._peer, answer, str(self._address))
 
-    def _refuse(self, kind: str, text: str, by_peer: str | None = None) -> None:
+    def _refuse(self, kind: str, text: str, by_peer: Problem | None = None) -> None:
         self._plane.count("hellos_refused")
         self._plane.events.say(f"{kind} {self._peer}", text, warning=True)
         self._fail(DialFailure(text, refused=True, by_peer=by_peer))
@@ -569,9 +566,8 @@ class Dialer:
         self._without_tls: set[Address] = set()
         """Where to dial this peer without TLS, if that is optional."""
         self.connection: OutboundConnection | None = None
-        self.failure = ""
-        """Why the last dial failed; empty: it did not, or the peer refused it, which consensus
-        tells."""
+        self.failure: Problem | None = None
+        """Why the last dial failed, unless the peer refused it, which consensus reports."""
         self.failing_since = 0.0
         self._task = asyncio.create_task(self._run(), name=f"dial {peer}")
 
@@ -614,7 +610,7 @@ class Dialer:
             self.connection = connection
             failure = await self._dial(connection)
             if failure is None:
-                self.failure = ""
+                self.failure = None
                 up_at = now()
                 await asyncio.shield(connection.lost)  # `close` waits for it too
                 lived_ms = (now() - up_at) * 1_000
@@ -667,14 +663,15 @@ class Dialer:
         self._lookup.failed()
         if not self.failure:
             self.failing_since = asyncio.get_running_loop().time()
-        text = f"cannot reach {self._peer} at {self._address}: {failure.reason}"
+        why = failure.reason
         if self._peer == ANY_MEMBER:
-            text += " (it must be a member's port for peers, with TLS on both sides or on none)"
-        self.failure = text if failure.by_peer is None else ""
+            why += " (it must be a member's port for peers, with TLS on both sides or on none)"
+        problem = Code.PEER_UNREACHABLE.of(peer=self._peer, address=self._address, detail=why)
+        self.failure = problem if failure.by_peer is None else None
         if not failure.refused:  # a refusal was reported already
             if self._plane.tls_optional:  # try the other way at this address next time
                 self._without_tls ^= {self._address}
-            self._plane.events.say(f"unreachable {self._peer}", text)
+            self._plane.events.say(f"unreachable {self._peer}", str(problem))
         self._plane.consensus.on_dial_failed(self._peer, str(self._address), failure.by_peer)
 
     async def _pause(self, pause_ms: int) -> None:
@@ -767,7 +764,7 @@ class PeerTransport:
         """Counters since the start."""
         return self._plane.counters if self._plane else dict.fromkeys(COUNTERS, 0)
 
-    def failures(self) -> list[str]:
+    def failures(self) -> list[Problem]:
         """Return why peers have not been reached for a while."""
         before = asyncio.get_running_loop().time() - self._timing.rejoin_report_ms / 1_000
         dialers = self._dialers.values()

@@ -5,6 +5,7 @@ from math import inf
 
 from kvraft.consensus.port import Consensus
 from kvraft.core.commands import Command, LeaseGrant, Outcome, Reason
+from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
 from kvraft.replica.traits import takes_space
@@ -127,7 +128,11 @@ class Throttle:
         )
         if is_full or self._paid_at - now > wait_s:
             retry_ms = self._limits.retry_ms
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, self._why, retry_after_ms=retry_ms))
+            done(
+                Denied(
+                    Reason.OVERLOAD, Outcome.NOT_APPLIED, str(self._why), retry_after_ms=retry_ms
+                )
+            )
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
@@ -159,11 +164,11 @@ class Throttle:
         self._rate, self._paid_at = None, -inf
         self.expire(inf)
 
-    def problems(self) -> Iterator[str]:
+    def problems(self) -> Iterator[Problem]:
         """Yield a warning while writers are slowed."""
         if self._rate is not None:
             yield self._why
 
     @property
-    def _why(self) -> str:
-        return f"writes are slowed, to half at most, until {', '.join(self.lacking)} has caught up"
+    def _why(self) -> Problem:
+        return Code.WRITES_SLOWED.of(peers=", ".join(self.lacking))

@@ -11,6 +11,7 @@ from kvraft.consensus.port import Consensus
 from kvraft.core.commands import Command, Outcome, Reason, decode_command, encode_command
 from kvraft.core.layouts import CodecError, value
 from kvraft.core.results import decode_result, encode_result
+from kvraft.problems import Problem
 from kvraft.replica.batcher import late_proposed
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
@@ -84,15 +85,15 @@ class Report:
     state_limit: int = 0
     """Bytes of keys and values that its settings allow."""
     reaches_majority: bool = False
-    problems: tuple[str, ...] = ()
+    problems: tuple[Problem, ...] = ()
     """Its warnings, as `kvraft status` shows them."""
 
 
 PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
 
 
-def encode(message: PeerMessage) -> bytes:
-    """Encode one message."""
+def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
+    """Encode one message; `with_codes`: the receiver reads the codes of warnings."""
     match message:
         case Forward():
             head = _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
@@ -106,7 +107,9 @@ def encode(message: PeerMessage) -> bytes:
         case HasRoom():
             return _HEAD.pack(_Kind.ROOM, VERSION)
         case Report():
-            texts = b"\0".join(text.encode() for text in message.problems)
+            texts = b"\0".join(
+                (each if with_codes else str(each)).encode() for each in message.problems
+            )
             limits = (message.memory_limit, message.state_limit, message.reaches_majority)
             return _REPORT_HEAD.pack(_Kind.REPORT, VERSION, *limits, len(texts)) + texts
 
@@ -172,7 +175,7 @@ def _decode_report(data: bytes) -> Report:
     texts = data[_REPORT_HEAD.size :]
     if len(texts) != size:
         raise CodecError(f"a report with {len(texts)} bytes of text that says it has {size}")
-    problems = tuple(texts.decode().split("\0")) if texts else ()
+    problems = tuple(map(Problem.decode, texts.decode().split("\0"))) if texts else ()
     return Report(memory_limit, state_limit, bool(reaches_majority), problems)
 
 

@@ -7,6 +7,7 @@ from typing import Protocol
 from kvraft.consensus.port import ConsensusStatus
 from kvraft.core.commands import Command
 from kvraft.core.machine import StateMachine
+from kvraft.problems import Problem
 from kvraft.replica.contention import Contention
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import BarrierDone, Denied, Done
@@ -32,13 +33,13 @@ class NodeStatus:
     """Counters since this process started: entries, fsyncs, commands, snapshots and others."""
     upgrade_waits_for: Sequence[str] = ()
     """What keeps the cluster from using the newest version that this node knows."""
-    problems: Sequence[str] = ()
-    """What an operator should know or do about this node, one line of text each."""
+    problems: Sequence[Problem] = ()
+    """What an operator should know or do about this node."""
     state_limit_bytes: int = 0
     """Most bytes of keys and values that the cluster accepts."""
     heard: Mapping[str, Heard] = field(default_factory=dict)
     """What the other members have said of themselves."""
-    learners_wait_for: Mapping[str, str] = field(default_factory=dict)
+    learners_wait_for: Mapping[str, Problem | None] = field(default_factory=dict)
     """Why each learner is no voter yet; only a leader knows."""
 
 

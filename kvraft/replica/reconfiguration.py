@@ -13,6 +13,7 @@ from kvraft.consensus.port import Consensus, ConsensusStatus
 from kvraft.core.commands import EMPTY_SLOT, Configure, Outcome, Reason, version_of
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import successor, voters
+from kvraft.problems import Code, Problem
 from kvraft.replica.leadership import Handover, Membership
 from kvraft.replica.outcomes import Answer, Denied, Done
 
@@ -51,8 +52,8 @@ class Reconfiguration:
         self._leading = False
         self._commits: deque[int] = deque(maxlen=NEAR_LOOKS)  # the commit index at each look
         self._steady_at: dict[str, float] = {}
-        self.waits: Mapping[str, str] = {}
-        """Why each learner is no voter yet."""
+        self.waits: Mapping[str, Problem | None] = {}
+        """Why each learner is no voter yet; None: it is ready."""
         self.look_at = 0.0
         """When to call `step`."""
 
@@ -162,8 +163,8 @@ class Reconfiguration:
 
     def _waiting(
         self, machine: StateMachine, status: ConsensusStatus, now: float
-    ) -> dict[str, str]:
-        """Return why each learner is not promoted; an empty text: it is ready."""
+    ) -> dict[str, Problem | None]:
+        """Return why each learner is not promoted; None: it is ready."""
         names = voters(machine.configuration)
         learners = sorted(machine.members.keys() - names)
         current = self._up_to_date(status).intersection(learners)
@@ -171,27 +172,31 @@ class Reconfiguration:
         waits = {name: self._obstacle(machine, name, status, now) for name in learners}
         ready = [name for name in learners if not waits[name]]
         if len(names) == len(ready) == 1:
-            waits[ready[0]] = "a second learner that has caught up: two voters would both be needed"
+            waits[ready[0]] = Code.PROMOTION_NEEDS_LEARNER.of()
         return waits
 
     def _obstacle(
         self, machine: StateMachine, name: str, status: ConsensusStatus, now: float
-    ) -> str:
+    ) -> Problem | None:
         if not any(peer.name == name and peer.connected for peer in status.peers):
             address = self._consensus.addresses().get(name)
-            refusal = next((it for it in status.problems if it.startswith(f"{name} refuses ")), "")
-            return f"a connection at {address}: {refusal or NOT_THERE}"
+            refusal = next(
+                (it for it in status.problems if it.fields.get("refused_by") == name), None
+            )
+            return Code.PROMOTION_NEEDS_CONNECTION.of(address=address, detail=refusal or NOT_THERE)
         if shortage := self._too_small(name):
-            return f"more memory: {shortage}"
+            return Code.PROMOTION_NEEDS_MEMORY.of(detail=shortage)
         if machine.members[name].disk_id == EMPTY_SLOT or now < self._steady_at.get(name, now + 1):
-            return "the newest data"
+            return Code.PROMOTION_NEEDS_DATA.of()
         lacking = self._lacking({name, *voters(machine.configuration)}, status)
-        return "" if lacking is None else f"other members: {lacking}"
+        return None if lacking is None else Code.PROMOTION_NEEDS_QUORUM.of(detail=lacking)
 
-    def problems(self) -> Iterable[str]:
-        """Return a line for each learner."""
+    def problems(self) -> Iterable[Problem]:
+        """Return a warning for each learner."""
         return [
-            f"{name} is a learner, and waits for {why}" for name, why in self.waits.items() if why
+            why.after(f"{name} is a learner, and waits for ", peer=name)
+            for name, why in self.waits.items()
+            if why
         ]
 
     # -- proposing

@@ -28,7 +28,7 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import LimitsResult, MarkerResult, MemberResult, NameResult, UpgradeResult
 from kvraft.core.validation import validate
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-from kvraft.printable import printable
+from kvraft.problems import Problem
 from kvraft.replica.batcher import (
     AppliedBatch,
     Batcher,
@@ -215,7 +215,7 @@ class Replica:
         self.locks = LockHub(environment, self._limits, lambda: self.machine, self.submit)
         self.contention = Contention()
         self.timings = Timings(environment.now)
-        self.host_problems: Callable[[], Iterable[str]] = tuple
+        self.host_problems: Callable[[], Iterable[Problem]] = tuple
         """Returns what is wrong with the machine and the settings."""
         self.majority_at = environment.now()
         """When this node last reached a majority; before its start, when it last wrote."""
@@ -411,15 +411,14 @@ class Replica:
             counters={**consensus.counters, **self._environment.counters(), **self.counters()},
         )
 
-    def problems(self) -> tuple[str, ...]:
-        """Return what an operator should know or do about this node, one line of text each."""
+    def problems(self) -> tuple[Problem, ...]:
+        """Return what an operator should know or do about this node."""
         admission = self.admission
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
         )
         of_leader = (*self._throttle.problems(), *self._reconfiguration.problems())
-        found = (*self.consensus.status().problems, *of_leader, *short, *self.host_problems())
-        return tuple(map(printable, found))  # a file's name may be no text that can be sent
+        return (*self.consensus.status().problems, *of_leader, *short, *self.host_problems())
 
     # -- for the driver
 

@@ -33,7 +33,7 @@ class Reports:
     def tell(self, report: Report, now: float) -> None:
         """Send a report to every peer that knows this message."""
         self._newest[self._name] = (0.0, report)
-        message = encode(shortened(report))
+        report = shortened(report)
         self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
             if not says(hello):  # it may have gone back to an older version
@@ -41,7 +41,7 @@ class Reports:
                 self._known_since.pop(peer, None)
             elif peer != self._name:
                 self._known_since.setdefault(peer, now)
-                self._consensus.send_to_peer(peer, message)
+                self._consensus.send_to_peer(peer, encode(report, with_codes=hello.reads_codes))
 
     def _forget_removed(self) -> None:
         members = {self._name, *(peer.name for peer in self._consensus.status().peers)}
@@ -98,9 +98,9 @@ def says(hello: Hello) -> bool:
 def shortened(report: Report) -> Report:
     """Return a report that fits into one piece on a peer link."""
     left, kept = TEXT_BYTES, []
-    for text in report.problems:
-        size = len(text.encode()) + 1
+    for problem in report.problems:
+        size = len(problem.encode()) + 1
         if size <= left:
             left -= size
-            kept.append(text)
+            kept.append(problem)
     return Report(report.memory_limit, report.state_limit, report.reaches_majority, tuple(kept))

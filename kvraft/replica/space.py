@@ -11,6 +11,7 @@ from kvraft.core.commands import (
 from kvraft.core.history import EVENT_BYTES
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
+from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits, log_tail_bytes
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.traits import takes_space
@@ -41,47 +42,33 @@ class Admission:
         if (full is None and self._has_disk) or not takes_space(command):
             return None
         if full is None:
-            return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, self._lack_of_disk)
-        return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, full, retry_after_ms=0)
+            return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, str(self._lack_of_disk))
+        return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, str(full), retry_after_ms=0)
 
-    def full(self, machine: StateMachine) -> str | None:
+    def full(self, machine: StateMachine) -> Problem | None:
         """Return why no member can hold more, or None."""
         if machine.state_bytes < self.state_limit:
             return self.memory.shortage(machine)
-        return (
-            f"the store holds {machine.state_bytes} bytes of keys and values, the limit is "
-            f"{self.state_limit}: delete something, or raise state_bytes (`kvraft limits`)"
-        )
+        return Code.STATE_LIMIT.of(used_bytes=machine.state_bytes, limit_bytes=self.state_limit)
 
-    def problems_of_follower(self) -> list[str]:
+    def problems_of_follower(self) -> list[Problem]:
         """Return why this node must not lead now, and could end soon."""
         if self._has_disk:
             return []
         free, least = ((each or 0) >> 20 for each in (self.free_disk_bytes, self._least_free))
-        text = (
-            f"this node's disk has {free} MiB free: with less than {least} MiB it cannot lead, and "
-            "it ends once the disk is full; free some space there"
-        )
-        return [text]
+        return [Code.DISK_LOW.of(free_mib=free, needed_mib=least)]
 
-    def problems(self, machine: StateMachine) -> list[str]:
+    def problems(self, machine: StateMachine) -> list[Problem]:
         """Return which writes a leader refuses now, and why."""
         full = self.full(machine)
         if full is None and not self._has_disk:
             full = self._lack_of_disk
-        found = [] if full is None else [f"only deletes are accepted: {full}"]
+        found = [] if full is None else [full.after("only deletes are accepted: ")]
         limits, amounts = machine.limits, machine.amounts()
         if amounts.outcome_bytes >= limits.outcome_bytes:
-            found.append(
-                "writes with an idempotency key or a session are refused: the stored results of "
-                f"earlier ones take {amounts.outcome_bytes} bytes, which is the limit; wait until "
-                "they expire, or raise outcome_bytes (`kvraft limits`)"
-            )
+            found.append(Code.OUTCOME_LIMIT.of(used_bytes=amounts.outcome_bytes))
         if machine.session_count >= limits.sessions:
-            found.append(
-                f"new clients are refused: {machine.session_count} sessions are open, which is the "
-                "limit; look for programs that open too many, or raise sessions (`kvraft limits`)"
-            )
+            found.append(Code.SESSION_LIMIT.of(sessions=machine.session_count))
         return found
 
     @property
@@ -90,9 +77,9 @@ class Admission:
         return free is None or free >= self._least_free
 
     @property
-    def _lack_of_disk(self) -> str:
+    def _lack_of_disk(self) -> Problem:
         free, least = self.free_disk_bytes, self._least_free
-        return f"the leader's disk has {free} bytes free, but needs {least}: free some space there"
+        return Code.LEADER_DISK_LOW.of(free_bytes=free, needed_bytes=least)
 
 
 def too_low(command: SetLimits, machine: StateMachine) -> str | None:
@@ -138,7 +125,7 @@ class MemoryWatch:
         """Called often while a second state is built beside the current one; may restart the
         process."""
         self._index = -1
-        self._shortage: str | None = None
+        self._shortage: Problem | None = None
 
     def update(self, limits: Mapping[str, int]) -> None:
         """Update the members' limits in bytes, as far as they are known."""
@@ -146,7 +133,7 @@ class MemoryWatch:
         if smallest != self.smallest:
             self.smallest, self._index = smallest, -1
 
-    def shortage(self, machine: StateMachine) -> str | None:
+    def shortage(self, machine: StateMachine) -> Problem | None:
         """Return why the state must not grow, or None; computed once an entry."""
         if self.smallest is not None and machine.index != self._index:
             self._index, (allowed, name) = machine.index, self.smallest
@@ -155,9 +142,8 @@ class MemoryWatch:
             if needed > allowed:
                 is_long = machine.limits.history_bytes > ApplyLimits().history_bytes
                 way = "lower history_bytes (`kvraft limits`)" if is_long else "delete something"
-                self._shortage = (
-                    f"a node needs {(needed >> 20) + 1} MiB of memory for what the store holds, "
-                    f"{name} may use {allowed >> 20} MiB: {way}, or give {name} more"
+                self._shortage = Code.MEMORY_LIMIT.of(
+                    needed_mib=(needed >> 20) + 1, member=name, limit_mib=allowed >> 20, detail=way
                 )
         return None if self.smallest is None else self._shortage
 

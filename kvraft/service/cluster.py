@@ -181,7 +181,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             disk_id=hex_id(status.disk_id),
             counters={**seen.counters, **status.counters},
             quorum_reachable=node.quorum_reachable(),
-            problems=status.problems,
+            problems=map(str, status.problems),
             state_limit_bytes=status.state_limit_bytes,
             command_version=node.machine.version,
             upgrade_waits_for=status.upgrade_waits_for,
@@ -198,7 +198,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 connected=peer.connected,
                 match_index=peer.match_index,
                 contact_age_ms=age_ms if peer.contact_age_ms is None else peer.contact_age_ms,
-                problems=report.problems,
+                problems=map(str, report.problems),
             )
         return response
 
@@ -232,7 +232,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 command_version=known_version(member.command_version),
                 peer_address=peer.address,
                 is_learner=peer.is_learner,
-                waits_for=waits.get(peer.name, "") if peer.is_learner else "",
+                waits_for=str(waits.get(peer.name) or "") if peer.is_learner else "",
             )
         return response
 

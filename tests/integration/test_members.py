@@ -88,7 +88,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     new.says("cannot reach the node of --join", "TLS on both sides or on none")
     new.stop()
     new.join(machines["n1"], *tls)
-    new.says(f"n4 waits to be added: run `kvraft member add n4={new.peer}`")
+    new.says(f"n4 waits to be added; run `kvraft member add n4={new.peer}`")
     with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
         kv.begin_cluster()
 
@@ -120,7 +120,10 @@ def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines
     with n1.client() as kv:
         kv.add_members({"n2": str(free_addresses(1)[0])})
     n2.join(n1)
-    n2.says("n2 is added, but its address at n1 does not lead here", "`kvraft member list`")
+    n2.says(
+        "n2 does not hear every member: its address at n1 does not lead here",
+        "`kvraft member list`",
+    )
 
 
 def test_wrong_requests_are_refused_at_every_node(machines):

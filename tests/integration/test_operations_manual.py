@@ -213,7 +213,7 @@ def site(tmp_path):
 
 def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     site.start("12")
-    until(lambda: "not there yet: n3. For a new store, run" in site.log("1"), LIMIT_S)
+    until(lambda: "not there yet: n3; for a new store, run" in site.log("1"), LIMIT_S)
     assert "n3 is not there" in site.run(STATUS)[1]
     site.begin(BEGIN)
     site.done("kvraft put k v")

@@ -264,7 +264,7 @@ def test_the_log_of_an_idle_node_is_healed_and_status_says_so_meanwhile(
     (path,) = files(scrubbed, name, WAL)
     damage(scrubbed, name, path)
 
-    scrubbed.until(lambda: any(path in line for line in status(scrubbed, name).problems))
+    scrubbed.until(lambda: any(path in it.fact for it in status(scrubbed, name).problems))
     scrubbed.until(lambda: is_healed(scrubbed, name))
 
     assert status(scrubbed, name).counters["damaged_files"] == 1

@@ -134,7 +134,7 @@ class Cluster:
         self.world.until(lambda: self.kept() > TAIL_ENTRIES, 15.0)
 
     def warnings(self):
-        return " ".join(self.status().problems)
+        return " ".join(map(str, self.status().problems))
 
 
 TAIL_ENTRIES = 10

@@ -2,8 +2,9 @@
 
 import pytest
 
-from kvraft.consensus.port import Hello, HelloRefused, ProtocolError
+from kvraft.consensus.port import Hello, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
+from kvraft.problems import Code
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.network import Network, Reach
 from kvraft_chaos.simulation.scheduler import Scheduler
@@ -23,7 +24,7 @@ class Recorder:
         return Hello(7, 0, self.name, 1, 1, 1, 1, 1, "")
 
     def check_hello(self, hello):
-        return HelloRefused(self.refuse) if self.refuse else None
+        return Code.UNSPECIFIED.of(detail=self.refuse) if self.refuse else None
 
     def on_outbound_up(self, peer, ack, address):
         self.heard.append(("out+", peer))

@@ -1,8 +1,12 @@
 """Every scripted schedule passes with all guards, and fails without the guard it tests."""
 
+from dataclasses import replace
+
 import pytest
 
+from kvraft.consensus.membership import Membership
 from kvraft.consensus.settings import Switches
+from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.mutants import MUTANTS
 from kvraft_chaos.simulation.schedules import SCHEDULES, elections
 
@@ -12,9 +16,38 @@ MUTANTS_OFF = {(each.schedule, each.off) for each in MUTANTS.values()}
 """A guard that is off is a mutant too, and `test_mutants.py` runs its first schedule."""
 
 
+@pytest.fixture
+def reworded(monkeypatch):
+    """Replace the text of every refusal and warning; return the codes that have occurred."""
+    initialize, codes = Problem.__init__, set()
+
+    def with_other_texts(self, code, fact, advice="", fields=None):
+        codes.add(code)
+        initialize(self, code, "another fact", "other advice", fields or {})
+
+    monkeypatch.setattr(Problem, "__init__", with_other_texts)
+    return codes
+
+
+@pytest.mark.usefixtures("reworded")
 @pytest.mark.parametrize(("name", "seed"), HOLDS)
-def test_schedule_has_no_finding_with_all_guards(name, seed):
+def test_schedule_has_no_finding_with_all_guards_whatever_the_wording(name, seed):
     assert SCHEDULES[name].run(seed=seed) == set()
+
+
+@pytest.mark.parametrize(
+    ("name", "code"),
+    [
+        ("removed_nodes_come_back", Code.REMOVED),
+        ("the_original_comes_back_after_an_old_copy_of_it", Code.LOST_ENTRIES),
+    ],
+)
+def test_the_frozen_texts_suffice_for_nodes_that_read_no_codes(monkeypatch, reworded, name, code):
+    hello = Membership.hello
+    monkeypatch.setattr(Membership, "hello", lambda self: replace(hello(self), reads_codes=False))
+
+    assert SCHEDULES[name].run() == set()
+    assert code in reworded
 
 
 @pytest.mark.parametrize(("name", "off"), [each for each in GUARDS if each not in MUTANTS_OFF])

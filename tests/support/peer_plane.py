@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator, Callable
 from steady_loop import steady
 
 from kvraft.consensus.connection import Address
-from kvraft.consensus.port import Hello, HelloRefused
+from kvraft.consensus.port import Hello
 from kvraft.consensus.transport import PeerTransport
+from kvraft.problems import Code, Problem
 from kvraft_chaos.machine import free_ports
 
 LIMIT_S = 10.0
@@ -50,10 +51,12 @@ class Recorder:
             endpoint="",
         )
 
-    def check_hello(self, hello: Hello) -> HelloRefused | None:
+    def check_hello(self, hello: Hello) -> Problem | None:
         if hello.cluster_id == self.cluster_id:
             return None
-        return HelloRefused(f"cluster {hello.cluster_id} is not cluster {self.cluster_id}")
+        return Code.UNSPECIFIED.of(
+            detail=f"cluster {hello.cluster_id} is not cluster {self.cluster_id}"
+        )
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
         self.reached_at[peer] = address
@@ -83,7 +86,7 @@ class Recorder:
     def on_writable(self, peer: str) -> None:
         self._record("writable", peer)
 
-    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         self.failed_at[peer] = address
         self._record("dial failed", peer)
 

@@ -9,6 +9,7 @@ from kvraft.core.commands import Bootstrap, Command, Entry, Member
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.validation import validate
+from kvraft.problems import Code
 from kvraft.replica.contention import Contention
 from kvraft.replica.forwarding import Report
 from kvraft.replica.limits import ReplicaLimits
@@ -20,6 +21,7 @@ from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 from kvraft.service.limits import ServiceLimits
 
+DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234
 LIGHT = ServiceLimits(accepts=1, pipeline_slice_ms=float("inf"))
 """For servers of one test: as many tasks as a node starts cost more than most tests, and a busy
@@ -174,7 +176,7 @@ class ScriptedNode:
             version="9.9",
             upgrade_waits_for=["n3 runs kvraft 0.1.0"],
             state_limit_bytes=RequestLimits().state_bytes,
-            heard={"n3": Heard(1500, Report(problems=("its disk is full",)))},
+            heard={"n3": Heard(1500, Report(problems=(DISK_LOW,)))},
             counters={"fsyncs": 11, "commands": 12},
         )
 

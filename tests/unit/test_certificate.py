@@ -38,8 +38,8 @@ def test_a_node_warns_of_a_certificate_that_ends_soon(tmp_path, days, verb):
 
     used = Certificates(files)
     assert used.end == end
-    told = [*Renewal({"client": None, "peer": used}).problems()]
-    assert told == [f"a certificate in {files.cert} {verb} on {end.date()}: renew it"][: days < 30]
+    told = [*map(str, Renewal({"client": None, "peer": used}).problems())]
+    assert told == [f"a certificate in {files.cert} {verb} on {end.date()}; renew it"][: days < 30]
 
 
 @pytest.mark.parametrize(("hours", "due"), [(1, False), (15, False), (17, True), (25, True)])
@@ -119,9 +119,8 @@ def test_a_key_that_grpc_does_not_take_never_replaces_a_good_one(tmp_path):
 def test_with_http_such_a_key_is_taken_but_never_in_place_of_a_good_one(tmp_path):
     files = write(tmp_path, KEYS["Ed25519"]())
     used = Certificates(files, for_grpc=True, for_http=True)
-    assert "Ed25519, with which gRPC lets no client in" in "".join(
-        Renewal({"client": used}).problems()
-    )
+    (problem,) = Renewal({"client": used}).problems()
+    assert "Ed25519, with which gRPC lets no client in" in problem.fact
 
     write(tmp_path, KEYS["RSA"]())
     assert [used.refresh(), used.refresh()] == [False, True]

@@ -28,7 +28,7 @@ async def make_mistakes(tmp_path):
     looking = asyncio.create_task(watch.run(0.01))
 
     async def told(words: str) -> None:
-        await asyncio.to_thread(until, lambda: words in "".join(watch.problems()))
+        await asyncio.to_thread(until, lambda: words in "".join(map(str, watch.problems())))
 
     await asyncio.sleep(0.1)
     assert not [*watch.problems()]

@@ -7,9 +7,10 @@ from enum import Enum, auto
 from functools import partial
 from typing import Protocol
 
-from kvraft.consensus.connection import LinkReceiver, LinkSender
+from kvraft.consensus.connection import HelloReader, LinkReceiver, LinkSender, encode_refused
 from kvraft.consensus.port import ANY_MEMBER, Hello, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
+from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.scheduler import Scheduler
 
@@ -397,8 +398,8 @@ class Network:
             if refused is None:
                 engine.on_introduced(answer)
             else:
-                reason = None if refused.yet else refused.reason
-                engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), reason)
+                told = _as_received(refused, hello)
+                engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), told)
 
         delay = self.streams.delay(self.links[member.name, host.name])
         self._scheduler.after(delay, lambda: host.post(arrive))
@@ -579,8 +580,9 @@ class Network:
         target = self.hosts[link.target]
         refused = target.engine().check_hello(hello)
         if refused is not None:
-            target.note(f"refuses {link.source}: {refused.reason}")
-            fail = partial(self._fail, connection, refused.reason, refused=not refused.yet)
+            target.note(f"refuses {link.source}: {refused}")
+            told = _as_received(refused, hello)
+            fail = partial(self._fail, connection, str(refused), refused=bool(told), told=told)
             self.streams.later(connection, fail)
             return
         key = (link.source, link.target)
@@ -612,8 +614,8 @@ class Network:
         source = self.hosts[link.source]
         refused = source.engine().check_hello(answer)
         if refused is not None:
-            source.note(f"refuses the answer of {link.target}: {refused.reason}")
-            self._fail(connection, refused.reason, refused=not refused.yet, by_peer=False)
+            source.note(f"refuses the answer of {link.target}: {refused}")
+            self._fail(connection, str(refused), refused=refused.code is not Code.NAME_CONTESTED)
             return
         self._boot_seen(link.source, link.target, answer)
         connection.is_up = True
@@ -639,9 +641,14 @@ class Network:
             self._fail(connection, "no answer")
 
     def _fail(
-        self, connection: Connection, reason: str, *, refused: bool = False, by_peer: bool = True
+        self,
+        connection: Connection,
+        reason: str,
+        *,
+        refused: bool = False,
+        told: Problem | None = None,
     ) -> None:
-        """Handle a failed connection attempt."""
+        """Handle a failed connection attempt; `told`: the refusal that the peer has sent."""
         if not connection.is_dialling:
             return
         link = connection.link
@@ -649,7 +656,6 @@ class Network:
         self._break(connection, 0)
         source = self.hosts[link.source]
         source.note(f"dial of {link.target} failed: {reason}")
-        told = reason if refused and by_peer else None
         source.post(lambda: source.engine().on_dial_failed(link.target, connection.address, told))
         timing = self._timing
         self._redial(link, timing.refused_redial_ms if refused else timing.redial_ms)
@@ -736,3 +742,12 @@ class Network:
             link = connection.link
             self._drop_end(connection, link.target)
             self.hosts[link.target].engine().on_inbound_down(link.source)
+
+
+def _as_received(refusal: Problem, hello: Hello) -> Problem | None:
+    """Return what the sender of a HELLO reads of its refusal; None: it gets no answer."""
+    if refusal.code is Code.NAME_CONTESTED:
+        return None
+    read = HelloReader(answer=True).feed(encode_refused(refusal, with_code=hello.reads_codes))
+    assert isinstance(read, Problem)
+    return read

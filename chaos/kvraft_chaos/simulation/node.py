@@ -21,6 +21,7 @@ from kvraft.core.members import voters
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.damaged_directory import obstacles, other_members
 from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
+from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
@@ -739,6 +740,17 @@ class SimulatedNode:
             self.run(process.turn.look)  # it has just taken a turn
         jitter = 1.0 + self._poll_jitter * self.random()
         scheduler.after(pause * jitter - since, lambda: self._poll(process))
+
+    def problems(self) -> Sequence[Problem]:
+        """Return the warnings of its consensus engine; none while it is down."""
+        return () if self.process is None else self.process.engine.status().problems
+
+    def refused_by(self, peer: str | None) -> Code | None:
+        """Return the code with which a peer refuses this node, if it does."""
+        codes = {
+            it.fields["refused_by"]: it.code for it in self.problems() if "refused_by" in it.fields
+        }
+        return codes.get(peer or "")
 
     def _refuse(self, reason: str) -> None:
         self.refusal, self._refused_with = reason, Standing()

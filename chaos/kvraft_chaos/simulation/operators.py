@@ -10,8 +10,9 @@ from itertools import permutations
 from math import inf
 
 from kvraft.consensus.log import NO_OP, payload_of
-from kvraft.consensus.port import Consensus, Failure, Hello, HelloRefused
+from kvraft.consensus.port import Consensus, Failure, Hello
 from kvraft.consensus.settings import Switches
+from kvraft.problems import Code, Problem
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft_chaos.simulation.application import Command, State, decode
@@ -194,7 +195,7 @@ class Machine:
         """See `LinkListener`."""
         return self._consensus.hello()
 
-    def check_hello(self, hello: Hello) -> HelloRefused | None:
+    def check_hello(self, hello: Hello) -> Problem | None:
         """See `LinkListener`."""
         self._names.hears(self, hello)
         return self._consensus.check_hello(hello)
@@ -253,7 +254,7 @@ class Machine:
         if member is not None:
             self._consensus.on_writable(member)
 
-    def on_dial_failed(self, peer: str, address: str, refusal: str | None = None) -> None:
+    def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         """See `LinkListener`."""
         member = self._member_at(peer)
         if member is not None:
@@ -435,22 +436,21 @@ class Operators:
             if len(world.acknowledged) > before and world.converged():
                 world.invariants.sweep(world.nodes)
                 return True
-        says = [f"{node.name}: {line}" for node in self._nodes for line in _problems(node)]
+        says = [f"{node.name}: {line}" for node in self._nodes for line in node.problems()]
         self._report("does-not-settle", f"{world.summary()}; {'; '.join(says)}")
         return False
 
     def _follow_advice(self) -> None:
         """Let a node rejoin if its disk was replaced by another one in the meantime."""
         for node in self._nodes:
-            told = f"{self._world.leader()} refuses {node.name}"
-            lines = [line for line in _problems(node) if line.startswith(told)]
-            replaced = any("comes with a different disk" in line for line in lines)
+            told = node.refused_by(self._world.leader())
+            replaced = told in (Code.DISK_MISMATCH, Code.HISTORY_MISMATCH)
             if node.name in self._astray:
-                replaced |= any("has lost entries" in line for line in lines)
+                replaced |= told is Code.LOST_ENTRIES
                 replaced |= self._is_apart(node)
                 replaced |= node.is_diverged
             elif replaced and self._copied:
-                self._report("replaced-by-a-copy", f"{node.name}: {_problems(node)}")
+                self._report("replaced-by-a-copy", f"{node.name}: {node.problems()}")
             if replaced and self._runs_without(node):
                 node.note("is told to join anew")
                 self._stop(node)
@@ -461,10 +461,8 @@ class Operators:
     def _is_apart(self, node: SimulatedNode) -> bool:
         """Whether a node that has joined the copies refuses the leader of the majority."""
         leader = self._world.leader()
-        told = f"{node.name} refuses {leader}"
-        lines = [] if leader is None else _problems(self._world.nodes[leader])
-        keep = "Keep the one that works with the majority"
-        return any(line.startswith(told) and keep in line for line in lines)
+        told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
+        return told is Code.HISTORY_MISMATCH
 
     def _runs_without(self, node: SimulatedNode) -> bool:
         leader = self._world.leader()
@@ -825,10 +823,6 @@ class Operators:
             if node.leads and node.term in node.ledger.leading and needed - set(node.applied):
                 missing = sorted(needed - set(node.applied))
                 self._report("serves-without", f"{node.name} leads without {missing[:5]}")
-
-
-def _problems(node: SimulatedNode) -> Sequence[str]:
-    return () if node.process is None else node.process.engine.status().problems
 
 
 def history_on(node: SimulatedNode) -> list[int]:

@@ -10,7 +10,7 @@ from kvraft_chaos.simulation.schedule import ledger, process
 
 
 def problems(world, name):
-    return " ".join(status(world, name).problems)
+    return " ".join(map(str, status(world, name).problems))
 
 
 def begin(world, name, *absent):
@@ -39,7 +39,7 @@ def test_a_restored_cluster_gets_its_own_advice_for_a_missing_member(cluster):
         disk.kill()
     cluster.restart("A", "B")
     cluster.run(1.0)
-    advice = "C is not there (start it; only if its machine and data are gone: `kvraft begin"
+    advice = "C is not there; start it; only if its machine and data are gone: `kvraft begin"
     assert advice in problems(cluster, "A")
 
 

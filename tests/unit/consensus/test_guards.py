@@ -20,6 +20,7 @@ from kvraft.consensus.messages import (
 )
 from kvraft.consensus.port import ProtocolError, Role
 from kvraft.consensus.settings import Flow
+from kvraft.problems import Code
 from kvraft_chaos.simulation.schedule import inject, ledger, process
 from kvraft_chaos.simulation.world import World
 
@@ -197,7 +198,7 @@ def test_a_newcomer_with_other_committed_entries_is_refused(world, newcomer):
     begin, first, *later = newcomer.term_starts
     other = replace(newcomer, term_starts=[begin, first._replace(term=first.term + 1), *later])
     refused = ask(world, "A", lambda engine: engine.check_hello(other))
-    assert "has committed other entries" in refused.reason
+    assert "has committed other entries" in refused.fact
 
 
 def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcomer):
@@ -207,7 +208,7 @@ def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcom
     term = world["A"].term + 1
     tell(world, "B", "A", messages.SnapshotChunk(term, 1000, term, 0, 1, 1000, b"x"))
     refused = ask(world, "A", lambda engine: engine.check_hello(silent))
-    assert "does not show that it has what A has committed" in refused.reason
+    assert "does not show that it has what A has committed" in refused.fact
     assert ask(world, "A", lambda engine: engine.check_hello(newcomer)) is None
 
 
@@ -242,27 +243,25 @@ def rival(world):
 
 
 def test_another_process_waits_until_the_one_that_is_there_has_answered(world, rival):
-    assert rival().yet
+    assert rival().code is Code.NAME_CONTESTED
     world.run(0.01)
-    refused = rival()
-    assert "a different disk, or a copy of it" in refused.reason
-    assert not refused.yet
+    assert rival().code is Code.DISK_MISMATCH
     assert status(world, "A").role is Role.LEADER, "nobody is disturbed"
 
 
 def test_a_process_with_another_disk_is_told_of_the_addresses(world, rival):
     rival(disk_id=77)
     world.run(0.01)
-    assert "correct the address of A in --peers of B" in rival(disk_id=77).reason
+    assert "correct the address of A in --peers of B" in rival(disk_id=77).advice
 
 
 def test_who_does_not_answer_within_an_election_timeout_loses_the_name(world, rival):
     world.cut_off("B")
-    assert rival().yet
+    assert rival().code is Code.NAME_CONTESTED
     world.run(0.9)
-    assert rival().yet
+    assert rival().code is Code.NAME_CONTESTED
     world.run(0.2)
-    assert rival().yet
+    assert rival().code is Code.NAME_CONTESTED
     world.run(0.001)  # its connections are closed
     assert rival() is None
 
@@ -276,25 +275,28 @@ def test_an_older_node_is_not_asked_and_is_there_while_it_is_connected(world, ri
     old = replace(ask(world, "B", lambda engine: engine.hello()), command_version=3)
     ask(world, "A", lambda engine: engine.on_inbound_up("B", old))
     heard = hear(world)
-    assert rival().yet
+    assert rival().code is Code.NAME_CONTESTED
     world.run(1.1)
-    assert "two processes run as B" in rival().reason
+    assert rival().is_about("B", Code.DUPLICATE_PROCESS)
     assert not any(isinstance(message, messages.Ping) for _, _, message in heard)
 
 
 def test_a_member_that_came_back_with_an_older_kvraft_is_named_until_it_is_upgraded(world):
     """The first release reports its refusal only in its own log."""
-    state, older = ledger(world, "A").state, "runs an older kvraft"
+    state = ledger(world, "A").state
     known = ask(world, "B", lambda engine: engine.hello()).command_version
 
     def use(version):
         members = state.cluster_id, state.disks, version
         ask(world, "A", lambda engine: engine.set_members(*members))
 
+    def outdated():
+        problems = status(world, "A").problems
+        return sorted(it.fields["node"] for it in problems if it.code is Code.VERSION_TOO_OLD)
+
     use(known + 1)
     world.run(1.0)
-    named = [line.partition(" ") for line in status(world, "A").problems if older in line]
-    assert sorted(name for name, _, _ in named) == ["B", "C"]
+    assert outdated() == ["B", "C"]
 
     use(known)
-    world.until(lambda: not any(older in line for line in status(world, "A").problems))
+    world.until(lambda: not outdated())

@@ -15,7 +15,8 @@ from kvraft.consensus.connection import (
     encode_hello,
     encode_refused,
 )
-from kvraft.consensus.port import Committed, Hello, HelloRefused, ProtocolError, TermStart
+from kvraft.consensus.port import Committed, Hello, ProtocolError, TermStart
+from kvraft.problems import Code
 
 HELLO = Hello(
     cluster_id=2**63 - 1,
@@ -79,22 +80,36 @@ def test_every_truncation_waits_and_every_split_works():
         assert reader.feed(data[cut:]) == HELLO
 
 
-def test_refusal_goes_through_cut_and_printable():
-    refused = HelloRefused("n2 comes with a different disk; start it with --rejoin")
-    assert HelloReader(answer=True).feed(encode_refused(refused)) == refused
-    long = HelloReader(answer=True).feed(encode_refused(HelloRefused("ä" * 600)))
-    assert long == HelloRefused("ä" * 256)
-    coloured = HelloReader(answer=True).feed(encode_refused(HelloRefused("\x1b[31mred\n")))
-    assert coloured == HelloRefused("?[31mred?")
+def as_text(text):
+    return Code.UNSPECIFIED.of(detail=text)
+
+
+def test_a_refusal_is_cut_to_what_the_dialler_reads():
+    long = as_text("ä" * 3_000)
+    for with_code, kept in ((False, 256), (True, 1_018)):
+        read = HelloReader(answer=True).feed(encode_refused(long, with_code=with_code))
+        assert read.code is Code.UNSPECIFIED
+        assert str(read).count("ä") == kept
+
+
+@pytest.mark.parametrize("body", ["\x1b[31mred\n", "REMOVED\x1f\x1b[31mred\n\x1f"])
+def test_a_refusal_is_made_printable(body):
+    read = HelloReader(answer=True).feed(codec._framed(3, body.encode()))
+    assert str(read) == r"\x1b[31mred\n"
 
 
 def test_an_unknown_version_is_recognised_and_a_refusal_of_any_version_is_read(monkeypatch):
     monkeypatch.setattr(codec, "HELLO_VERSION", 9)
-    hello, refused = encode_hello(HELLO), encode_refused(HelloRefused("too old"))
+    hello, refused = encode_hello(HELLO), encode_refused(as_text("too old"), with_code=False)
     monkeypatch.undo()
     with pytest.raises(UnknownHelloVersionError, match=r"version 9 is not spoken here, only 1"):
         HelloReader(answer=False).feed(hello)
-    assert HelloReader(answer=True).feed(refused) == HelloRefused("too old")
+    assert HelloReader(answer=True).feed(refused) == as_text("too old")
+
+
+def test_a_hello_says_whether_its_sender_reads_codes():
+    for hello in (HELLO, replace(HELLO, reads_codes=True)):
+        assert HelloReader(answer=False).feed(encode_hello(hello)) == hello
 
 
 def test_fields_of_a_later_version_are_skipped():
@@ -115,7 +130,7 @@ def body(name=b"n1", name_size=None, endpoint_size=0):
         (b"KVRX", "wrong magic"),
         (b"\x16\x03\x01", "it uses TLS, and this node does not"),
         (encode_ack(HELLO), "kind 2"),
-        (encode_refused(HelloRefused("no")), "kind 3"),
+        (encode_refused(as_text("no"), with_code=True), "kind 3"),
         (encode_hello(HELLO) + b"x", "bytes behind"),
         (encode_hello(HELLO)[:-1] + b"\x00", "wrong checksum"),
         (codec._framed(1, bytes(2_049)), "handshake of 2049 bytes; at most 2048"),

@@ -6,6 +6,7 @@ import pytest
 
 from kvraft.consensus.naming import ClusterName
 from kvraft.consensus.port import Hello
+from kvraft.problems import Code
 
 PEER = Hello(0, 0, "n2", 1, 2, 1, 1, 4, "n2:1")
 
@@ -19,9 +20,10 @@ def test_a_missing_name_is_no_other_name(ours, theirs):
 
 def test_another_name_is_refused_with_both_names_and_the_ways_out():
     refusal = ClusterName("shop", print).refusal(replace(PEER, cluster_name="staging"))
-    assert refusal.startswith("n2 is of the cluster staging, this node of shop; ")
-    assert "the same --cluster" in refusal
-    assert "--restore" in refusal
+    assert refusal.code is Code.CLUSTER_NAME_MISMATCH
+    assert refusal.fields == {"node": "n2", "cluster": "staging", "peer_cluster": "shop"}
+    assert "the same --cluster" in refusal.advice
+    assert "--restore" in refusal.advice
 
 
 def test_what_is_agreed_on_counts_from_then_on():
@@ -43,7 +45,7 @@ def test_a_node_with_another_setting_stops_before_it_saves_anything():
 def test_members_without_the_setting_are_named():
     cluster, named = ClusterName("shop", print), replace(PEER, name="n3", cluster_name="shop")
     assert cluster.lacking([PEER, named], 4) == [
-        "the name shop is not in force yet: n2 has no --cluster"
+        Code.CLUSTER_NAME_PENDING.of(cluster="shop", members="n2")
     ]
     assert cluster.lacking([named], 4) == cluster.lacking([], 4) == []
     older = replace(PEER, command_version=3)

@@ -23,7 +23,7 @@ def hello(world, name):
 def refusal(world, said):
     """What A says to this HELLO; None: welcome."""
     refused = ask(world, "A", lambda engine: engine.check_hello(said))
-    return None if refused is None else refused.reason
+    return None if refused is None else str(refused)
 
 
 def test_the_former_disk_is_refused_after_the_rejoin(world):

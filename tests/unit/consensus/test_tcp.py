@@ -12,6 +12,7 @@ from kvraft.consensus.connection import Address, PeerListenError, cause
 from kvraft.consensus.port import ANY_MEMBER, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport import PeerTransport
+from kvraft.problems import Code
 
 pytestmark = pytest.mark.asyncio
 
@@ -291,7 +292,7 @@ async def test_a_refusal_by_a_peer_is_no_second_warning():
         )
         assert a.saw.count("out up") == 0
         (failure,) = a.transport.failures()
-        assert failure.startswith("cannot reach c at ")
+        assert (failure.code, failure.fields["peer"]) == (Code.PEER_UNREACHABLE, "c")
 
 
 async def test_the_wrong_node_is_named_and_keeps_the_connection_that_is_meant_for_it():

@@ -3,6 +3,7 @@
 import pytest
 
 from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.problems import Code
 from kvraft.replica.catch_up import LOG_BYTES, log_room
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
@@ -102,7 +103,7 @@ def test_one_large_write_gets_no_other_refused(rig) -> None:
     writers = Writers(rig, callers=1)
     for _ in range(3):
         writers.second(POLLS_PER_S)
-    assert "writes are slowed" in rig.replica.problems()[0]
+    assert rig.replica.problems()[0].code is Code.WRITES_SLOWED
 
     rig.submit(Put(b"large", bytes(MIB)))
 

@@ -34,6 +34,7 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
+from kvraft.problems import Code
 from kvraft.replica.forwarding import (
     Forward,
     ForwardReply,
@@ -67,7 +68,7 @@ MESSAGES = (
     HashReport(1 << 60, 99, 12, "ab" * 32),
     HasRoom(),
     Report(),
-    Report(1 << 40, 512 << 20, True, ("n2 späť", "full")),
+    Report(1 << 40, 512 << 20, True, (Code.REMOVED.of(node="späť"), Code.SHARED_CA.of())),
 )
 
 

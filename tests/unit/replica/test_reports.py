@@ -6,10 +6,12 @@ import pytest
 
 from kvraft.core.commands import Limit, Put, Reason, SetLimits
 from kvraft.core.limits import RequestLimits
+from kvraft.problems import Code
 from kvraft.replica.forwarding import Report, decode, encode
 from kvraft.replica.reports import SINCE_VERSION, TEXT_BYTES, shortened
 
 MIB = 1 << 20
+DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 USUAL = RequestLimits().state_bytes
 
 
@@ -85,9 +87,7 @@ def test_a_follower_warns_of_its_disk_before_it_is_full(make_rig):
 
     rig.replica.admission.free_disk_bytes = 20 * MIB
     (told,) = rig.replica.problems()
-    assert told.startswith(
-        "this node's disk has 20 MiB free: with less than 256 MiB it cannot lead"
-    )
+    assert (told.code, told.fields) == (Code.DISK_LOW, {"free_mib": "20", "needed_mib": "256"})
 
 
 def test_only_peers_that_know_reports_get_them(rig):
@@ -104,8 +104,9 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
     rig.replica.tell_peers(4000 * MIB)
     assert rig.submit(Put(b"k", b"v"))[0].reason is Reason.NO_SPACE
     (problem,) = rig.replica.problems()
-    assert "only deletes are accepted" in problem
-    assert "n2 may use 100 MiB" in problem
+    assert "only deletes are accepted" in problem.fact
+    assert problem.code is Code.MEMORY_LIMIT
+    assert (problem.fields["member"], problem.fields["limit_mib"]) == ("n2", "100")
 
     rig.replica.on_peer_message("n2", encode(Report(memory_limit=4000 * MIB)))
     rig.replica.tell_peers(4000 * MIB)
@@ -114,7 +115,7 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
 
 
 def test_what_a_peer_said_has_an_age(rig):
-    said = Report(problems=("its disk is full",))
+    said = Report(problems=(DISK_LOW,))
     rig.replica.on_peer_message("n2", encode(said))
     rig.doors.time += 2.5
 
@@ -131,25 +132,38 @@ def test_a_peer_that_hangs_before_its_first_report_has_an_age_too(rig):
 
 
 def test_a_report_stays_small():
-    long = Report(problems=("x" * (TEXT_BYTES - 100), "y" * 200, "short"))
+    texts = ("x" * (TEXT_BYTES - 100), "y" * 200, "short")
+    long = Report(problems=tuple(Code.UNSPECIFIED.of(detail=text) for text in texts))
 
-    assert shortened(long).problems == (long.problems[0], "short")
+    assert shortened(long).problems == long.problems[::2]
 
 
 def test_a_warning_that_names_a_file_in_another_encoding_is_told(rig):
     know(rig, SINCE_VERSION, "n2")
-    rig.replica.host_problems = lambda: ["a certificate in caf\udce9.pem has ended: renew it"]
+    rig.replica.host_problems = lambda: [Code.DATA_SET_ASIDE.of(path="caf\udce9")]
     rig.consensus.sent.clear()
     rig.replica.tell_peers(0)
 
-    told = r"a certificate in caf\udce9.pem has ended: renew it"
-    assert rig.replica.status().problems == (told,)
-    assert [decode(data).problems for _, data in rig.consensus.sent] == [(told,)]
+    (told,) = rig.replica.status().problems
+    assert told.fields == {"path": r"caf\udce9"}
+    assert [str(*decode(data).problems) for _, data in rig.consensus.sent] == [str(told)]
+
+
+def test_only_peers_that_read_codes_get_them(rig):
+    know(rig, SINCE_VERSION, "n2", "n3")
+    rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], reads_codes=True)
+    rig.replica.host_problems = lambda: [DISK_LOW]
+    rig.consensus.sent.clear()
+    rig.replica.tell_peers(0)
+
+    sent = dict(rig.consensus.sent)
+    assert decode(sent["n2"]).problems == (DISK_LOW,)
+    assert decode(sent["n3"]).problems == (Code.UNSPECIFIED.of(detail=DISK_LOW),)
 
 
 def test_what_a_node_said_before_it_went_back_to_an_older_version_does_not_stay(rig):
     know(rig, SINCE_VERSION, "n2")
-    rig.replica.on_peer_message("n2", encode(Report(problems=("its disk is full",))))
+    rig.replica.on_peer_message("n2", encode(Report(problems=(DISK_LOW,))))
     know(rig, SINCE_VERSION - 1, "n2")
     rig.replica.tell_peers(0)
 

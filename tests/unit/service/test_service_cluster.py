@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import grpc
 import pytest
-from service_node import BytesBackup, ScriptedNode
+from service_node import DISK_LOW, BytesBackup, ScriptedNode
 from service_wire import Wire, failing, failure_of
 
 from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
@@ -49,7 +49,7 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
         disk_id="0000000000abcdef",
         peers=[
             cluster_pb2.PeerStatus(name="n2", connected=True, match_index=5, contact_age_ms=40),
-            cluster_pb2.PeerStatus(name="n3", contact_age_ms=1500, problems=["its disk is full"]),
+            cluster_pb2.PeerStatus(name="n3", contact_age_ms=1500, problems=[str(DISK_LOW)]),
         ],
         counters={"elections": 1, "fsyncs": 11, "commands": 12},
         quorum_reachable=False,

@@ -14,6 +14,7 @@ from kvraft.consensus.port import Hello, Listed
 from kvraft.consensus.reconfiguration import Configurations
 from kvraft.core.commands import Configure
 from kvraft.core.machine import StateMachine
+from kvraft.problems import Code, Problem
 from kvraft.replica import leadership
 from kvraft.replica.outcomes import Done
 from kvraft.replica.reconfiguration import Reconfiguration
@@ -153,9 +154,9 @@ def lone_learner_promoted() -> Patch:
     """A cluster of one promotes a learner before a second one has caught up."""
     waiting = Reconfiguration._waiting  # noqa: SLF001 - the mistake is made there
 
-    def impatient(self: Reconfiguration, *given: Any) -> dict[str, str]:
-        waits = waiting(self, *given)
-        return {name: "" if "second learner" in why else why for name, why in waits.items()}
+    def impatient(self: Reconfiguration, *given: Any) -> dict[str, Problem | None]:
+        waits, unpaired = waiting(self, *given), Code.PROMOTION_NEEDS_LEARNER
+        return {name: None if why and why.code is unpaired else why for name, why in waits.items()}
 
     return replaced(Reconfiguration, "_waiting", impatient)
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from kvraft.consensus.settings import Switches
+from kvraft.problems import Code
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.operators import SPARES, Operators, history_on
 from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, process, schedule
@@ -58,7 +59,7 @@ class Copied(Operators):
                 node.start()
             world.run(5.0)
             both = all(nodes[name].engine().quorum_reachable() for name in "AB")
-            told = [line for name in "AB" for line in process(world, name).engine.status().problems]
+            told = [it for name in "AB" for it in nodes[name].problems()]
             copies["C"].crash()
             world.heal()
             self._lead_to("A", "C", "C")
@@ -66,7 +67,7 @@ class Copied(Operators):
             return findings(
                 not_renewed=not renewed,
                 both_serve=both,
-                not_told=sum("C cannot vote until A, B have a leader" in line for line in told) < 2,
+                not_told=told.count(Code.CANNOT_VOTE.of(absent="C", members="A, B")) < 2,
                 not_mended=not world.converged(),
                 violation=world.invariants.violations,
             )
@@ -407,7 +408,7 @@ def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
     original = world["B"].insert(copy)
     world.restart("B")
     world.run(2.0)
-    told = [line for line in world.log if "B has lost entries" in line]
+    told = world["B"].refused_by("A") is Code.LOST_ENTRIES
     world.crash("B")
     world["B"].insert(original)
     world.restart("B")
@@ -470,7 +471,7 @@ def what_a_disk_has_lost_is_not_counted(world: World) -> Findings:
     world.crash("B")
     world["B"].insert(copy)
     world.restart("B")
-    world.until(lambda: any("B has lost entries" in line for line in world.log))
+    world.until(lambda: world["B"].refused_by("A") is Code.LOST_ENTRIES)
     early = _acknowledged(world, "C") > before
     world.until(lambda: _acknowledged(world, "C") > before)
     world.run(0.1)

@@ -7,6 +7,7 @@ from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason
+from kvraft.problems import Code
 from kvraft.storage.errors import DiskFailed
 from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.disk import Step
@@ -361,7 +362,7 @@ def a_learner_has_too_little_memory(world: World) -> Findings:
     world["D"].memory_limit = 32 << 20
     _learners(cluster, "D")
     world.run(SETTLE_S)
-    told = any("more memory" in line for line in application(world["A"]).problems())
+    told = Code.PROMOTION_NEEDS_MEMORY in {it.code for it in application(world["A"]).problems()}
     found = findings(promoted="D" in cluster.voters or not told, does_not_serve=not _serves(world))
     world["D"].memory_limit = 1 << 50
     world.until(lambda: "D" in cluster.voters, SETTLE_S)

@@ -16,6 +16,7 @@ from kvraft.consensus.messages import (
 from kvraft.consensus.port import Role
 from kvraft.core.commands import Action, ActionKind, Update
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.operators import OLD_COPIES, Operators
 from kvraft_chaos.simulation.schedule import (
@@ -326,7 +327,7 @@ def the_other_follower_is_down_so_it_waits_and_says_for_whom(world: World) -> Fi
     world.run(8.0)
     rejoining = process(world, "B")
     role = rejoining.role
-    says = [line for line in rejoining.events if "rejoining" in line and "C" in line]
+    says = [it for it in _logged(world, "B", Code.JOINING) if it.fields["absent"] == "C"]
     world.restart("C")
     world.until(world.converged, 20)
     return findings(
@@ -345,8 +346,7 @@ def a_wiped_disk_without_the_flag_is_refused_by_every_peer(world: World) -> Find
     world.wipe("B")
     world.restart("B")
     world.run(3.0)
-    refusals = [line for line in world.log if "different disk" in line and "--rejoin" in line]
-    by = {line.split()[1] for line in refusals}
+    by = {name for name in "AC" if world["B"].refused_by(name) is Code.DISK_MISMATCH}
     up = world.network.is_up("B", "A") or world.network.is_up("B", "C")
     world.crash("A")
     world.run(3.0)
@@ -417,7 +417,7 @@ def two_volumes_are_not_mounted(world: World) -> Findings:
     world.restart("A", "B")
     world.run(6.0)
     began = world.leader()
-    told = [line for line in process(world, "A").events if "C has the data of cluster" in line]
+    told = [it for it in _logged(world, "A", Code.CLUSTER_EXISTS) if it.fields["peer"] == "C"]
     for name, disk in mounted.items():
         world.crash(name)
         world[name].insert(disk)
@@ -517,3 +517,9 @@ def an_upgrade_lets_no_disk_in(world: World) -> Findings:
     world.network.links["C", "A"].delay = (0.001, 0.001)
     world.until(lambda: versions(world) == {NEWEST_VERSION}, 20)
     return findings(another_disk=early)
+
+
+def _logged(world: World, name: str, code: Code) -> list[Problem]:
+    """Return a node's warnings with this code that are both in its status and in its log."""
+    lines = process(world, name).events
+    return [it for it in world[name].problems() if it.code is code and str(it) in lines]

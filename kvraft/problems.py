@@ -1,0 +1,278 @@
+"""Refusals between peers and warnings for operators: their codes, fields and texts.
+
+Programs use only codes and fields, which never change their meaning. Any text here may be reworded.
+"""
+# ruff: noqa: ISC004 - each tuple is a fact and its advice
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum, unique
+from typing import Final
+
+from kvraft.printable import printable
+
+SEPARATOR: Final = "\x1f"
+"""Separates the parts of an encoded problem; no part contains unprintable characters."""
+
+COPY_ADVICE: Final = (
+    "to copy a cluster, save a backup of it (`kvraft snapshot save`), and start the copy from "
+    "that, with --restore, on empty directories"
+)
+_REJOIN = "start it with --rejoin on an empty directory"
+_RESTORE = (
+    "save the data with `kvraft snapshot save --data-dir` and start all nodes on empty directories "
+    "with --restore"
+)
+_BOOTSTRAP = (
+    "for a new store, run `kvraft begin` once all members are there. If there was data before, do "
+    "not: mount its volumes, and check --data-dir on every node"
+)
+_STOP_NONE = "stop no other node, or writes may have to wait for it"
+_CATCHING_UP = "{peer} is catching up, and lacks {lag_mib} MiB"
+_STALLED = "{peer} lacks {lag_mib} MiB, and gets no nearer"
+
+
+@unique
+class Code(Enum):
+    """A kind of problem, with the templates of its fact and its advice.
+
+    Each placeholder is a field, except `detail`, which is text for people.
+    """
+
+    UNSPECIFIED = "{detail}"
+    """Reported by a node that sends no codes, or with a code that this version does not know."""
+
+    # -- Refusals of a HELLO: `peer` refuses `node`
+    OWN_NAME = "it says it is {node}, which is this node"
+    REMOVED = "{node} was removed from this cluster"
+    NOT_A_MEMBER = "{node} is no member of this cluster, which is {members}"
+    MEMBERS_UNKNOWN = "{peer} knows no members yet: it asks the node of --join for them"
+    MEMBERS_DIFFER = "--peers of {node} names {members}, that of {peer} {peer_members}"
+    PROTOCOL_MISMATCH = "{node} speaks peer protocol {protocols}, {peer} {peer_protocols}"
+    VERSION_TOO_OLD = (
+        "{node} runs an older kvraft, which cannot read what this cluster writes by now: it knows "
+        "version {version}, version {cluster_version} is in use"
+    )
+    NAME_CONTESTED = "another process runs as {node}, or did a moment ago"
+    """Temporary: the connection is closed without an answer, so that the node dials again."""
+    DUPLICATE_PROCESS = (
+        "two processes run as {node}, with one disk: the one that says this of itself, and one at "
+        "the address of {node} in --peers of {peer}",
+        "stop the wrong one, or correct the address",
+    )
+    WRONG_NODE = (
+        "{peer} answers at its address in --peers of {node}",
+        "correct that, or replace the member",
+    )
+    WRONG_ADDRESS = (
+        "another {node} answers at the address that {peer} has for it",
+        "correct the address of {peer} in --peers of {node}, or that of {node} in --peers of "
+        "{peer}",
+    )
+    CLUSTER_NAME_MISMATCH = (
+        "{node} is of the cluster {cluster}, this node of {peer_cluster}",
+        f"nodes that belong together need the same --cluster; {COPY_ADVICE}",
+    )
+    CLUSTER_ID_MISMATCH = (
+        "{node} belongs to cluster {cluster_id}, this node to {peer_cluster_id}",
+        "delete neither: save a backup of each, and restore the right one on all nodes",
+    )
+    FOREIGN_NODE = (
+        "{node} belongs to another cluster, which has another {peer}",
+        "correct the address of {node} in --peers of {peer}",
+    )
+    BACKUP_MISMATCH = (
+        "{node} starts from another backup ({backup}, this node from {peer_backup})",
+        "restore all nodes from the same one",
+    )
+    RESTORE_TOO_LATE = "{node} was restored from a backup, but this cluster runs already"
+    DISK_MISMATCH = (
+        "{node} comes with a different disk, or a copy of it",
+        f"stop it if it is a copy; if its disk was lost, {_REJOIN}",
+    )
+    HISTORY_MISMATCH = (
+        "{node} comes with a different disk than {peer} knows, and {detail}: one of them was "
+        "replaced, or has gone on with a copy of this cluster",
+        "keep the one that works with the majority, and start the other with --rejoin on an empty "
+        "directory",
+    )
+    LOST_ENTRIES = (
+        "{node} has lost entries that it acknowledged, up to {index} (its log was cut short, or "
+        "its directory is an old copy)",
+        _REJOIN,
+    )
+
+    # -- Bootstrapping and joining
+    DIRECTORY_EMPTY = "{node} waits, as its data directory is empty{detail}", _BOOTSTRAP
+    MEMBERS_AWAIT_DATA = "{members} has rejoin = true, and waits for data", _BOOTSTRAP
+    MEMBER_ABSENT = (
+        "{peer} is not there",
+        "start it; if there was data before, check --data-dir and its volume here too; only for a "
+        "new, empty store: `kvraft begin --without {peer}`",
+    )
+    RESTORE_MEMBER_ABSENT = (
+        "{peer} is not there",
+        "start it; only if its machine and data are gone: `kvraft begin --without {peer}`",
+    )
+    CLUSTER_EXISTS = (
+        "{peer} {detail}",
+        "check --data-dir and its volume; if the disk of this node was lost, start it with "
+        "--rejoin",
+    )
+    RESTORE_CLUSTER_EXISTS = (
+        "{peer} {detail}",
+        "to join it, start this node on an empty directory with --rejoin; to replace it by the "
+        "backup, stop all nodes and restore on all",
+    )
+    MEMBERS_CHANGED = (
+        "{peer} has the data of cluster {cluster_id}",
+        "to return to it, start this node with --join and the address of a present member{detail}",
+    )
+    JOIN_UNREACHABLE = "{node} has not reached the node of --join, at {address}"
+    NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
+    JOINING = "{node} is {detail}, and does not vote yet; leader: {leader}; not connected: {absent}"
+    DATA_IN_MINORITY = (
+        "only {members} has data, and that is no majority",
+        f"mount the volumes of the others, or {_RESTORE}",
+    )
+    CANNOT_VOTE = (
+        "{absent} cannot vote until {members} have a leader: it was away when the cluster began, "
+        "or when a copy of a member's directory was in use",
+        f"if too many of {{members}} are lost permanently, {_RESTORE}",
+    )
+    CLUSTER_NAME_PENDING = "the name {cluster} is not in force yet: {members} has no --cluster"
+
+    # -- Why a learner is not promoted: each text completes "waits for"
+    PROMOTION_NEEDS_CONNECTION = "a connection at {address}: {detail}"
+    PROMOTION_NEEDS_MEMORY = "more memory: {detail}"
+    PROMOTION_NEEDS_DATA = "the newest data"
+    PROMOTION_NEEDS_QUORUM = "other members: {detail}"
+    PROMOTION_NEEDS_LEARNER = "a second learner that has caught up: two voters would both be needed"
+
+    # -- Network and replication
+    NO_QUORUM = "{node} reaches no majority, and refuses its clients: {detail}"
+    PEER_UNREACHABLE = "cannot reach {peer} at {address}: {detail}"
+    ONE_WAY_CONNECTION = (
+        "{node} does not hear every member: its address {detail} {peers} does not lead here, or "
+        "their packets are lost on the way",
+        "see their logs, `kvraft member list`, and --peer-advertise of {node}",
+    )
+    PEER_PORT_LOOPBACK = (
+        "no other machine can reach the peer port: here the name {host} means {address} (see "
+        "/etc/hosts)",
+        "set --peer-listen, 0.0.0.0:PORT for example",
+    )
+    CLIENT_PORT_LOOPBACK = (
+        "no client on another machine can reach {address}",
+        "set --listen to an address of this machine, or --advertise if a proxy leads here",
+    )
+    ADDRESS_LOST = "no client reaches {address}: this machine does not have that address any more"
+    FOLLOWER_LAGGING = _CATCHING_UP, _STOP_NONE
+    FOLLOWER_STALLED = _STALLED, f"check its link, disk and processor, and {_STOP_NONE}"
+    LEARNER_LAGGING = _CATCHING_UP
+    LEARNER_STALLED = _STALLED, "check its link, disk and processor"
+    WRITES_SLOWED = "writes are slowed, to half at most, until {peers} has caught up"
+
+    # -- Disk, memory and limits
+    FILE_DAMAGED = "{node} is replacing a damaged file: {detail}", "do not restart it now"
+    DATA_SET_ASIDE = (
+        "damaged data was set aside in {path}",
+        "check the disk, and delete that folder once this node is a follower again",
+    )
+    DISK_LOW = (
+        "this node's disk has {free_mib} MiB free: with less than {needed_mib} MiB it cannot lead, "
+        "and it ends once the disk is full",
+        "free some space there",
+    )
+    LEADER_DISK_LOW = (
+        "the leader's disk has {free_bytes} bytes free, but needs {needed_bytes}",
+        "free some space there",
+    )
+    MEMORY_LIMIT = (
+        "a node needs {needed_mib} MiB of memory for what the store holds, {member} may use "
+        "{limit_mib} MiB",
+        "{detail}, or give {member} more",
+    )
+    STATE_LIMIT = (
+        "the store holds {used_bytes} bytes of keys and values, the limit is {limit_bytes}",
+        "delete something, or raise state_bytes (`kvraft limits`)",
+    )
+    OUTCOME_LIMIT = (
+        "writes with an idempotency key or a session are refused: the stored results of earlier "
+        "ones take {used_bytes} bytes, which is the limit",
+        "wait until they expire, or raise outcome_bytes (`kvraft limits`)",
+    )
+    SESSION_LIMIT = (
+        "new clients are refused: {sessions} sessions are open, which is the limit",
+        "look for programs that open too many, or raise sessions (`kvraft limits`)",
+    )
+
+    # -- Settings and certificates
+    SETTINGS_INVALID = "{detail}; this node runs, but could not start again"
+    REJOIN_UNSET = (
+        "the settings do not have rejoin = true: if all data directories were missing one day, "
+        "because volumes are not mounted, an empty store would begin by itself",
+        "set it, or rejoin = false for a store that may do that",
+    )
+    REJOIN_UNSET_AFTER_GROWTH = (
+        "this store has grown beyond one node, and its settings do not have rejoin = true: if this "
+        "node's directory were missing one day, it would begin an empty store beside the others"
+    )
+    SHARED_CA = (
+        "--peer-tls-ca and --client-tls-ca share a CA: anybody with a client certificate can pose "
+        "as a node, and change or destroy everything",
+        "use a separate CA for peers",
+    )
+    PEER_TLS_OPTIONAL = (
+        "--peer-tls-optional: anybody who reaches the peer port can still pose as a node",
+        "remove the option once all nodes have certificates",
+    )
+    TLS_FILES_INVALID = "{detail}; the node uses what it read before, and cannot start again"
+    TLS_UNUSABLE_FOR_GRPC = "gRPC is unusable: {detail}"
+    CERTIFICATE_EXPIRING = "{certificate} ends on {date}", "renew it"
+    CERTIFICATE_EXPIRED = "{certificate} has ended on {date}", "renew it"
+
+    def __init__(self, fact: str, advice: str = "") -> None:
+        self.fact, self.advice = fact, advice
+
+    def of(self, **values: object) -> "Problem":
+        """Return a problem of this kind, given a value for each placeholder."""
+        texts = {name: printable(str(value)) for name, value in values.items()}
+        fields = {name: text for name, text in texts.items() if name != "detail"}
+        return Problem(self, self.fact.format_map(texts), self.advice.format_map(texts), fields)
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """One refusal or warning: what was found (`fact`), and what to do about it (`advice`)."""
+
+    code: Code
+    fact: str
+    advice: str = ""
+    fields: Mapping[str, str] = field(default_factory=dict)
+
+    def __str__(self) -> str:
+        return f"{self.fact}; {self.advice}" if self.advice else self.fact
+
+    def is_about(self, node: str, code: Code) -> bool:
+        """Return whether it has this code, and concerns this node."""
+        return self.code is code and self.fields.get("node") == node
+
+    def after(self, context: str, **fields: str) -> "Problem":
+        """Return the same problem with `context` in front of its fact, and with more fields."""
+        return replace(self, fact=context + self.fact, fields={**self.fields, **fields})
+
+    def encode(self) -> bytes:
+        """Encode it for a peer that reads codes."""
+        pairs = (part for pair in self.fields.items() for part in pair)
+        return SEPARATOR.join((self.code.name, self.fact, self.advice, *pairs)).encode()
+
+    @staticmethod
+    def decode(text: str) -> "Problem":
+        """Read an encoded problem, or the bare text that a peer sends without a code."""
+        parts = [printable(part) for part in text.split(SEPARATOR)]
+        if len(parts) < 3:
+            return Code.UNSPECIFIED.of(detail=text)
+        code, fact, advice, *pairs = parts
+        fields = dict(zip(pairs[::2], pairs[1::2], strict=False))
+        return Problem(Code.__members__.get(code, Code.UNSPECIFIED), fact, advice, fields)
