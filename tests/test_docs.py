@@ -12,6 +12,7 @@ from grpc import StatusCode
 from kvraft.consensus.settings import Switches
 from kvraft.core.commands import Reason
 from kvraft.core.limits import JSON_DEPTH, Amounts, ApplyLimits, RequestLimits
+from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits, limits_within
 from kvraft.replica.space import MemoryWatch
 from kvraft.service.errors import STATUS
@@ -127,11 +128,14 @@ def test_the_documented_memory_table_is_that_of_the_store() -> None:
 
 
 def test_the_warnings_that_the_manual_explains_are_those_of_a_node() -> None:
-    table = RECOVERY.split("| the warning says |")[1].split("\n\n")[0]
-    shown = re.findall(r"^\| `([^`]+)` \|", table, re.MULTILINE)
+    tables = RECOVERY.split("| code | the warning says |")[1].split("\n## ")[0]
+    rows = [line.split(" | ")[:-1] for line in tables.splitlines() if line.startswith("| `")]
+    codes = [code for row in rows if len(row) == 2 for code in re.findall("`([^`]+)`", row[0])]
+    shown = [text for row in rows for text in re.findall("`([^`]+)`", row[-1])]
     source = "".join(path.read_text() for path in (ROOT / "kvraft").rglob("*.py"))
     source = re.sub(r'"\s*f?"', "", source)  # texts that take several lines
 
+    assert sorted(codes) == sorted(Code.__members__)
     assert len(shown) > 5
     assert [text for text in shown if text not in source] == []
 

@@ -44,6 +44,7 @@ from kvraft_client.values import (
     Limit,
     Member,
     NodeStatus,
+    NodeWarning,
     PeerStatus,
     Unmet,
 )
@@ -218,6 +219,7 @@ def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatu
         cluster_name=message.cluster_name,
         voters=tuple(message.voters),
         learners=tuple(message.learners),
+        warnings=_warnings_from(message),
     )
 
 
@@ -241,7 +243,19 @@ def limit_from(message: cluster_pb2.Limit) -> Limit:
 
 def _peer_from(peer: cluster_pb2.PeerStatus) -> PeerStatus:
     age = peer.contact_age_ms if peer.HasField("contact_age_ms") else None
-    return PeerStatus(peer.name, peer.connected, peer.match_index, age, tuple(peer.problems))
+    problems, warnings = tuple(peer.problems), _warnings_from(peer)
+    return PeerStatus(peer.name, peer.connected, peer.match_index, age, problems, warnings)
+
+
+def _warnings_from(
+    message: cluster_pb2.StatusResponse | cluster_pb2.PeerStatus,
+) -> tuple[NodeWarning, ...]:
+    if not message.warnings:  # nodes up to 0.3 send only texts
+        return tuple(NodeWarning("UNSPECIFIED", text) for text in message.problems)
+    return tuple(
+        NodeWarning(each.code, each.fact, each.advice, dict(sorted(each.fields.items())))
+        for each in message.warnings
+    )
 
 
 def invariant_from(message: cluster_pb2.Invariant) -> Invariant:

@@ -18,6 +18,7 @@ from kvraft.cli.local_cluster import (
     stop,
     stopped_on_failure,
 )
+from kvraft.problems import Code
 from kvraft.storage.errors import REJOIN_TAG
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
 from kvraft_client import Client, NodeStatus
@@ -107,6 +108,8 @@ def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] 
     """Return whether a node has lost its data, or runs on a disk that the cluster does not know."""
     if node.pid() is None:
         return node.last_words().endswith(REJOIN_TAG)
+    if any(each.code == Code.LOST_ENTRIES.name for each in answer.warnings):
+        return True
     known = (disks or {}).get(node.name)
     return bool(known) and answer.disk_id not in ("", known) and answer.role != "rejoining"
 

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any
 
@@ -33,7 +34,7 @@ def status(settings: Settings) -> None:
     """Show each node's role, progress and free room, and warn of nodes that take no part.
 
     Exit status 1 if none answers. `-o json` prints {"nodes": [...]}; a node that does not answer
-    has `error`, and no figures.
+    has `error`, and no figures. Each of a node's `warnings` has a `code` for scripts.
     """
     with settings.client() as kv:
         nodes = kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
@@ -157,11 +158,13 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
                 "match_index": peer.match_index,
                 "contact_age_ms": peer.contact_age_ms,
                 "problems": list(peer.problems),
+                "warnings": [asdict(each) for each in peer.warnings],
             }
             for peer in node.peers
         ],
         "counters": dict(sorted(node.counters.items())),
         "problems": list(node.problems),
+        "warnings": [asdict(each) for each in node.warnings],
     }
 
 

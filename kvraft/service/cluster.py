@@ -23,6 +23,7 @@ from kvraft.core.members import with_learners, without
 from kvraft.core.results import GuardResult, InvariantResult, LimitsResult
 from kvraft.core.validation import shown
 from kvraft.core.versions import known_version
+from kvraft.problems import Problem
 from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
@@ -35,6 +36,12 @@ from kvraft.service.requests import identified, page_limit
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc
 
 # -- Invariants and guards
+
+
+def _warning(problem: Problem) -> cluster_pb2.NodeWarning:
+    return cluster_pb2.NodeWarning(
+        code=problem.code.name, fact=problem.fact, advice=problem.advice, fields=problem.fields
+    )
 
 
 def invariant_command(given: cluster_pb2.Invariant) -> SetInvariant:
@@ -182,6 +189,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             counters={**seen.counters, **status.counters},
             quorum_reachable=node.quorum_reachable(),
             problems=map(str, status.problems),
+            warnings=map(_warning, status.problems),
             state_limit_bytes=status.state_limit_bytes,
             command_version=node.machine.version,
             upgrade_waits_for=status.upgrade_waits_for,
@@ -199,6 +207,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 match_index=peer.match_index,
                 contact_age_ms=age_ms if peer.contact_age_ms is None else peer.contact_age_ms,
                 problems=map(str, report.problems),
+                warnings=map(_warning, report.problems),
             )
         return response
 

@@ -26,7 +26,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name", "voters", "learners")
+    __slots__ = ("header", "role", "leader", "leader_endpoint", "commit_index", "applied_index", "last_index", "durable_index", "snapshot_index", "cluster_time_ms", "keys", "leases", "state_bytes", "version", "disk_id", "peers", "counters", "quorum_reachable", "problems", "disk_free_bytes", "state_limit_bytes", "certificate_end_s", "command_version", "upgrade_waits_for", "cluster_name", "voters", "learners", "warnings")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class StatusResponse(_message.Message):
     CLUSTER_NAME_FIELD_NUMBER: _ClassVar[int]
     VOTERS_FIELD_NUMBER: _ClassVar[int]
     LEARNERS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     header: _kv_messages_pb2.ResponseHeader
     role: Role
     leader: str
@@ -88,21 +89,43 @@ class StatusResponse(_message.Message):
     cluster_name: str
     voters: _containers.RepeatedScalarFieldContainer[str]
     learners: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedCompositeFieldContainer[NodeWarning]
+    def __init__(self, header: _Optional[_Union[_kv_messages_pb2.ResponseHeader, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., leader: _Optional[str] = ..., leader_endpoint: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., durable_index: _Optional[int] = ..., snapshot_index: _Optional[int] = ..., cluster_time_ms: _Optional[int] = ..., keys: _Optional[int] = ..., leases: _Optional[int] = ..., state_bytes: _Optional[int] = ..., version: _Optional[str] = ..., disk_id: _Optional[str] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., counters: _Optional[_Mapping[str, int]] = ..., quorum_reachable: bool = ..., problems: _Optional[_Iterable[str]] = ..., disk_free_bytes: _Optional[int] = ..., state_limit_bytes: _Optional[int] = ..., certificate_end_s: _Optional[int] = ..., command_version: _Optional[int] = ..., upgrade_waits_for: _Optional[_Iterable[str]] = ..., cluster_name: _Optional[str] = ..., voters: _Optional[_Iterable[str]] = ..., learners: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ...) -> None: ...
+
+class NodeWarning(_message.Message):
+    __slots__ = ("code", "fact", "advice", "fields")
+    class FieldsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    FACT_FIELD_NUMBER: _ClassVar[int]
+    ADVICE_FIELD_NUMBER: _ClassVar[int]
+    FIELDS_FIELD_NUMBER: _ClassVar[int]
+    code: str
+    fact: str
+    advice: str
+    fields: _containers.ScalarMap[str, str]
+    def __init__(self, code: _Optional[str] = ..., fact: _Optional[str] = ..., advice: _Optional[str] = ..., fields: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("name", "connected", "match_index", "contact_age_ms", "problems")
+    __slots__ = ("name", "connected", "match_index", "contact_age_ms", "problems", "warnings")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     MATCH_INDEX_FIELD_NUMBER: _ClassVar[int]
     CONTACT_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     connected: bool
     match_index: int
     contact_age_ms: int
     problems: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., connected: bool = ..., match_index: _Optional[int] = ..., contact_age_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ...) -> None: ...
+    warnings: _containers.RepeatedCompositeFieldContainer[NodeWarning]
+    def __init__(self, name: _Optional[str] = ..., connected: bool = ..., match_index: _Optional[int] = ..., contact_age_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[_Union[NodeWarning, _Mapping]]] = ...) -> None: ...
 
 class BeginRequest(_message.Message):
     __slots__ = ("without",)

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
@@ -247,6 +248,13 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "Warnings that `kvraft status` shows for the node, with their reasons.",
             lambda look: len(look.status.problems),
             alerts=True,
+        ),
+        Metric(
+            "warnings_by_code",
+            GAUGE,
+            "The node's warnings by their code; a code without a warning is left out.",
+            lambda look: Counter((each.code.name,) for each in look.status.problems),
+            ("code",),
         ),
         Metric(
             "state_hash_mismatch",

@@ -89,6 +89,9 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     new.stop()
     new.join(machines["n1"], *tls)
     new.says(f"n4 waits to be added; run `kvraft member add n4={new.peer}`")
+    with new.client() as kv:
+        warnings = {each.code: each.fields for each in kv.status()[0].warnings}
+    assert warnings["NOT_ADDED"] == {"node": "n4", "address": new.peer}
     with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
         kv.begin_cluster()
 

@@ -4,6 +4,7 @@ import json
 import re
 import socket
 import sys
+from pathlib import Path
 from unittest.mock import Mock
 
 import grpc
@@ -15,6 +16,7 @@ from fake_node import FakeNode
 from kvraft.cli.arguments import names_in
 from kvraft.cli.snapshots import backup_target
 from kvraft.cli.status import named_problems, print_nodes
+from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client.values import NodeStatus, PeerStatus
 
@@ -125,6 +127,31 @@ def test_status_shows_room_and_certificates(kvraft, node):
     assert max(map(len, shown.splitlines())) <= 100
     (status,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
     assert status == status | told
+
+
+def test_status_as_json_has_the_warning_that_the_manual_shows(kvraft, node):
+    manual = (Path(__file__).parents[3] / "docs/monitoring.md").read_text()
+    shown = json.loads(manual.split("```json")[1].split("```")[0])
+    problem = Code[shown["code"]].of(**shown["fields"])
+    warning = cluster_pb2.NodeWarning(
+        code=problem.code.name, fact=problem.fact, advice=problem.advice, fields=problem.fields
+    )
+    told = {"problems": [str(problem)], "warnings": [warning]}
+    node.script["Status"] = [
+        lambda *_: cluster_pb2.StatusResponse(
+            header=node.header(), peers=[{"name": "n2", **told}], **told
+        ),
+        lambda *_: cluster_pb2.StatusResponse(header=node.header(), problems=["from 0.3"]),
+    ]
+
+    (status,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
+    assert status["warnings"] == status["peers"][0]["warnings"] == [shown]
+    assert status["problems"] == [str(problem)]
+
+    (old,) = json.loads(kvraft("status", "-o", "json").stdout)["nodes"]
+    assert old["warnings"] == [
+        {"code": "UNSPECIFIED", "fact": "from 0.3", "advice": "", "fields": {}}
+    ]
 
 
 def test_a_warning_names_the_nodes_that_have_it():

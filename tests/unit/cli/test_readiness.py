@@ -3,8 +3,9 @@
 import pytest
 
 from kvraft.cli import readiness
-from kvraft.cli.local_cluster import describe
+from kvraft.cli.local_cluster import LocalNode, describe
 from kvraft_client import NodeStatus
+from kvraft_client.values import NodeWarning
 
 SILENT = NodeStatus("n1", error="UNAVAILABLE")
 
@@ -23,6 +24,15 @@ def world(monkeypatch, tmp_path):
         return wait.is_over({node: answer})
 
     return later
+
+
+@pytest.mark.parametrize(("code", "is_lost"), [("LOST_ENTRIES", True), ("JOINING", False)])
+def test_a_node_that_has_lost_entries_is_not_awaited(monkeypatch, tmp_path, code, is_lost):
+    monkeypatch.setattr(LocalNode, "pid", lambda _: 1)
+    node = describe(tmp_path, 3, None).nodes[0]
+    answer = NodeStatus("n1", warnings=(NodeWarning(code, "--rejoin"),))
+
+    assert (readiness._failure(node, answer, {}, late=False) is not None) is is_lost
 
 
 def test_a_node_that_reads_its_data_is_awaited_for_minutes(world):

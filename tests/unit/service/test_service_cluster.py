@@ -49,7 +49,19 @@ async def test_status_shows_everything_and_needs_no_quorum(wire: Wire) -> None:
         disk_id="0000000000abcdef",
         peers=[
             cluster_pb2.PeerStatus(name="n2", connected=True, match_index=5, contact_age_ms=40),
-            cluster_pb2.PeerStatus(name="n3", contact_age_ms=1500, problems=[str(DISK_LOW)]),
+            cluster_pb2.PeerStatus(
+                name="n3",
+                contact_age_ms=1500,
+                problems=[str(DISK_LOW)],
+                warnings=[
+                    cluster_pb2.NodeWarning(
+                        code="DISK_LOW",
+                        fact=DISK_LOW.fact,
+                        advice=DISK_LOW.advice,
+                        fields={"free_mib": "1", "needed_mib": "2"},
+                    )
+                ],
+            ),
         ],
         counters={"elections": 1, "fsyncs": 11, "commands": 12},
         quorum_reachable=False,

@@ -5,6 +5,7 @@ import logging
 import sys
 from asyncio.subprocess import PIPE
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from unittest.mock import Mock
 
@@ -18,6 +19,7 @@ from service_pipe import REQUESTS, Call, Pipe
 from service_wire import Wire
 
 from kvraft.core.commands import Outcome, Put, Reason, Release
+from kvraft.problems import Code
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import Kind as Watched
 from kvraft.replica.watches import WatchSpec
@@ -82,7 +84,7 @@ async def test_all_metrics_exist_from_the_start(http):
     kinds = {family.name: family.type for family in text_string_to_metric_families(text)}
     samples = await scraped(http)
 
-    assert len(METRICS) == 59
+    assert len(METRICS) == 60
     for metric in METRICS:
         name = f"{PREFIX}{metric.name}"
         kind = Kind.GAUGE if metric.kind is Kind.INFO else metric.kind
@@ -99,6 +101,22 @@ async def test_all_metrics_exist_from_the_start(http):
     assert samples["request_seconds_bucket", "+Inf", "KVService/Put"] == 0
     assert samples["watches_ended_total", "COMPACTED"] == 0
     assert len(samples) < 900  # a hosted Prometheus is paid by the series
+
+
+async def test_warnings_are_counted_by_code_while_they_last(http, monkeypatch):
+    status = http.node.status()
+    absent = [Code.MEMBER_ABSENT.of(peer=peer) for peer in ("n2", "n3")]
+
+    async def counted(*problems):
+        monkeypatch.setattr(http.node, "status", lambda: replace(status, problems=problems))
+        return {key: n for key, n in (await scraped(http)).items() if "warnings" in key[0]}
+
+    assert await counted(*absent, Code.SHARED_CA.of()) == {
+        ("warnings",): 3,
+        ("warnings_by_code", "MEMBER_ABSENT"): 2,
+        ("warnings_by_code", "SHARED_CA"): 1,
+    }
+    assert await counted() == {("warnings",): 0}
 
 
 async def test_prometheus_gets_the_format_that_it_requests(http):
