@@ -374,7 +374,7 @@ class Batcher:
 def proposal_failed(failure: Failure) -> Denied:
     """Return the answer to the caller of a failed proposal."""
     if failure is Failure.LEADERSHIP_LOST:
-        text = "leadership was lost after the command was proposed; it may or may not be applied"
+        text = "leadership was lost after the command was proposed"
         return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
     if failure is Failure.NOT_LEADER:
         return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node does not lead any more")
@@ -389,5 +389,5 @@ def late_unproposed() -> Denied:
 
 def late_proposed() -> Denied:
     """Return the answer to a command whose deadline passed after it was proposed."""
-    text = "the deadline passed after the command was proposed; it may or may not be applied"
+    text = "the deadline passed after the command was proposed"
     return Denied(Reason.DEADLINE, Outcome.UNKNOWN, text)

@@ -273,13 +273,13 @@ class Handover:
     def expire(self, now: float) -> None:
         """Answer UNKNOWN to the callers whose deadline has passed; the transfer goes on."""
         for caller in self.deadlines.take_due(now):
-            text = "the deadline passed before another node led; one may yet"
+            text = "the deadline passed before another node led"
             caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def refused(self, found: NotHandedOver) -> Denied:
         """Return the refusal of a request that only a leader can do, or that failed there."""
         if found.may_yet:
-            return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, f"{found.why}; it may yet")
+            return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, found.why)
         if found.silent:
             return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, found.why)
         leader = self._leader()
