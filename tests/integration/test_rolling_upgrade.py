@@ -1,13 +1,14 @@
-"""Nodes of the first release are replaced one at a time, under traffic, in any order."""
+"""Released nodes run beside those of this version, and are replaced one at a time under load."""
 
 import pytest
-from machines import Machine, Machines
+from machines import LIMIT_S, Machine, Machines
 from released import environment_of
 from traffic import Traffic
 from waiting import until
 
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft_client import UpgradePending
+from kvraft.server import REMOVED_STATUS
+from kvraft_client import Client, NotApplied, UpgradePending, actions
 
 SWITCHED_WITHIN_S = 30.0
 """After the last node has started. It takes two seconds; a busy machine may take longer."""
@@ -113,3 +114,93 @@ def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
         kv.add_members({"n4": new.peer})
     with new.client() as kv:  # it reads the log of the first release
         assert kv.get("k").value == b"v"
+
+
+# -- Clusters that are mixed from their first start
+
+
+@pytest.fixture
+def mixed(tmp_path):
+    """`mixed(release, names)` starts three nodes, of which these run the release."""
+    found = Machines(tmp_path, "n1 n2 n3")
+
+    def start(release: str, names: str) -> Machines:
+        environment = environment_of(tmp_path, release)
+        for machine in found.of(names):
+            machine.environment = environment
+        found.begin()
+        return found
+
+    yield start
+    found.end()
+
+
+def code_of_rejoin_warning(machine: Machine, peer: str) -> str:
+    """Wait until a node has a peer's warning about `rejoin`, as a whole text; return its code."""
+
+    def codes() -> list[str]:
+        with machine.client() as kv:
+            (status,) = kv.status(timeout=LIMIT_S)
+        told = [it for each in status.peers if each.name == peer for it in each.warnings]
+        return [it.code for it in told if it.fact.startswith("the settings do not have rejoin")]
+
+    until(codes, LIMIT_S)
+    return codes()[0]
+
+
+def refuse_writes(kv: Client, mark: str) -> None:
+    """Have writes refused by the state machine, which stores the texts of its refusals."""
+    kv.put("text", "no number")
+    for number, write in enumerate(
+        (
+            lambda **key: kv.update("text", actions.add(1), **key),
+            lambda **key: kv.put("leased", "v", lease=12_345, **key),
+            lambda **key: kv.cas("text", "new", expect_value="other", **key),
+        )
+    ):
+        for is_repeated in (False, True):
+            with pytest.raises(NotApplied) as refused:
+                write(idempotency_key=f"{mark} {number}")
+            assert refused.value.replayed is is_repeated
+
+
+@pytest.mark.parametrize("release", ["0.2", "0.3"])
+def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release):
+    machines = mixed(release, "n2 n3")
+    traffic = Traffic(",".join(machine.endpoint for machine in machines.values()), pause_s=0.2)
+    try:
+        for machine in machines.of("n1 n2"):  # each version answers, and all three apply
+            with machine.client() as kv:
+                refuse_writes(kv, machine.name)
+                hashes = kv.state_hash()
+                assert (len(hashes.hashes), hashes.is_equal) == (3, True)
+        if release == "0.2":
+            with machines["n1"].client() as kv, pytest.raises(UpgradePending):
+                kv.remove_member("n3")
+        for machine in machines.of("n2 n3"):
+            replace(machines, machine, None)
+        newest = {NEWEST_VERSION}
+        until(lambda: {in_use(each) for each in machines.values()} == newest, SWITCHED_WITHIN_S)
+    finally:
+        traffic.end()
+    with machines["n3"].client() as kv:
+        traffic.judge(kv)
+
+
+@pytest.mark.parametrize("old", ["n3", "n1 n2"], ids=["an old node", "a new node"])
+def test_a_node_learns_its_removal_from_members_of_the_other_version(mixed, old):
+    machines = mixed("0.3", old)
+    member, removed = machines.of("n1 n3")
+    until(lambda: {in_use(each) for each in machines.values()} == {NEWEST_VERSION}, LIMIT_S)
+    assert code_of_rejoin_warning(member, "n3") == "UNSPECIFIED"
+    assert code_of_rejoin_warning(removed, "n1") == "UNSPECIFIED"
+    if member.environment is None:
+        assert code_of_rejoin_warning(member, "n2") == "REJOIN_UNSET"
+
+    with member.client() as kv:
+        kv.remove_member("n3")
+    assert removed.ended() == REMOVED_STATUS
+
+    removed.data.rename(removed.data.with_name("removed"))
+    removed.join(member)
+    removed.says("n3 waits to be added")
