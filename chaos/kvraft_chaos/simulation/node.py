@@ -415,6 +415,7 @@ class Process:
 
     def start_again(self) -> NoReturn:
         """Replace this process by a new one with the same data."""
+        self._node.own_restarts += 1
         raise StartsAgainError
 
     def begin(self) -> None:
@@ -495,7 +496,7 @@ class Process:
         """Add a line to the readable log."""
         self.events.append(text)
         self._node.note(text)
-        if warning and self._inside.counters["damaged_files"] > self._damaged_files:
+        if warning and self.counted("damaged_files") > self._damaged_files:
             self._damaged_files += 1
             self._node.shared.count("files_healed")
             if not self._node.disk.damaged:
@@ -518,6 +519,15 @@ class Process:
     def leads(self) -> bool:
         """Whether it considers itself leader."""
         return self._inside.leads
+
+    @property
+    def receives_snapshot(self) -> bool:
+        """Whether a snapshot from a peer is arriving."""
+        return self.engine._receiver.incoming is not None  # noqa: SLF001 - as `_inside`
+
+    def counted(self, counter: str) -> int:
+        """Return one of the counters of its consensus engine."""
+        return self._inside.counters[counter]
 
     @property
     def holds(self) -> bool:
@@ -630,6 +640,8 @@ class SimulatedNode:
         """Bytes of memory that its process may use (0: unknown), and uses."""
         self.asked: set[int] = set()
         """IDs of the read requests that its processes sent to leaders."""
+        self.own_restarts = 0
+        """How often one of its processes has replaced itself."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
         self._refused_with = Standing()  # the node metadata on the disk at that time

@@ -16,6 +16,7 @@ from kvraft_chaos.simulation.schedule import (
     leader,
     ledger,
     lose_unsynced,
+    process,
     schedule,
 )
 from kvraft_chaos.simulation.world import World
@@ -311,7 +312,7 @@ def a_write_of_the_turn_that_silences_the_leader_is_sent_later(world: World) -> 
     world["A"].speed.extra = 2.2
     writes = [world.write("A")]
     world.run(1.9)
-    while not any("goes silent" in line for line in world.log):
+    while not process(world, "A").counted("disk_stalls"):
         writes.append(world.write("A"))
         world.run(0.0002)
     world["A"].speed.extra = 0.0

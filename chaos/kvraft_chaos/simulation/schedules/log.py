@@ -494,7 +494,7 @@ def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
     world.run(0.5)
     world["C"].speed.hangs = True  # affects the log only: another thread writes snapshots
     world.restart("C")
-    world.until(lambda: any("C installed snapshot" in line for line in world.log))
+    world.until(lambda: process(world, "C").counted("snapshots_installed") > 0)
     lose_unsynced(world, "C")
     world["C"].speed.hangs = False
     started = world["C"].start()
@@ -534,7 +534,7 @@ def a_snapshot_being_sent_stays_readable(world: World) -> Findings:
     fall_behind(world, "C", 300)
     world.network.links["A", "C"].delay = (0.05, 0.05)
     world.restart("C")
-    world.until(lambda: any("C receives snapshot" in line for line in world.log))
+    world.until(lambda: process(world, "C").receives_snapshot)
     write_all(world, 30)
     world["A"].post(world["A"].ledger.snapshot)
     world.run(1.0)
@@ -578,7 +578,7 @@ def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Fi
     node.post(node.ledger.snapshot)
     world.run(0.05)
     world.heal()
-    world.until(lambda: any("C receives snapshot" in line for line in world.log))
+    world.until(lambda: process(world, "C").receives_snapshot)
     world.run(0.1)
     world.lead("B")
     write_all(world, 30, "B")

@@ -6,7 +6,14 @@ from kvraft.consensus.messages import SnapshotChunk
 from kvraft.storage.disk import TEMPORARY
 from kvraft_chaos.simulation.disk import Step
 from kvraft_chaos.simulation.nemesis import CURRENT, SNAPSHOTS
-from kvraft_chaos.simulation.schedule import Findings, arrivals, decoded, findings, schedule
+from kvraft_chaos.simulation.schedule import (
+    Findings,
+    arrivals,
+    decoded,
+    findings,
+    process,
+    schedule,
+)
 from kvraft_chaos.simulation.schedules.log import FEW_CHUNKS, fall_behind
 from kvraft_chaos.simulation.world import World
 
@@ -50,7 +57,7 @@ def an_own_snapshot_waits_for_that_of_the_leader(world: World) -> Findings:
 
     node.disk.on_step = on_step
     node.post(node.ledger.snapshot)
-    world.until(lambda: any("C installed snapshot" in line for line in world.log))
+    world.until(lambda: process(world, "C").counted("snapshots_installed") > 0)
     world.until(world.converged)
     world.run(3.0)  # what was begun is still written
     begun = [path for path in created if path != f"{CURRENT}{TEMPORARY}"]
@@ -74,5 +81,4 @@ def a_node_without_memory_for_two_states_starts_again(world: World) -> Findings:
     node.start()
     world.until(lambda: node.ledger.applied_from)
     world.until(world.converged)
-    again = [line for line in world.log if "C starting again" in line]
-    return findings(not_once=len(again) != 1, lost=world.lost())
+    return findings(not_once=node.own_restarts != 1, lost=world.lost())
