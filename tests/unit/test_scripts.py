@@ -129,6 +129,7 @@ def test_the_newest_versions_meet_every_python_and_the_oldest_the_first(checkout
         "python3.12-newest",
         "python3.13-newest",
         "python3.12-oldest",
+        "python3.12-oldest",  # the schedulers
         oldest_with_protobuf_6,
     ]
     bound = [Path(words[0]).parts[-3] for words in asked if "-c" in words]

@@ -134,7 +134,11 @@ def this_run() -> Running:
     """
     found = running.get()
     if found is None:
-        raise InvalidRequest("this is no part of a function that is @idempotent")
+        raise InvalidRequest(
+            "this_run() was called outside an @idempotent function, a scheduled job or a request "
+            "with an Idempotency-Key. To refuse requests without a key, give the middleware "
+            "required=True"
+        )
     return found
 
 
