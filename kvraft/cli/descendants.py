@@ -11,7 +11,7 @@ ARE_VISIBLE = sys.platform == "linux"
 """Whether this system lets us find descendants."""
 _PROCESSES = Path("/proc")
 """Linux describes each process there (proc(5))."""
-_PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
 
 
@@ -54,19 +54,25 @@ def descendants_of(pid: int, *, excluding: Collection[Descendant] = ()) -> list[
 @contextmanager
 def adopting_orphans() -> Iterator[None]:
     """Become the parent of descendants whose own parent ends, so that they can still be found."""
-    _set_subreaper(1)
+    previous = _swap_subreaper(1)
     try:
         yield
     finally:
-        _set_subreaper(0)
+        _swap_subreaper(previous)
 
 
-def _set_subreaper(flag: int) -> None:
+def _swap_subreaper(flag: int) -> int:
+    """Set this process's subreaper flag, if possible, and return its previous value."""
     if ARE_VISIBLE:
         with suppress(ImportError):  # Python can be built without ctypes
             import ctypes  # noqa: PLC0415 - for that reason
 
-            ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (flag, 0, 0, 0)))
+            prctl, previous = ctypes.CDLL(None).prctl, ctypes.c_int()
+            unused = [ctypes.c_ulong(0)] * 3
+            prctl(_PR_GET_CHILD_SUBREAPER, ctypes.byref(previous), *unused)
+            prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(flag), *unused)
+            return previous.value
+    return 0
 
 
 class _Status(NamedTuple):
