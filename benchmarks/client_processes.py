@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from typing import Any
 
-from benchmarks.contenders import CAS, contenders
+from benchmarks.contenders import CAS, OWN, RELEASED, contenders
 from benchmarks.peers.servers import Servers
 from benchmarks.releases import ROOT
 from kvraft.cli.closed_loop import Measured, closed_loop
@@ -66,6 +66,8 @@ def client_processes(kind: str, servers: Servers, count: int) -> Iterator[Client
     """Start clients of this kind of store; end them afterwards."""
     paths = filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))  # a release's code comes first
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
+    if kind == RELEASED:  # runs the release's copy of this module, which calls that store its own
+        kind = OWN
     with ExitStack() as stack:
         processes = []
         for caller in range(FIRST_CALLER, FIRST_CALLER + count):

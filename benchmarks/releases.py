@@ -22,7 +22,8 @@ def is_in_clone(release: str) -> bool:
 def unpack(folder: Path, release: str) -> dict[str, str]:
     """Unpack the release into a folder; return the environment in which its code runs."""
     archive = folder / "release.zip"
-    command = ["git", "archive", "-o", str(archive), RELEASES[release], "kvraft", "client", "chaos"]
+    sources = "kvraft", "client", "chaos", "benchmarks"
+    command = ["git", "archive", "-o", str(archive), RELEASES[release], *sources]
     subprocess.run(command, cwd=ROOT, check=True)
     shutil.unpack_archive(archive, folder)
     paths = [str(folder), str(folder / "client"), str(folder / "chaos")]
