@@ -14,7 +14,6 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, NoReturn
 
-from kvraft.cluster_name import RULE, is_name
 from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.connection import (
     EVERY_ADDRESS,
@@ -24,10 +23,11 @@ from kvraft.consensus.connection import (
     read_address,
 )
 from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name
-from kvraft.pem import without_keys
-from kvraft.printable import printable
-from kvraft.text_file import text_of
-from kvraft.tls import TlsFiles
+from kvraft.formats.cluster_name import RULE, is_name
+from kvraft.formats.pem import without_keys
+from kvraft.formats.printable import printable
+from kvraft.formats.text_file import text_of
+from kvraft.net.tls import TlsFiles
 
 CLIENT_PORT = 4379
 """Client port of the first node on a machine; the next ones follow in steps of PORT_STEP."""

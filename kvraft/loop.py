@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
 
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 
 # -- Load, over the last minute
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, unique
 from typing import Final
 
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 
 SEPARATOR: Final = "\x1f"
 """Separates the parts of an encoded problem; no part contains unprintable characters."""

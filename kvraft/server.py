@@ -35,9 +35,10 @@ from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.memory import Ceiling, allowed_bytes, return_what_is_free
+from kvraft.net.cert_reload import Renewal
+from kvraft.net.tls import Certificates, TlsError
 from kvraft.open_disk import OpenDisk, open_disk
 from kvraft.problems import Code, Problem
-from kvraft.renewal import Renewal
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
@@ -56,7 +57,6 @@ from kvraft.storage.errors import (
 )
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
-from kvraft.tls import Certificates, TlsError
 
 if TYPE_CHECKING:
     from kvraft.web.server import HttpServer

@@ -49,7 +49,7 @@ def test_replica_imports_nothing_that_does_io(path: Path) -> None:
         "kvraft.core",
         "kvraft.replica",
         "kvraft.consensus.port",
-        "kvraft.printable",
+        "kvraft.formats.printable",
         "kvraft.problems",
     )
 

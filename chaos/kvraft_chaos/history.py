@@ -14,8 +14,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Literal, Self, TextIO, cast
 
-from kvraft.printable import printable
-from kvraft.text_file import is_compressed, opened
+from kvraft.formats.printable import printable
+from kvraft.formats.text_file import is_compressed, opened
 from kvraft_chaos import jepsen
 
 EventType = Literal["invoke", "ok", "fail", "info"]

@@ -16,7 +16,7 @@ from kvraft.cli.local_cluster import DEFAULT_DIRECTORY, ClusterError, LocalClust
 from kvraft.cli.options import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, reporting_command
 from kvraft.cli.output import print_json, print_table
 from kvraft.cli.pages import Commands
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_client.values import NodeStatus
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 import typer
 
 from kvraft.cli.habits import meaning
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client import Client
@@ -176,7 +176,7 @@ _PLAINER = {
 
 
 def _usage(error: Any) -> str:
-    from kvraft.pem import without_keys  # noqa: PLC0415 - loads ssl
+    from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
 
     context, text = getattr(error, "ctx", None), without_keys(error.format_message())
     for words, plainer in _PLAINER.items():

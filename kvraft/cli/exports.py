@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from kvraft.cli.output import printable
 from kvraft.core.limits import RequestLimits
-from kvraft.text_file import is_compressed, opened
+from kvraft.formats.text_file import is_compressed, opened
 
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
 _BLANKS = re.compile(r"[\s\x00]*")

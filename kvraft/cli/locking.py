@@ -13,7 +13,7 @@ from kvraft.cli.listening import NobodyListens
 from kvraft.cli.options import Settings, client_command
 from kvraft.cli.pages import Page
 from kvraft.cli.supervision import GRACE_S, LOST, UnderLock, grace_period
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_client.errors import AccessDenied, AlreadyHeld, InvalidRequest, LockLost, NotApplied
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from kvraft.cli.exit_status import note
 from kvraft.cli.locking import NOT_HAD, TTL_S, Command, Grace, LockPage, Ttl
 from kvraft.cli.options import Settings, client_command
 from kvraft.cli.supervision import UnderLock, grace_period, not_started
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_client.errors import LockTimeout
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from kvraft.cli.exit_status import telling
 from kvraft.cli.options import INT64_MAX, Settings, client_command
 from kvraft.cli.output import entry_json, print_entries, print_json
 from kvraft.cli.replies import reply_json
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_client.answers import Applied, Fate, Refused
 from kvraft_client.policy.identity import Identity, SessionIdentity
 

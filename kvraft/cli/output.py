@@ -13,7 +13,7 @@ import typer
 from kvraft.cli.exit_status import note, telling
 from kvraft.cli.options import Settings
 from kvraft.cli.table import lines_of
-from kvraft.printable import printable as printable  # noqa: PLC0414 - others take it from here
+from kvraft.formats.printable import printable as printable  # noqa: PLC0414 - others take it from here
 from kvraft_client.values import Entry, LeaseDescription, NodeStatus
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from kvraft.cli.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.descendants import adopting_orphans
 from kvraft.cli.exit_status import note
 from kvraft.cli.options import Settings
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client import Lease, Lock

@@ -10,7 +10,7 @@ from kvraft.cli.exit_status import telling
 from kvraft.cli.options import Settings, client_command
 from kvraft.cli.output import print_json
 from kvraft.cli.replies import operation_lines, txn_json
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_client.answers import TxnResult
 
 if TYPE_CHECKING:

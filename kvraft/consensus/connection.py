@@ -25,7 +25,7 @@ from kvraft.consensus.port import (
     TermStart,
 )
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.listener import open_sockets
+from kvraft.net.listener import open_sockets
 from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor

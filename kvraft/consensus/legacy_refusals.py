@@ -5,7 +5,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft.problems import SEPARATOR, Code, Problem
 
 _FROZEN: Final = {

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 
 from kvraft.consensus.connection import Address, EventLimiter, PeerListenError, cause, listen
-from kvraft.listener import Listener
+from kvraft.net.listener import Listener
 
 LOOK_S = 1.0
 """Pause between two looks, while a peer does not reach this node."""

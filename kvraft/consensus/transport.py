@@ -37,7 +37,7 @@ from kvraft.consensus.port import (
     ProtocolError,
 )
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.listener import Listener
+from kvraft.net.listener import Listener
 from kvraft.problems import Code, Problem
 
 # -- Inbound: a connection that a peer dialled

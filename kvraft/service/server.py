@@ -11,6 +11,7 @@ import grpc.aio
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
 from kvraft.core.limits import RequestLimits
+from kvraft.net.tls import Certificates, TlsPem
 from kvraft.replica.port import Node
 from kvraft.service.calls import Calls, Handler
 from kvraft.service.cluster import ClusterService, HostStatus
@@ -26,7 +27,6 @@ from kvraft.service.requests import reading
 from kvraft.service.sessions import SessionService
 from kvraft.service.watches import SERVICE_NAME as WATCH_NAME
 from kvraft.service.watches import WatchService
-from kvraft.tls import Certificates, TlsPem
 from kvraft.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,

@@ -10,9 +10,9 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from kvraft.listener import Listener, open_sockets
+from kvraft.net.listener import Listener, open_sockets
+from kvraft.net.tls import Certificates
 from kvraft.service.server import BindError
-from kvraft.tls import Certificates
 from kvraft.web.connection import Answer, Connection, HttpLimits, Refusal
 
 logger = logging.getLogger("kvraft")

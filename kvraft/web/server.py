@@ -13,8 +13,8 @@ from typing import Final
 
 from kvraft.consensus.port import ConsensusStatus
 from kvraft.core.commands import Reason
+from kvraft.net.tls import Certificates
 from kvraft.service.server import ClientServer
-from kvraft.tls import Certificates
 from kvraft.web.calls import (
     FOR_DATA,
     JSON_TYPE,

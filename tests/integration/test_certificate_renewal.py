@@ -8,7 +8,7 @@ import pytest
 import trustme
 from machines import Machines
 
-from kvraft.renewal import POLL_S
+from kvraft.net.cert_reload import POLL_S
 from kvraft_client import AsyncClient
 
 CALLERS = 16

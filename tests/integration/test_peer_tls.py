@@ -11,7 +11,7 @@ import trustme
 from peer_plane import free_addresses, make, pair, running
 
 from kvraft.consensus.settings import Timing
-from kvraft.tls import Certificates, TlsFiles
+from kvraft.net.tls import Certificates, TlsFiles
 
 pytestmark = pytest.mark.asyncio
 

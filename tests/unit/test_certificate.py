@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
-from kvraft.certificate import Certificate, certificates_in, in_force
-from kvraft.renewal import Renewal
-from kvraft.tls import Certificates, TlsError, TlsFiles
+from kvraft.formats.x509 import Certificate, certificates_in, in_force
+from kvraft.net.cert_reload import Renewal
+from kvraft.net.tls import Certificates, TlsError, TlsFiles
 
 
 @pytest.mark.parametrize("year", [2031, 2071])  # the form of a date changes in 2050

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from kvraft.tls import Certificates, TlsError, TlsFiles
+from kvraft.net.tls import Certificates, TlsError, TlsFiles
 
 
 def write(authority: trustme.CA, directory: Path, prefix: str, **more: datetime) -> TlsFiles:
@@ -165,7 +165,7 @@ def test_a_certificate_that_is_not_valid_yet_is_used_later(tmp_path, monkeypatch
     with pytest.raises(TlsError, match="certificate is not yet valid"):
         used.refresh()
     assert not used.refresh(), "it was said"
-    monkeypatch.setattr("kvraft.tls._fault", lambda *_, **__: None)  # the hour is over
+    monkeypatch.setattr("kvraft.net.tls._fault", lambda *_, **__: None)  # the hour is over
     assert used.refresh()
     assert used.pem.cert == Path(files.cert).read_bytes()
 

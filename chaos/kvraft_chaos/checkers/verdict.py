@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass, replace
 from enum import Enum
 from typing import Any
 
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 
 # -- Verdicts. A checker that runs out of time says so; it never guesses
 

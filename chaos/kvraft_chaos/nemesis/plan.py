@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Literal, Protocol
 
-from kvraft.text_file import text_of
+from kvraft.formats.text_file import text_of
 from kvraft_chaos.cluster import Instrumentation
 from kvraft_chaos.nemesis import links, processes
 from kvraft_chaos.nemesis.fault import Fault

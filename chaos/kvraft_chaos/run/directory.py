@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
-from kvraft.printable import printable
-from kvraft.text_file import opened
+from kvraft.formats.printable import printable
+from kvraft.formats.text_file import opened
 from kvraft_chaos.history import HistoryError, decode_lines
 
 

@@ -12,7 +12,7 @@ from typing import Any
 from rich.text import Text
 
 from kvraft.consensus.settings import Timing
-from kvraft.printable import printable
+from kvraft.formats.printable import printable
 from kvraft_chaos.checkers.leaders import LeaderFact, check_leaders, facts_in_log
 from kvraft_chaos.checkers.verdict import Finding, Verdict, worst
 from kvraft_chaos.history import Event, HistoryError, load, operations

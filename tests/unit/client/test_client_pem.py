@@ -6,8 +6,8 @@ import grpc
 import pytest
 import trustme
 
-from kvraft.pem import PemError, authorities, certificates, private_key
-from kvraft.tls import Certificates, TlsError, TlsFiles
+from kvraft.formats.pem import PemError, authorities, certificates, private_key
+from kvraft.net.tls import Certificates, TlsError, TlsFiles
 from kvraft_client import Client, InvalidRequest
 
 MARK = b"\xef\xbb\xbf"

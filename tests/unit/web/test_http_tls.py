@@ -9,8 +9,8 @@ import pytest
 import trustme
 from http_node import HttpNode, close, serving
 
-from kvraft import tls
-from kvraft.tls import Certificates, TlsFiles
+from kvraft.net import tls
+from kvraft.net.tls import Certificates, TlsFiles
 from kvraft.web import port
 from kvraft.web.connection import HttpLimits
 

@@ -15,14 +15,14 @@ from pathlib import Path
 from time import monotonic
 from typing import Final, NamedTuple
 
-from kvraft.certificate import (
+from kvraft.formats.pem import PemError, authorities, certificates, load_pair, private_key, trust
+from kvraft.formats.x509 import (
     AUTHORITIES_FOR_GRPC,
     FOR_GRPC,
     Certificate,
     certificates_in,
     in_force,
 )
-from kvraft.pem import PemError, authorities, certificates, load_pair, private_key, trust
 
 SESSIONS_S: Final = 10.0
 """Time for which accepted connections share a context. Clients with TLS 1.2 can resume sessions
@@ -47,7 +47,7 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class TlsPem:
-    """The content of the files, as gRPC needs it (see `kvraft.pem`)."""
+    """The content of the files, as gRPC needs it (see `kvraft.formats.pem`)."""
 
     ca: bytes
     cert: bytes

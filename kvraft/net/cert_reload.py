@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
+from kvraft.net.tls import Certificates, TlsError
 from kvraft.problems import Code, Problem
-from kvraft.tls import Certificates, TlsError
 
 logger = logging.getLogger("kvraft")
 
