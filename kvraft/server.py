@@ -30,14 +30,14 @@ from kvraft.consensus.transport import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import give_up, standing_of
+from kvraft.datadir.open_disk import OpenDisk, open_disk
+from kvraft.datadir.quarantine import give_up, standing_of
 from kvraft.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.grpc_polling import is_slow
 from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.memory import Ceiling, allowed_bytes, return_what_is_free
 from kvraft.net.cert_reload import Renewal
 from kvraft.net.tls import Certificates, TlsError
-from kvraft.open_disk import OpenDisk, open_disk
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes

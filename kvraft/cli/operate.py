@@ -142,7 +142,7 @@ def resume(
     wrong address, an old copy of a directory), then resume. Where it is the others', leave this
     directory as it is, and start the node on an empty one with --rejoin.
     """
-    from kvraft.open_disk import resume as resume_directory  # noqa: PLC0415 - the server's
+    from kvraft.datadir.open_disk import resume as resume_directory  # noqa: PLC0415 - the server's
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
 
     try:

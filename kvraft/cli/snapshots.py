@@ -105,7 +105,7 @@ def check(
     Exit status 1 if it is damaged, cut off, or no backup. It takes as much memory as a node does.
     """
     from kvraft.core.versions import RELEASES  # noqa: PLC0415 - the server's
-    from kvraft.open_disk import read_backup  # noqa: PLC0415
+    from kvraft.datadir.open_disk import read_backup  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
 
@@ -158,7 +158,7 @@ def _require_majority(kv: "Client") -> None:
 
 def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
     """Save the data in directories without a running node, and describe it."""
-    from kvraft.stopped_node import as_backup  # noqa: PLC0415 - the server's
+    from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - the server's
     from kvraft_client.environment import target_of  # noqa: PLC0415
 
     stored = read_directories(data_dirs, before)

@@ -10,7 +10,7 @@ import typer
 from kvraft.cli.arguments import path_of
 
 if TYPE_CHECKING:
-    from kvraft.stopped_node import StoredState
+    from kvraft.datadir.offline import StoredState
 
 DataDir = Annotated[
     Path | None,
@@ -45,7 +45,7 @@ def read_directories(
     `only_whole`: read one directory as its node would, which refuses any damage.
     """
     from kvraft.consensus.port import ApplyError  # noqa: PLC0415 - the server's
-    from kvraft.stopped_node import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
+    from kvraft.datadir.offline import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import AdvisedError  # noqa: PLC0415
 

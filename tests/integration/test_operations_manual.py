@@ -19,7 +19,7 @@ from waiting import until
 
 from kvraft.consensus.repair import WHOLE_AGAIN
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.open_disk import STOPPED_ADVICE
+from kvraft.datadir.open_disk import STOPPED_ADVICE
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.segment import FORMAT, MARK

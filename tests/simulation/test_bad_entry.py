@@ -47,9 +47,9 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from kvraft.open_disk import open_contents, restore
+from kvraft.datadir.offline import as_backup, stored_state
+from kvraft.datadir.open_disk import open_contents, restore
 from kvraft.replica.replica import OwnCommand
-from kvraft.stopped_node import as_backup, stored_state
 from kvraft.storage.directory import DataDirectory
 from kvraft_chaos.simulation.application import Store
 from kvraft_chaos.simulation.disk import SimulatedDisk

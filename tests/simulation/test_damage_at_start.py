@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from kvraft.consensus.settings import Flow
-from kvraft.salvage import salvage
+from kvraft.datadir.salvage import salvage
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import StorageError
 from kvraft.storage.record import replace_file

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.config import load
-from kvraft.open_disk import open_disk
+from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.errors import WrongDirectory
 
 

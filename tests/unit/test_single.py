@@ -10,7 +10,7 @@ import pytest
 from kvraft.config import ConfigError, load
 from kvraft.consensus.connection import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
 from kvraft.consensus.port import Hello
-from kvraft.open_disk import open_disk
+from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.errors import WrongDirectory
 from kvraft.storage.standing import Standing
 

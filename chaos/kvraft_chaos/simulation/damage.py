@@ -10,7 +10,7 @@ from typing import Final
 
 from kvraft.consensus.log import FIRST_INDEX
 from kvraft.consensus.settings import Switches, Timing
-from kvraft.salvage import salvage
+from kvraft.datadir.salvage import salvage
 from kvraft.storage.errors import StorageError
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft_chaos.simulation.campaign import PATIENCE, Campaign

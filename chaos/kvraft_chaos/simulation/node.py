@@ -19,8 +19,14 @@ from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.commands import members_in
 from kvraft.core.members import voters
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.damaged_directory import obstacles, other_members
-from kvraft.open_disk import Backup, check_members, check_name, prepare_rejoin, refuse_stopped
+from kvraft.datadir.open_disk import (
+    Backup,
+    check_members,
+    check_name,
+    prepare_rejoin,
+    refuse_stopped,
+)
+from kvraft.datadir.quarantine import obstacles, other_members
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from kvraft import damaged_directory
 from kvraft.consensus.log import Journal
 from kvraft.consensus.port import Hello
+from kvraft.datadir import quarantine as damaged_directory
 from kvraft.storage import scrub
 from kvraft.storage.disk import Disk
 from kvraft.storage.scrub import Damage, Progress, Scrubber

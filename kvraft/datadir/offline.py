@@ -21,8 +21,8 @@ from kvraft.consensus.port import ApplyError
 from kvraft.core.commands import decode_entry
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
-from kvraft.open_disk import load_state, open_contents, open_idle
-from kvraft.salvage import salvage
+from kvraft.datadir.open_disk import load_state, open_contents, open_idle
+from kvraft.datadir.salvage import salvage
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import DamagedFile, StorageError, WrongDirectory
 from kvraft.storage.set_aside import folders_set_aside
