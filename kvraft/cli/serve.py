@@ -19,7 +19,7 @@ def main(arguments: Sequence[str]) -> int:
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # ignored under `nohup`
         signal.signal(signal.SIGHUP, _stop_before_serving)
     from kvraft.config import ConfigError, are_piped, load, misspelt, unused_tls  # noqa: PLC0415
-    from kvraft.grpc_polling import choose_polling  # noqa: PLC0415
+    from kvraft.node.grpc_polling import choose_polling  # noqa: PLC0415
 
     try:
         config = load(arguments)
@@ -28,7 +28,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     try:
         choose_polling()
-        from kvraft.server import run  # noqa: PLC0415 - the option errors need no server extra
+        from kvraft.node.server import run  # noqa: PLC0415 - the option errors need no server extra
     except ModuleNotFoundError as error:
         text = f"kvraft serve: {error.name} is not installed: pip install 'kvraft[server]'"
         print(text, file=sys.stderr)  # noqa: T201

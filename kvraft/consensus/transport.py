@@ -691,7 +691,7 @@ class Dialer:
 # has answered, not a proxy in front of it.
 #
 # All methods and callbacks run on the loop's thread. An exception from a consensus callback reaches
-# the loop's exception handler, which `kvraft.server` makes fatal.
+# the loop's exception handler, which `kvraft.node.server` makes fatal.
 
 
 class PeerTransport:

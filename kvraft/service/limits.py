@@ -77,7 +77,7 @@ class ServiceLimits:
     """Pause between two checks of a watched node's health (one heartbeat)."""
     connections: int = 1 << 16
     """Most connections, including those that never send a request; one more is closed at once. The
-    server makes sure that it may open as many files (kvraft/server.py)."""
+    server makes sure that it may open as many files (kvraft/node/server.py)."""
     streams: int = 4_096
     """Most concurrent calls of one connection; beyond it HTTP/2 makes the client wait."""
     calls: int = 20_000

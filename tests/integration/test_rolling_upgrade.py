@@ -7,7 +7,7 @@ from traffic import Traffic
 from waiting import until
 
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.server import REMOVED_STATUS
+from kvraft.node.server import REMOVED_STATUS
 from kvraft_client import Client, NotApplied, UpgradePending, actions
 
 SWITCHED_WITHIN_S = 30.0

@@ -22,7 +22,7 @@ from kvraft.cli import local_cluster
 from kvraft.cli.local_cluster import ClusterError, LocalCluster, LocalNode
 from kvraft.cli.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
-from kvraft.server import connections_allowed
+from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
@@ -126,7 +126,7 @@ def test_a_signal_during_the_start_ends_the_node_at_once(idle_cluster, monkeypat
 
 DATA_THAT_NEVER_OPENS = """
 import sys
-import kvraft.server as server
+import kvraft.node.server as server
 from kvraft.cli.serve import main
 def opens(*_):
     print("opens", flush=True)

@@ -8,12 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 from kvraft.consensus.connection import Outbox
-from kvraft.driver import GOES_ON, Driver
+from kvraft.node.driver import GOES_ON, Driver
 
 STARTS_AGAIN = f"""
 import os, sys
 from unittest.mock import Mock
-from kvraft.driver import Driver
+from kvraft.node.driver import Driver
 
 print(os.getpid(), sys.argv[1:], os.environ.pop("{GOES_ON}", "begins"), flush=True)
 Driver(Mock(), tick_ms=10).start_again()

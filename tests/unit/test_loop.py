@@ -10,8 +10,8 @@ from threading import Thread
 import pytest
 from grpc._cython import cygrpc
 
-from kvraft import loop
-from kvraft.loop import (
+from kvraft.node import event_loop as loop
+from kvraft.node.event_loop import (
     GRPC_LOGGER,
     LogHandler,
     LoopLoad,
@@ -34,7 +34,7 @@ def raised_in(module: str, error: BaseException) -> BaseException:
     ("module", "error", "ends"),
     [
         ("kvraft.replica.batcher", ValueError("x"), True),
-        ("kvraft.driver", AssertionError("x"), True),
+        ("kvraft.node.driver", AssertionError("x"), True),
         ("kvraft.storage.writer", KeyError("x"), True),
         ("kvraft.consensus.transport", ConnectionResetError("x"), False),
         ("kvraft.service.pipeline", ValueError("x"), False),

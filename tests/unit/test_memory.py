@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from kvraft import memory
+from kvraft.node import memory
 
 MIB = 1 << 20
 MEMINFO = "MemTotal:        8388608 kB\nMemFree:         1000000 kB\n"
@@ -106,7 +106,7 @@ def test_addresses_that_are_reserved_cannot_be_used(kind):
     """Threads reserve 64 MiB each, and `ulimit -v` counts that."""
     program = f"""
 import mmap, resource
-from kvraft import memory
+from kvraft.node import memory
 resource.setrlimit(resource.{kind}, (2 << 30, 2 << 30))
 before = memory.allowed_bytes()
 reserved = mmap.mmap(-1, 1 << 30, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -124,7 +124,7 @@ def test_the_buffer_of_a_read_is_not_mapped_each_time():
     program = """
 import ctypes
 from asyncio.selector_events import _SelectorTransport
-from kvraft import memory
+from kvraft.node import memory
 
 class Info(ctypes.Structure):  # mallinfo(3); the fourth number counts mapped pieces
     _fields_ = [("before", ctypes.c_int * 3), ("mapped", ctypes.c_int), ("rest", ctypes.c_int * 6)]
@@ -145,7 +145,7 @@ for size in (_SelectorTransport.max_size, 1 << 20):
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only that allocator is asked")
 def test_gaps_between_pieces_in_use_are_returned():
     program = """
-from kvraft import memory
+from kvraft.node import memory
 memory.return_what_is_free()
 pieces = [bytes(10_000) for _ in range(5_000)]
 full = memory.resident_bytes()

@@ -6,9 +6,9 @@ from contextlib import suppress
 
 from waiting import until
 
-from kvraft import served_address
 from kvraft.consensus.connection import Address
-from kvraft.served_address import ServedAddresses
+from kvraft.node import address_monitor as served_address
+from kvraft.node.address_monitor import ServedAddresses
 
 ELSEWHERE = "192.0.2.1"
 """An address for documentation (RFC 5737), which no machine has."""

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.config import load
 from kvraft.consensus.connection import Address
-from kvraft.server import is_loopback_by_name, owner_advice, serves_only_here, without_ipv6
+from kvraft.node.server import is_loopback_by_name, owner_advice, serves_only_here, without_ipv6
 from kvraft.service.server import BindError
 from kvraft.storage.errors import DiskFailed
 
@@ -53,7 +53,7 @@ def caused_by(error: Exception, cause: Exception) -> Exception:
     ("host", "expected"), [("localhost", "127.0.0.1"), ("::1", "::1"), ("n1", "n1")]
 )
 def test_localhost_has_one_address_where_there_is_no_ipv6(host, expected):
-    with mock.patch("kvraft.server.socket.socket.bind", side_effect=OSError(99, "not here")):
+    with mock.patch("kvraft.node.server.socket.socket.bind", side_effect=OSError(99, "not here")):
         assert without_ipv6(Address(host, 4379)) == (expected, 4379)
 
 

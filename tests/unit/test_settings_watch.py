@@ -6,7 +6,7 @@ import os
 from waiting import until
 
 from kvraft.config import are_piped, load
-from kvraft.settings_watch import SettingsWatch
+from kvraft.node.config_monitor import SettingsWatch
 
 GOOD = """name = "n1"
 data_dir = "d"

@@ -16,7 +16,7 @@ from pysyncobj.config import FAIL_REASON
 from pysyncobj.node import Node, TCPNode
 from pysyncobj.transport import TCPTransport
 
-import kvraft.server
+import kvraft.node.server
 from kvraft.cli.serve import main
 from kvraft.config import ServerConfig
 from kvraft.consensus.connection import Address
@@ -365,7 +365,7 @@ class NoPeerPlane:
         """Do nothing."""
 
 
-class PlainServer(kvraft.server.Server):
+class PlainServer(kvraft.node.server.Server):
     """kvraft's server with two parts replaced."""
 
     def _build_engine(self) -> RaftEngine:
@@ -378,5 +378,5 @@ class PlainServer(kvraft.server.Server):
 
 
 if __name__ == "__main__":
-    with patch.object(kvraft.server, "Server", PlainServer):
+    with patch.object(kvraft.node.server, "Server", PlainServer):
         sys.exit(main(sys.argv[1:]))

@@ -27,6 +27,7 @@ from kvraft.datadir.open_disk import (
     refuse_stopped,
 )
 from kvraft.datadir.quarantine import obstacles, other_members
+from kvraft.node.turn import Turn
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
@@ -35,7 +36,6 @@ from kvraft.storage.errors import DamagedFile, StorageError
 from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.standing import Standing, read_standing
 from kvraft.storage.wal import WriteAheadLog
-from kvraft.turn import Turn
 from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, Store
 from kvraft_chaos.simulation.applied_log import AppliedLog
 from kvraft_chaos.simulation.chance import Chance
@@ -837,7 +837,7 @@ class SimulatedNode:
         return True
 
     def _open(self) -> Process:
-        """Make a process; as in `kvraft.server`, damaged data is set aside where that is safe."""
+        """Make a process; as in `kvraft.node.server`, damaged data is set aside where that is safe."""
         try:
             return Process(self, self.shared.settings)
         except (DamagedFile, JournalError) as error:

@@ -30,7 +30,7 @@ from kvraft_client.rpc import CallFailed
 from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
 
 try:
-    from kvraft.in_memory import MemoryNode
+    from kvraft.node.in_memory import MemoryNode
 except ModuleNotFoundError as error:
     raise ImportError(
         f"a store in memory needs {error.name}: pip install 'kvraft[server]'", name=error.name

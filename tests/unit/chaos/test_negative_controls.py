@@ -10,8 +10,8 @@ from dataclasses import asdict
 
 import pytest
 
-from kvraft import server
 from kvraft.consensus.connection import Address
+from kvraft.node import server
 from kvraft_chaos.cluster import KVRAFT
 from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, Impatient
 from kvraft_chaos.negatives.plain_pysyncobj import NoPeerPlane

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from kvraft.grpc_polling import choose_polling, is_slow
+from kvraft.node.grpc_polling import choose_polling, is_slow
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_slow_versions_of_grpc_are_known(version, expected):
 def test_the_installed_grpc_knows_the_names():
     """It would complain of an unknown one in every process."""
     code = (
-        "from kvraft.grpc_polling import choose_polling; choose_polling(); import grpc;"
+        "from kvraft.node.grpc_polling import choose_polling; choose_polling(); import grpc;"
         "grpc.insecure_channel('127.0.0.1:1').close()"
     )
     done = subprocess.run(

@@ -72,7 +72,13 @@ class LoopLoad:
 # -- Exceptions
 
 
-VITAL = ("kvraft.consensus", "kvraft.core", "kvraft.driver", "kvraft.replica", "kvraft.storage")
+VITAL = (
+    "kvraft.consensus",
+    "kvraft.core",
+    "kvraft.node.driver",
+    "kvraft.replica",
+    "kvraft.storage",
+)
 """Packages in which a failure stops the node, as its state may be wrong; gRPC and the services only
 translate."""
 GRPC_LOGGER = "grpc._cython.cygrpc"

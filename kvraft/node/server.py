@@ -32,21 +32,21 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, standing_of
-from kvraft.driver import GOES_ON, Driver, log_event, start_again
-from kvraft.grpc_polling import is_slow
-from kvraft.loop import LogHandler, ends_the_node, quiet_about_clients
-from kvraft.memory import Ceiling, allowed_bytes, return_what_is_free
 from kvraft.net.cert_reload import Renewal
 from kvraft.net.tls import Certificates, TlsError
+from kvraft.node.address_monitor import ServedAddresses
+from kvraft.node.config_monitor import SettingsWatch
+from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
+from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_clients
+from kvraft.node.grpc_polling import is_slow
+from kvraft.node.memory import Ceiling, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
-from kvraft.served_address import ServedAddresses
 from kvraft.service.cluster import HostStatus
 from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import BindError, ClientServer, build_server
-from kvraft.settings_watch import SettingsWatch
 from kvraft.storage.errors import (
     REJOIN_TAG,
     AdvisedError,

@@ -17,14 +17,14 @@ from typing import NoReturn
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.transport import PeerTransport
 from kvraft.core.machine import StateMachine
-from kvraft.loop import LoopLoad
-from kvraft.memory import allowed_bytes, resident_bytes, return_gaps
+from kvraft.node.event_loop import LoopLoad
+from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
+from kvraft.node.turn import Turn
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.port import BackupReader
 from kvraft.replica.replica import Replica
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
-from kvraft.turn import Turn
 
 logger = logging.getLogger("kvraft")
 

@@ -46,6 +46,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.node.turn import Turn
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied, Done
 from kvraft.replica.replica import Replica
@@ -55,7 +56,6 @@ from kvraft.service.direct import DirectCall, Handlers
 from kvraft.service.limits import ServiceLimits
 from kvraft.service.server import Services
 from kvraft.storage.snapshot_file import SnapshotEncoder
-from kvraft.turn import Turn
 
 logger = logging.getLogger("kvraft")
 
