@@ -14,15 +14,15 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any, NoReturn
 
-from kvraft.consensus.addresses import Addresses
-from kvraft.consensus.connection import (
+from kvraft.consensus.membership.addresses import Addresses
+from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
+from kvraft.consensus.transport.framing import (
     EVERY_ADDRESS,
     MAX_ADDRESS_BYTES,
     MAX_ENDPOINT_BYTES,
     Address,
     read_address,
 )
-from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name
 from kvraft.formats.cluster_name import RULE, is_name
 from kvraft.formats.pem import without_keys
 from kvraft.formats.printable import printable

@@ -181,8 +181,8 @@ def replace_member(
 
 def _addresses(texts: list[str]) -> dict[str, str]:
     from kvraft.config import ConfigError, parse_peers  # noqa: PLC0415 - the server's
-    from kvraft.consensus.connection import EVERY_ADDRESS  # noqa: PLC0415
-    from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name  # noqa: PLC0415
+    from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name  # noqa: PLC0415
+    from kvraft.consensus.transport.framing import EVERY_ADDRESS  # noqa: PLC0415
 
     try:
         found = parse_peers(texts, option="member")

@@ -4,15 +4,13 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from kvraft.consensus import messages as m
-from kvraft.consensus.configuration import Configuration
-from kvraft.consensus.contacts import Contacts
-from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact, Transfer
-from kvraft.consensus.handshake import Handshake
-from kvraft.consensus.inbox import Inbox
-from kvraft.consensus.laggards import Laggards
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
-from kvraft.consensus.membership import Directory, Identity, Membership
+from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
+from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
+from kvraft.consensus.membership.id_rotation import Renewal
+from kvraft.consensus.membership.peer_check import Handshake
+from kvraft.consensus.membership.peer_set import Contacts
+from kvraft.consensus.membership.state import Directory, Identity, Membership
 from kvraft.consensus.port import (
     Application,
     ApplyError,
@@ -28,14 +26,16 @@ from kvraft.consensus.port import (
     SnapshotSink,
     TransferDone,
 )
-from kvraft.consensus.reads import Reads
-from kvraft.consensus.renewal import Renewal
-from kvraft.consensus.repair import Repair
-from kvraft.consensus.replication import AppendReceiver, CommitNotices, Proposals, Replication
+from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.dispatch import Inbox
+from kvraft.consensus.raft.elections import Elections, FollowerContact, LeaderContact, Transfer
+from kvraft.consensus.raft.log_retention import Laggards
+from kvraft.consensus.raft.read_index import Reads
+from kvraft.consensus.raft.repair import Repair
+from kvraft.consensus.raft.replication import AppendReceiver, CommitNotices, Proposals, Replication
+from kvraft.consensus.raft.snapshots import OwnSnapshot, SnapshotReceiver, SnapshotSender
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
-from kvraft.consensus.snapshots import OwnSnapshot, SnapshotReceiver, SnapshotSender
-from kvraft.consensus.syncobj import CANDIDATE, LEADER, SyncObjNode
 from kvraft.problems import Code, Problem
 
 # PySyncObj elects leaders, counts acks and applies entries. Each part around it corrects something

@@ -7,8 +7,8 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Final, TypeVar, dataclass_transform
 
-from kvraft.consensus import log
-from kvraft.consensus.log import Entry
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.port import ProtocolError
 
 # -- The messages

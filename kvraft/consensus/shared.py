@@ -6,15 +6,15 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Concatenate, NoReturn, ParamSpec, Protocol, TypeVar
 
-from kvraft.consensus.configuration import Configuration
-from kvraft.consensus.log import Journal, NodeDisk
+from kvraft.consensus.log.journal import Journal, NodeDisk
+from kvraft.consensus.log.syncobj import SyncObjNode
 from kvraft.consensus.port import (
     Application,
     Doors,
     ProtocolError,
 )
+from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.settings import Flow, Switches, Timing
-from kvraft.consensus.syncobj import SyncObjNode
 
 COUNTERS = (
     "acks_uncounted",

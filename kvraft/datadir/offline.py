@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 
-from kvraft.consensus.log import (
+from kvraft.consensus.log.journal import (
     FIRST_INDEX,
     NO_OP,
     Entry,

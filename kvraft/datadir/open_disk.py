@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvraft.config import ServerConfig
-from kvraft.consensus.log import (
+from kvraft.consensus.log.journal import (
     FIRST_INDEX,
     NO_OP,
     Entry,
     Journal,
     payload_of,
 )
-from kvraft.consensus.membership import REMOVED_ADVICE, STOPPED_ADVICE
+from kvraft.consensus.membership.state import REMOVED_ADVICE, STOPPED_ADVICE
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final
 
 from kvraft.config import ServerConfig
-from kvraft.consensus.addresses import AddressBook
-from kvraft.consensus.connection import Address, read_address
-from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN
+from kvraft.consensus.membership.addresses import AddressBook
+from kvraft.consensus.membership.state import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello
-from kvraft.consensus.transport import PeerTransport
+from kvraft.consensus.transport.framing import Address, read_address
+from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.problems import Problem
 from kvraft.storage.directory import DamagedDirectory

@@ -2,7 +2,7 @@
 
 Addresses change while nodes run: a container is connected to its network again, or a machine gets
 another lease. gRPC opens no port later, so a node that serves at a host name starts again to follow
-it. (The port for peers follows without that, see `kvraft.consensus.own_address`.)
+it. (The port for peers follows without that, see `kvraft.consensus.transport.rebind`.)
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from kvraft.consensus.connection import Address
+from kvraft.consensus.transport.framing import Address
 from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")

@@ -15,7 +15,7 @@ from functools import partial
 from typing import NoReturn
 
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.transport import PeerTransport
+from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.machine import StateMachine
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps

@@ -19,14 +19,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft.config import ServerConfig, parse_address
-from kvraft.consensus.connection import Address, PeerListenError
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.log import JournalError, NodeDisk
-from kvraft.consensus.membership import Identity
+from kvraft.consensus.log.journal import JournalError, NodeDisk
+from kvraft.consensus.log.syncobj import UntestedLibraryError
+from kvraft.consensus.membership.state import Identity
 from kvraft.consensus.port import NotHandedOver, Role
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.syncobj import UntestedLibraryError
-from kvraft.consensus.transport import PeerTransport
+from kvraft.consensus.transport.framing import Address, PeerListenError
+from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kvraft.consensus.connection import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
-from kvraft.consensus.naming import NODE_NAME_RULE, is_node_name
+from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
+from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.commands import Configure, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import MemberResult, Refused

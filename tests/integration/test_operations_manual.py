@@ -17,7 +17,7 @@ from forked_node import ForkedNode
 from released import environment_of
 from waiting import until
 
-from kvraft.consensus.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import WHOLE_AGAIN
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import STOPPED_ADVICE
 from kvraft.storage.directory import DataDirectory

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 import pytest
 from peer_plane import Node, pair
 
-from kvraft.consensus.connection import HelloReader, LinkSender, encode_ack, encode_hello
 from kvraft.consensus.port import Hello
 from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.transport.framing import HelloReader, LinkSender, encode_ack, encode_hello
 
 pytestmark = pytest.mark.asyncio
 ROUNDS = 3_000

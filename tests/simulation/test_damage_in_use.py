@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.log import Entry
+from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import Append
-from kvraft.consensus.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import WHOLE_AGAIN
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvraft.consensus.log import RecordError
+from kvraft.consensus.log.journal import RecordError
 from kvraft.consensus.settings import Flow
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.client_process import DELAY

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable
 
 from steady_loop import steady
 
-from kvraft.consensus.connection import Address
 from kvraft.consensus.port import Hello
-from kvraft.consensus.transport import PeerTransport
+from kvraft.consensus.transport.framing import Address
+from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.problems import Code, Problem
 from kvraft_chaos.machine import free_ports
 

@@ -2,13 +2,13 @@
 
 import pysyncobj.syncobj as library
 
-from kvraft.consensus import log
-from kvraft.consensus.log import Journal
-from kvraft.consensus.settings import Timing
-from kvraft.consensus.syncobj import (
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.syncobj import (
     LEADER,
     SyncObjNode,
 )
+from kvraft.consensus.settings import Timing
 
 
 class Log:

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvraft.consensus.connection import Outbox
+from kvraft.consensus.transport.framing import Outbox
 from kvraft.node.driver import GOES_ON, Driver
 
 STARTS_AGAIN = f"""

@@ -36,7 +36,7 @@ def raised_in(module: str, error: BaseException) -> BaseException:
         ("kvraft.replica.batcher", ValueError("x"), True),
         ("kvraft.node.driver", AssertionError("x"), True),
         ("kvraft.storage.writer", KeyError("x"), True),
-        ("kvraft.consensus.transport", ConnectionResetError("x"), False),
+        ("kvraft.consensus.transport.tcp", ConnectionResetError("x"), False),
         ("kvraft.service.pipeline", ValueError("x"), False),
         ("kvraft.driverless", ValueError("x"), False),
         ("grpc.aio._server", RuntimeError("x"), False),

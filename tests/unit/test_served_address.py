@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from waiting import until
 
-from kvraft.consensus.connection import Address
+from kvraft.consensus.transport.framing import Address
 from kvraft.node import address_monitor as served_address
 from kvraft.node.address_monitor import ServedAddresses
 

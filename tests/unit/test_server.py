@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from kvraft.config import load
-from kvraft.consensus.connection import Address
+from kvraft.consensus.transport.framing import Address
 from kvraft.node.server import is_loopback_by_name, owner_advice, serves_only_here, without_ipv6
 from kvraft.service.server import BindError
 from kvraft.storage.errors import DiskFailed

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.consensus.connection import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
 from kvraft.consensus.port import Hello
+from kvraft.consensus.transport.framing import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
 from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.errors import WrongDirectory
 from kvraft.storage.standing import Standing

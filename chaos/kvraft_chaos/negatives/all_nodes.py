@@ -7,7 +7,7 @@ import sys
 from unittest.mock import patch
 
 from kvraft.cli.serve import main
-from kvraft.consensus.configuration import Configuration
+from kvraft.consensus.quorum import Configuration
 
 
 def all_of_them(self: Configuration) -> int:

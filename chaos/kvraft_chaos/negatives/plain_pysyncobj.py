@@ -19,7 +19,6 @@ from pysyncobj.transport import TCPTransport
 import kvraft.node.server
 from kvraft.cli.serve import main
 from kvraft.config import ServerConfig
-from kvraft.consensus.connection import Address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.port import (
     Application,
@@ -38,7 +37,8 @@ from kvraft.consensus.port import (
     SnapshotSink,
     TransferDone,
 )
-from kvraft.consensus.transport import PeerTransport
+from kvraft.consensus.transport.framing import Address
+from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
 
 # -- Plain PySyncObj, with names and addresses for the node around it

@@ -8,7 +8,7 @@ operator could salvage from all directories, and then takes that damage back.
 from dataclasses import replace
 from typing import Final
 
-from kvraft.consensus.log import FIRST_INDEX
+from kvraft.consensus.log.journal import FIRST_INDEX
 from kvraft.consensus.settings import Switches, Timing
 from kvraft.datadir.salvage import salvage
 from kvraft.storage.errors import StorageError

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from kvraft.consensus.addresses import Addresses
+from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.settings import Switches
 from kvraft.core.commands import Configure
 from kvraft.core.members import voters, with_learners, without

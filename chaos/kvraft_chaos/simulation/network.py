@@ -7,9 +7,9 @@ from enum import Enum, auto
 from functools import partial
 from typing import Protocol
 
-from kvraft.consensus.connection import HelloReader, LinkReceiver, LinkSender, encode_refused
 from kvraft.consensus.port import ANY_MEMBER, Hello, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.transport.framing import HelloReader, LinkReceiver, LinkSender, encode_refused
 from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.scheduler import Scheduler
@@ -102,7 +102,7 @@ class NodeNetwork(Protocol):
 
 # -- Connections: a TCP stream from the node that connected to the one that accepted
 #
-# Both ends use the real framing of `kvraft.consensus.connection`. Bytes arrive in order and are
+# Both ends use the real framing of `kvraft.consensus.transport.framing`. Bytes arrive in order and are
 # held while the link is cut. If the connection breaks, bytes in flight are lost, except for a
 # prefix.
 

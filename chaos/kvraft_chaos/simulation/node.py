@@ -9,10 +9,17 @@ from typing import NoReturn, Protocol, TypeVar
 from pysyncobj import syncobj
 
 from kvraft.consensus import messages as wire
-from kvraft.consensus.addresses import Addresses
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.log import Entry, Journal, JournalError, NodeDisk, QueuedSnapshot, payload_of
-from kvraft.consensus.membership import Identity
+from kvraft.consensus.log.journal import (
+    Entry,
+    Journal,
+    JournalError,
+    NodeDisk,
+    QueuedSnapshot,
+    payload_of,
+)
+from kvraft.consensus.membership.addresses import Addresses
+from kvraft.consensus.membership.state import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.settings import Flow, Switches, Timing

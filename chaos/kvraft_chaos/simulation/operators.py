@@ -9,7 +9,7 @@ from functools import partial
 from itertools import permutations
 from math import inf
 
-from kvraft.consensus.log import NO_OP, payload_of
+from kvraft.consensus.log.journal import NO_OP, payload_of
 from kvraft.consensus.port import Consensus, Failure, Hello
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code, Problem

@@ -10,7 +10,7 @@ from dataclasses import asdict
 
 import pytest
 
-from kvraft.consensus.connection import Address
+from kvraft.consensus.transport.framing import Address
 from kvraft.node import server
 from kvraft_chaos.cluster import KVRAFT
 from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, Impatient

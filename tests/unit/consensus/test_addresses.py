@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.consensus.addresses import AddressBook, Addresses
+from kvraft.consensus.membership.addresses import AddressBook, Addresses
 
 RECORDED = {"a": "a:1", "b": "b:1", "c": "c:1"}
 JOINS = ["--name", "n4", "--data-dir", "d", "--join", "10.0.0.1:4380"]

@@ -4,7 +4,7 @@ from itertools import chain, combinations, product
 
 import pytest
 
-from kvraft.consensus.configuration import Configuration
+from kvraft.consensus.quorum import Configuration
 
 
 def members(names):

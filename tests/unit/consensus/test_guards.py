@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 from engines import ask, hear, restart, status, stopped, tell, write
 
-from kvraft.consensus import log, messages
-from kvraft.consensus.log import Entry
+from kvraft.consensus import messages
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import (
     Append,
     AppendAck,

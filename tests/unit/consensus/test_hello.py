@@ -7,15 +7,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus import connection as codec
-from kvraft.consensus.connection import (
+from kvraft.consensus.port import Committed, Hello, ProtocolError, TermStart
+from kvraft.consensus.transport import framing as codec
+from kvraft.consensus.transport.framing import (
     HelloReader,
     UnknownHelloVersionError,
     encode_ack,
     encode_hello,
     encode_refused,
 )
-from kvraft.consensus.port import Committed, Hello, ProtocolError, TermStart
 from kvraft.problems import Code
 
 HELLO = Hello(

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus import log
-from kvraft.consensus.log import Entry, Journal, JournalError, Members, RecordError, Vote
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Entry, Journal, JournalError, Members, RecordError, Vote
 from kvraft.consensus.settings import Flow
 
 

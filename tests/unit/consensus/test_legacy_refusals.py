@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 from engines import ask
 
-from kvraft.consensus.connection import HelloReader, encode_refused
-from kvraft.consensus.legacy_refusals import legacy_text, read_refusal
+from kvraft.consensus.transport.framing import HelloReader, encode_refused
+from kvraft.consensus.transport.legacy_refusals import legacy_text, read_refusal
 from kvraft.problems import Code, Problem
 
 RELEASED = {

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.consensus.connection import HEADER_BYTES, LinkReceiver, LinkSender
 from kvraft.consensus.port import ProtocolError
 from kvraft.consensus.settings import Flow
+from kvraft.consensus.transport.framing import HEADER_BYTES, LinkReceiver, LinkSender
 
 SMALL = Flow(piece_bytes=16, message_bytes=100, send_buffer_bytes=200, control_buffer_bytes=150)
 BULK, LAST = 1, 2

@@ -7,9 +7,9 @@ import socket
 import pytest
 from peer_plane import free_addresses, make, running
 
-from kvraft.consensus import own_address
-from kvraft.consensus.connection import Address
 from kvraft.consensus.settings import Timing
+from kvraft.consensus.transport import rebind as own_address
+from kvraft.consensus.transport.framing import Address
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.naming import ClusterName
+from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.port import Hello
 from kvraft.problems import Code
 

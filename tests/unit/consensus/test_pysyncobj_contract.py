@@ -12,10 +12,9 @@ import pysyncobj.syncobj as library
 import pytest
 from raw_syncobj import Raw, entries
 
-from kvraft.consensus import log
-from kvraft.consensus.log import NO_OP
-from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.syncobj import (
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import NO_OP
+from kvraft.consensus.log.syncobj import (
     CANDIDATE,
     FOLLOWER,
     LEADER,
@@ -26,6 +25,7 @@ from kvraft.consensus.syncobj import (
     _configuration,
     check_version,
 )
+from kvraft.consensus.settings import Flow, Timing
 
 # -- which library
 
@@ -63,7 +63,7 @@ def test_a_library_that_ignores_the_journal_is_refused(monkeypatch):
     def build(*_args, **_kwargs):
         return SimpleNamespace(_methodToID={"entry_v0": 0})
 
-    monkeypatch.setattr("kvraft.consensus.syncobj._Machine", build)
+    monkeypatch.setattr("kvraft.consensus.log.syncobj._Machine", build)
     with pytest.raises(UntestedLibraryError, match="did not take the journal"):
         Raw(monkeypatch)
 

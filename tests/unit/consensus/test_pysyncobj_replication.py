@@ -4,13 +4,13 @@ import pysyncobj.syncobj as library
 from pysyncobj import SyncObjConf
 from raw_syncobj import Raw, entries
 
-from kvraft.consensus import log
-from kvraft.consensus.log import NO_OP
-from kvraft.consensus.settings import Timing
-from kvraft.consensus.syncobj import (
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import NO_OP
+from kvraft.consensus.log.syncobj import (
     FOLLOWER,
     _configuration,
 )
+from kvraft.consensus.settings import Timing
 
 # -- replication
 

@@ -4,9 +4,9 @@ import pysyncobj.syncobj as library
 import pytest
 from raw_syncobj import Raw, entries
 
-from kvraft.consensus.log import wrap
+from kvraft.consensus.log.journal import wrap
+from kvraft.consensus.log.syncobj import NoPoller, UntestedLibraryError
 from kvraft.consensus.settings import Timing
-from kvraft.consensus.syncobj import NoPoller, UntestedLibraryError
 
 PAUSE = Timing().tick_ms / 1000
 HEARTBEAT = Timing().heartbeat_ms / 1000

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus.log import STARTS_KEPT, Entry, first_difference, term_starts
+from kvraft.consensus.log.journal import STARTS_KEPT, Entry, first_difference, term_starts
 from kvraft.consensus.port import TermStart
 
 

@@ -7,8 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus import log, messages
-from kvraft.consensus.log import Entry
+from kvraft.consensus import messages
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import Append, Message, SnapshotChunk
 from kvraft.consensus.port import ProtocolError
 

@@ -6,20 +6,28 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from kvraft.consensus import log
-from kvraft.consensus.elections import LeaderContact, Transfer
-from kvraft.consensus.history import CommittedHistory
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import NO_OP, Entry, Journal, Members, NodeDisk, QueuedSnapshot, Writer
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import (
+    NO_OP,
+    Entry,
+    Journal,
+    Members,
+    NodeDisk,
+    QueuedSnapshot,
+    Writer,
+)
+from kvraft.consensus.log.syncobj import LEADER, SyncObjNode
+from kvraft.consensus.membership.divergence import CommittedHistory
+from kvraft.consensus.membership.id_rotation import Renewal
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.port import BarrierDone, Committed, Failure
-from kvraft.consensus.reads import Reads
-from kvraft.consensus.renewal import Renewal
-from kvraft.consensus.replication import AppendReceiver, Follower, Proposals, Replication
+from kvraft.consensus.raft.elections import LeaderContact, Transfer
+from kvraft.consensus.raft.read_index import Reads
+from kvraft.consensus.raft.replication import AppendReceiver, Follower, Proposals, Replication
+from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.consensus.settings import Switches
 from kvraft.consensus.shared import Shared
-from kvraft.consensus.snapshots import SnapshotReceiver
-from kvraft.consensus.syncobj import LEADER, SyncObjNode
 from kvraft.storage import record, recovery, segment, small_file, snapshot_file, snapshots, wal
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DiskFailed

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvraft.consensus.log import Journal
+from kvraft.consensus.log.journal import Journal
 from kvraft.consensus.port import Hello
 from kvraft.datadir import quarantine as damaged_directory
 from kvraft.storage import scrub

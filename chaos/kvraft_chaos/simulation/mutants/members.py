@@ -3,15 +3,15 @@
 from collections.abc import Sequence
 from typing import Any
 
-from kvraft.consensus.addresses import AddressBook
-from kvraft.consensus.configuration import Configuration
-from kvraft.consensus.contacts import Contacts
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.handshake import Handshake
-from kvraft.consensus.log import Entry
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.membership.addresses import AddressBook
+from kvraft.consensus.membership.config_log import Configurations
+from kvraft.consensus.membership.peer_check import Handshake
+from kvraft.consensus.membership.peer_set import Contacts
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.port import Hello, Listed
-from kvraft.consensus.reconfiguration import Configurations
+from kvraft.consensus.quorum import Configuration
 from kvraft.core.commands import Configure
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from kvraft.consensus.configuration import Configuration
-from kvraft.consensus.snapshots import SnapshotReceiver
+from kvraft.consensus.quorum import Configuration
+from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 

@@ -1,7 +1,7 @@
 """Damaged files: healed on a running node, and set aside at a start."""
 
 from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
-from kvraft.consensus.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import WHOLE_AGAIN
 from kvraft.storage.set_aside import is_set_aside
 from kvraft_chaos.simulation.damage import TIMING, damaged_files
 from kvraft_chaos.simulation.nemesis import SNAPSHOT, SNAPSHOTS, WAL

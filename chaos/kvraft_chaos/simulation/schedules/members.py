@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from kvraft.consensus.addresses import Addresses
+from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.messages import Moved, encode
 from kvraft.consensus.settings import Flow
 from kvraft.core.commands import Reason

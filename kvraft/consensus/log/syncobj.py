@@ -23,8 +23,8 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
-from kvraft.consensus import log
-from kvraft.consensus.log import Journal
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Journal
 from kvraft.consensus.settings import Timing
 
 TESTED_VERSION: Final = "0.3.17"

@@ -4,8 +4,9 @@ from collections import deque
 from dataclasses import dataclass
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import FIRST_INDEX
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.log.journal import FIRST_INDEX
+from kvraft.consensus.log.syncobj import CANDIDATE
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.messages import (
     Heartbeat,
     HeartbeatAck,
@@ -17,9 +18,8 @@ from kvraft.consensus.messages import (
     VoteRequest,
 )
 from kvraft.consensus.port import NotHandedOver, TransferDone
-from kvraft.consensus.replication import Proposals, Replication
+from kvraft.consensus.raft.replication import Proposals, Replication
 from kvraft.consensus.shared import Shared
-from kvraft.consensus.syncobj import CANDIDATE
 
 # -- Heartbeats
 #

@@ -8,7 +8,7 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from kvraft.consensus.connection import Address, EventLimiter, PeerListenError, cause, listen
+from kvraft.consensus.transport.framing import Address, EventLimiter, PeerListenError, cause, listen
 from kvraft.net.listener import Listener
 
 LOOK_S = 1.0

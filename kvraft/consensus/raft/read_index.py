@@ -8,10 +8,10 @@ until the barrier is older than an election timeout.
 
 from dataclasses import dataclass, field
 
-from kvraft.consensus.elections import LeaderContact
 from kvraft.consensus.links import Links
 from kvraft.consensus.messages import ReadAnswer, ReadAsk
 from kvraft.consensus.port import BarrierDone, Failure
+from kvraft.consensus.raft.elections import LeaderContact
 from kvraft.consensus.shared import Shared
 
 

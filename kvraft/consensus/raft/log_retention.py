@@ -12,9 +12,9 @@ from math import inf
 from typing import Final, NamedTuple
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.replication import Replication
+from kvraft.consensus.raft.replication import Replication
+from kvraft.consensus.raft.snapshots import SnapshotSender
 from kvraft.consensus.shared import Shared
-from kvraft.consensus.snapshots import SnapshotSender
 from kvraft.problems import Code, Problem
 
 LOOK_S: Final = 0.25

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.messages import NextDisk
 from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared

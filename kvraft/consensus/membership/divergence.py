@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from kvraft.consensus.log import JournalError, Members, first_difference
+from kvraft.consensus.log.journal import JournalError, Members, first_difference
 from kvraft.consensus.port import Committed, Hello, TermStart
 from kvraft.consensus.shared import Shared
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
+from kvraft.consensus.membership.state import PROTOCOL_MAX, PROTOCOL_MIN, Membership, family
 from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem

@@ -6,15 +6,16 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
-from kvraft.consensus import log, messages
-from kvraft.consensus.handshake import Handshake
+from kvraft.consensus import messages
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import Entry
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.log import journal as log
+from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.membership.peer_check import Handshake
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat, Progress
 from kvraft.consensus.port import Applied, Failure, ProposeDone
+from kvraft.consensus.raft.snapshots import SnapshotSender
 from kvraft.consensus.shared import Shared
-from kvraft.consensus.snapshots import SnapshotSender
 from kvraft.storage.errors import StorageError
 
 # -- Proposals

@@ -7,10 +7,10 @@ node lags. One of them may be its leader.
 from collections.abc import Mapping
 from typing import Final
 
-from kvraft.consensus.addresses import AddressBook
-from kvraft.consensus.handshake import Handshake
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.membership.addresses import AddressBook
+from kvraft.consensus.membership.peer_check import Handshake
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.messages import Moved
 from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared

@@ -4,16 +4,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvraft.consensus import messages as m
-from kvraft.consensus.contacts import Contacts
-from kvraft.consensus.elections import Elections, FollowerContact, LeaderContact
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.membership.id_rotation import Renewal
+from kvraft.consensus.membership.peer_set import Contacts
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.port import ProtocolError
-from kvraft.consensus.reads import Reads
-from kvraft.consensus.renewal import Renewal
-from kvraft.consensus.replication import AppendReceiver, Replication
+from kvraft.consensus.raft.elections import Elections, FollowerContact, LeaderContact
+from kvraft.consensus.raft.read_index import Reads
+from kvraft.consensus.raft.replication import AppendReceiver, Replication
+from kvraft.consensus.raft.snapshots import SnapshotReceiver, SnapshotSender
 from kvraft.consensus.shared import Shared
-from kvraft.consensus.snapshots import SnapshotReceiver, SnapshotSender
 
 TERM_JUMP_MAX: Final = 1 << 20
 """Largest accepted jump to a higher term. No election causes a larger one, and adopting it could

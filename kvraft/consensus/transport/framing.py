@@ -15,7 +15,6 @@ from ipaddress import ip_address
 from typing import NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
-from kvraft.consensus.legacy_refusals import legacy_text, read_refusal
 from kvraft.consensus.port import (
     Committed,
     EventDoor,
@@ -25,6 +24,7 @@ from kvraft.consensus.port import (
     TermStart,
 )
 from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.transport.legacy_refusals import legacy_text, read_refusal
 from kvraft.net.listener import open_sockets
 from kvraft.problems import Problem
 

@@ -8,7 +8,15 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from kvraft.consensus.connection import (
+from kvraft.consensus.port import (
+    ANY_MEMBER,
+    EventDoor,
+    Hello,
+    LinkListener,
+    ProtocolError,
+)
+from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.transport.framing import (
     COUNTERS,
     Address,
     EventLimiter,
@@ -28,15 +36,7 @@ from kvraft.consensus.connection import (
     tune,
     uses_tls,
 )
-from kvraft.consensus.own_address import OwnAddress
-from kvraft.consensus.port import (
-    ANY_MEMBER,
-    EventDoor,
-    Hello,
-    LinkListener,
-    ProtocolError,
-)
-from kvraft.consensus.settings import Flow, Timing
+from kvraft.consensus.transport.rebind import OwnAddress
 from kvraft.net.listener import Listener
 from kvraft.problems import Code, Problem
 

@@ -4,14 +4,14 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NoReturn, Protocol
 
-from kvraft.consensus.addresses import Addresses
-from kvraft.consensus.history import CommittedHistory
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import FIRST_INDEX, Entry, Members, payload_of
+from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Members, payload_of
+from kvraft.consensus.membership.addresses import Addresses
+from kvraft.consensus.membership.config_log import Configurations
+from kvraft.consensus.membership.divergence import CommittedHistory
+from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.messages import Join, NextDisk
-from kvraft.consensus.naming import ClusterName
 from kvraft.consensus.port import ANY_MEMBER, Committed, Hello, Listed, TermStart
-from kvraft.consensus.reconfiguration import Configurations
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 from kvraft.storage.standing import Standing

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
-from kvraft.consensus.handshake import Handshake
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership import Membership
+from kvraft.consensus.membership.peer_check import Handshake
+from kvraft.consensus.membership.state import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
 from kvraft.consensus.port import Loading, SnapshotSink
-from kvraft.consensus.repair import Repair
+from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
 from kvraft.storage.snapshot_file import SnapshotFile

@@ -7,9 +7,9 @@ for a snapshot, takes its configuration with it.
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from kvraft.consensus.configuration import Configuration
-from kvraft.consensus.log import Entry
+from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.port import Listed
+from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.shared import Shared
 
 
