@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from kvraft.web.metrics import PREFIX, TABLE, Kind, Metric
+from kvraft.frontends.http.metrics import PREFIX, TABLE, Kind, Metric
 
 DASHBOARD = Path(__file__).parent.parent / "monitoring/dashboard.json"
 COLUMNS, WIDTH, HEIGHT = 3, 8, 7

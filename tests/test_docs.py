@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import pytest
 from grpc import StatusCode
 
+from kvraft.api.errors import STATUS
 from kvraft.consensus.settings import Switches
 from kvraft.core.commands import Reason
 from kvraft.core.limits import JSON_DEPTH, Amounts, ApplyLimits, RequestLimits
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits, limits_within
 from kvraft.replica.space import MemoryWatch
-from kvraft.service.errors import STATUS
 from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY

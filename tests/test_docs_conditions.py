@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from core_states import apply, bootstrapped
 
+from kvraft.api.keys import update_command
+from kvraft.api.requests import condition_of
 from kvraft.core.commands import Put, Request
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import PutResult, Refused, Unmet
-from kvraft.service.keys import update_command
-from kvraft.service.requests import condition_of
 from kvraft.v1 import kv_pb2
 from kvraft_client import actions, conditions
 from kvraft_client.requests import action_protos, condition_proto

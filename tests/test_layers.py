@@ -82,7 +82,14 @@ def test_the_client_loads_no_server_code() -> None:
     loaded = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
     ).stdout.split()
-    server = ("kvraft.core", "kvraft.consensus", "kvraft.service", "kvraft.storage", "pysyncobj")
+    server = (
+        "kvraft.core",
+        "kvraft.consensus",
+        "kvraft.api",
+        "kvraft.frontends",
+        "kvraft.storage",
+        "pysyncobj",
+    )
 
     assert [name for name in loaded if name.startswith(server)] == []
     assert [name for name in ("typer", "rich", "sortedcontainers") if name in loaded] == []

@@ -8,7 +8,7 @@ _EVENT_ENGINE_MINORS: Final = range(80, 86)
 """Minor versions of gRPC 1 with a choice: from the one that made EventEngine Python's default
 (grpc/grpc#41432) to the newest tested. Later ones may have dropped the choice (grpc/grpc#42150)."""
 _FAST_MINORS: Final = range(84, 86)
-"""Those with that choice and the internal functions that `service/server.py` uses."""
+"""Those with that choice and the internal functions that `frontends/grpc/server.py` uses."""
 _WITHOUT_EVENT_ENGINE: Final = ",".join(
     f"-event_engine_{part}" for part in ("client", "listener", "for_all_other_endpoints")
 )

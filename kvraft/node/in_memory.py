@@ -12,6 +12,9 @@ from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Any, Final, cast
 
+from kvraft.api.calls import Calls
+from kvraft.api.cluster import HostStatus
+from kvraft.api.limits import ServiceLimits
 from kvraft.consensus.port import (
     Applied,
     BarrierDone,
@@ -46,15 +49,12 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.frontends.grpc.direct import DirectCall, Handlers
+from kvraft.frontends.grpc.server import Services
 from kvraft.node.turn import Turn
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied, Done
 from kvraft.replica.replica import Replica
-from kvraft.service.calls import Calls
-from kvraft.service.cluster import HostStatus
-from kvraft.service.direct import DirectCall, Handlers
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import Services
 from kvraft.storage.snapshot_file import SnapshotEncoder
 
 logger = logging.getLogger("kvraft")

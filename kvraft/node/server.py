@@ -18,6 +18,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from kvraft.api.cluster import HostStatus
+from kvraft.api.limits import ServiceLimits
 from kvraft.config import ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log.journal import JournalError, NodeDisk
@@ -32,6 +34,7 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, standing_of
+from kvraft.frontends.grpc.server import BindError, ClientServer, build_server
 from kvraft.net.cert_reload import Renewal
 from kvraft.net.tls import Certificates, TlsError
 from kvraft.node.address_monitor import ServedAddresses
@@ -44,9 +47,6 @@ from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
-from kvraft.service.cluster import HostStatus
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import BindError, ClientServer, build_server
 from kvraft.storage.errors import (
     REJOIN_TAG,
     AdvisedError,
@@ -59,7 +59,7 @@ from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.writer import LogWriter
 
 if TYPE_CHECKING:
-    from kvraft.web.server import HttpServer
+    from kvraft.frontends.http.server import HttpServer
 
 logger = logging.getLogger("kvraft")
 
@@ -238,7 +238,7 @@ class Server:
         config = self._config
         if config.http_listen is None and config.metrics_listen is None:
             return None
-        from kvraft.web.server import HttpServer  # noqa: PLC0415 - not all nodes need it
+        from kvraft.frontends.http.server import HttpServer  # noqa: PLC0415 - not all nodes need it
 
         http = HttpServer(service, config.http_hosts)
         if config.http_listen is not None:

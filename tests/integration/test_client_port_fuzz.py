@@ -15,7 +15,7 @@ from service_node import ScriptedNode
 from service_wire import Wire
 
 from kvraft.core.commands import Outcome
-from kvraft.service.server import build_server
+from kvraft.frontends.grpc.server import build_server
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio

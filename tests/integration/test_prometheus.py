@@ -22,7 +22,7 @@ from kvraft.cli import local_cluster
 from kvraft.cli.local_cluster import LocalCluster, LocalNode
 from kvraft.cli.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
-from kvraft.web.metrics import METRICS, PREFIX
+from kvraft.frontends.http.metrics import METRICS, PREFIX
 from kvraft_chaos.machine import free_base_port, free_ports
 from kvraft_client import Client
 

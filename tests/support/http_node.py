@@ -9,9 +9,9 @@ import h11
 from service_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
-from kvraft.service.server import build_server
-from kvraft.web.connection import HttpLimits
-from kvraft.web.server import HttpServer
+from kvraft.frontends.grpc.server import build_server
+from kvraft.frontends.http.connection import HttpLimits
+from kvraft.frontends.http.server import HttpServer
 
 
 class Answer(NamedTuple):

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 
 from service_node import LIGHT, ScriptedNode
 
-from kvraft.service.server import build_server
+from kvraft.frontends.grpc.server import build_server
 
 
 class NamedNodes:

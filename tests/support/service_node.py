@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable, Collection, Mapping
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.consensus.port import ConsensusStatus, PeerStatus, Role
 from kvraft.core.commands import Bootstrap, Command, Entry, Member
 from kvraft.core.limits import ApplyLimits, RequestLimits
@@ -19,7 +20,6 @@ from kvraft.replica.port import NodeStatus, StateHash
 from kvraft.replica.reports import Heard
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
-from kvraft.service.limits import ServiceLimits
 
 DISK_LOW = Code.DISK_LOW.of(free_mib=1, needed_mib=2)
 CLUSTER_ID = 0x1234

@@ -9,7 +9,7 @@ import grpc.aio
 import pytest
 from service_node import ScriptedNode
 
-from kvraft.service.server import ClientServer
+from kvraft.frontends.grpc.server import ClientServer
 from kvraft.v1 import (
     cluster_pb2_grpc,
     error_pb2,

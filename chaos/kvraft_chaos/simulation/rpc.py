@@ -11,12 +11,12 @@ from typing import Any
 
 import grpc
 
+from kvraft.api.calls import Calls
+from kvraft.api.cluster import HostStatus
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.limits import RequestLimits
-from kvraft.service.calls import Calls
-from kvraft.service.cluster import HostStatus
-from kvraft.service.direct import DirectCall, Handlers
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import Services
+from kvraft.frontends.grpc.direct import DirectCall, Handlers
+from kvraft.frontends.grpc.server import Services
 from kvraft_chaos.simulation.client_process import (
     GIVE_UP,
     RESEND,

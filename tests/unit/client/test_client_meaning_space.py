@@ -4,11 +4,11 @@ import grpc
 import pytest
 from fake_node import deny
 
+from kvraft.api.errors import denied_error, status_of
 from kvraft.core.commands import Put
 from kvraft.core.limits import RequestLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.space import Admission
-from kvraft.service.errors import denied_error, status_of
 from kvraft.v1 import error_pb2
 from kvraft_client import NoSpace
 

@@ -2,12 +2,12 @@
 
 import pytest
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.problems import Code
 from kvraft.replica.catch_up import LOG_BYTES, log_room
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
-from kvraft.service.limits import ServiceLimits
 
 MIB = 1 << 20
 PUT = Put(b"k", b"v" * 10_000)

@@ -9,8 +9,8 @@ from service_node import LIGHT, ScriptedNode
 from service_wire import Wire
 from steady_loop import steady
 
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import build_server
+from kvraft.api.limits import ServiceLimits
+from kvraft.frontends.grpc.server import build_server
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import grpc
 import pytest
 from service_wire import Wire, failing
 
-from kvraft.service import server
-from kvraft.service.limits import ServiceLimits
+from kvraft.api.limits import ServiceLimits
+from kvraft.frontends.grpc import server
 from kvraft.v1 import kv_pb2
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")

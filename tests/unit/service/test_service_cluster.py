@@ -10,15 +10,15 @@ import pytest
 from service_node import DISK_LOW, BytesBackup, ScriptedNode
 from service_wire import Wire, failing, failure_of
 
+from kvraft.api.cluster import HostStatus
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
+from kvraft.frontends.grpc.server import build_server
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.port import StateHash
-from kvraft.service.cluster import HostStatus
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import build_server
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 
 OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)

@@ -7,11 +7,11 @@ import grpc
 import pytest
 from service_wire import Wire, failing
 
+from kvraft.api.calls import answer_by
+from kvraft.api.errors import CallError
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Put, Reason
 from kvraft.replica.outcomes import Denied
-from kvraft.service.calls import answer_by
-from kvraft.service.errors import CallError
-from kvraft.service.limits import ServiceLimits
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
@@ -64,9 +64,7 @@ async def test_a_timeout_that_grpc_rounds_up_is_still_kept(wire: Wire, given) ->
 @pytest.mark.asyncio
 async def test_a_call_past_its_deadline_reaches_no_node(wire: Wire, monkeypatch) -> None:
     # The client gives up at its deadline, so the server's view of one is made to have passed.
-    monkeypatch.setattr(
-        "kvraft.service.calls.answer_by", lambda now, _, lim: answer_by(now, 0, lim)
-    )
+    monkeypatch.setattr("kvraft.api.calls.answer_by", lambda now, _, lim: answer_by(now, 0, lim))
     failed = await failing(wire.kv.Put(PUT))
     assert (failed.code, failed.info.reason) == (grpc.StatusCode.DEADLINE_EXCEEDED, "DEADLINE")
     assert failed.metadata["outcome"] == "NOT_APPLIED"

@@ -9,12 +9,12 @@ import pytest
 from grpc import StatusCode
 from service_wire import Wire, failing
 
+from kvraft.api.calls import Calls, unary
+from kvraft.api.errors import STATUS, CallError
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import Refused
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.service.calls import Calls, unary
-from kvraft.service.errors import STATUS, CallError
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -8,13 +8,13 @@ from google.protobuf.struct_pb2 import Struct
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from service_wire import Wire, failure_of
 
+from kvraft.api.calls import Calls
+from kvraft.api.health import LIVENESS, HealthService
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import RequestLimits
+from kvraft.frontends.grpc.server import SERVICES
 from kvraft.replica.outcomes import BarrierDone, Denied
-from kvraft.service.calls import Calls
-from kvraft.service.health import LIVENESS, HealthService
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import SERVICES
 
 pytestmark = pytest.mark.asyncio
 

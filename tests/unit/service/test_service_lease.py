@@ -7,9 +7,9 @@ import grpc
 import pytest
 from service_wire import Wire, failing, failure_of
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.replica.outcomes import Denied
-from kvraft.service.limits import ServiceLimits
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -6,13 +6,13 @@ import pytest
 from service_node import ScriptedNode
 from service_wire import Wire
 
+from kvraft.api.calls import Calls
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.locks import LockService
 from kvraft.core.commands import Fence
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import AcquireResult, Standing
 from kvraft.replica.outcomes import Answer
-from kvraft.service.calls import Calls
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.locks import LockService
 from kvraft.v1 import lock_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]

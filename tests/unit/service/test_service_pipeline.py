@@ -10,10 +10,10 @@ from service_node import ScriptedNode
 from service_pipe import REQUESTS, Call, Pipe, get, put
 from service_wire import Wire, failing
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason
+from kvraft.frontends.grpc.server import build_server
 from kvraft.replica.outcomes import BarrierDone, Denied
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import build_server
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -9,7 +9,7 @@ from service_node import ScriptedNode
 from service_pipe import Pipe, get, put
 from service_wire import Wire, failing
 
-from kvraft.service.limits import ServiceLimits
+from kvraft.api.limits import ServiceLimits
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio

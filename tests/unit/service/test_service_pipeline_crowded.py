@@ -9,17 +9,17 @@ from service_node import ScriptedNode
 from service_pipe import REQUESTS, Call, Pipe, get, put
 from service_wire import Wire
 
+from kvraft.api.calls import AcquireCall, Calls, CommandCall
+from kvraft.api.keys import KeyValueService
+from kvraft.api.leases import LeaseService
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.locks import LockService
+from kvraft.api.pipeline import NEW_WORK, Pipelines, operations
+from kvraft.api.sessions import SessionService
 from kvraft.core.commands import Command, Outcome, Reason
 from kvraft.core.limits import RequestLimits
 from kvraft.replica.outcomes import Denied, Done
 from kvraft.replica.traits import may_pass
-from kvraft.service.calls import AcquireCall, Calls, CommandCall
-from kvraft.service.keys import KeyValueService
-from kvraft.service.leases import LeaseService
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.locks import LockService
-from kvraft.service.pipeline import NEW_WORK, Pipelines, operations
-from kvraft.service.sessions import SessionService
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 
 pytestmark = pytest.mark.asyncio

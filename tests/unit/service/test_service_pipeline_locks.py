@@ -7,9 +7,9 @@ from service_node import ScriptedNode
 from service_pipe import Call, Pipe, put
 from service_wire import Wire
 
+from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason, Release
 from kvraft.replica.outcomes import Denied
-from kvraft.service.limits import ServiceLimits
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -11,7 +11,7 @@ import pytest
 from service_node import ScriptedNode
 from service_wire import Wire
 
-from kvraft.service.limits import ServiceLimits
+from kvraft.api.limits import ServiceLimits
 from kvraft.v1 import kv_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -17,9 +17,9 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from service_node import ScriptedNode
 from service_wire import Wire, failing
 
+from kvraft.api.limits import ServiceLimits
+from kvraft.frontends.grpc.server import BindError, build_server, is_possible, server_options
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.server import BindError, build_server, is_possible, server_options
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
 from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Exhausted

@@ -12,10 +12,10 @@ from service_node import ScriptedNode
 from service_wire import Failed, Wire, failure_of
 
 from kvraft.core.commands import LeaseGrant, Outcome, Reason
+from kvraft.frontends.grpc.server import build_server
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import WatchHub
-from kvraft.service.server import build_server
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, watch_pb2
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(60)]

@@ -12,11 +12,11 @@ import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
 from http_node import serving
 
+from kvraft.api.errors import DETAILS_KEY, STATUS
 from kvraft.core.commands import Outcome, Put, Reason
+from kvraft.frontends.http.calls import _request_of
 from kvraft.replica.outcomes import Denied
-from kvraft.service.errors import DETAILS_KEY, STATUS
 from kvraft.v1 import error_pb2
-from kvraft.web.calls import _request_of
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvraft.core.commands import Put
-from kvraft.web.connection import HttpLimits
+from kvraft.frontends.http.connection import HttpLimits
 
 pytestmark = pytest.mark.asyncio
 

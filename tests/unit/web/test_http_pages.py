@@ -5,7 +5,7 @@ import pytest_asyncio
 from http_node import serving
 
 from kvraft.core.commands import Put
-from kvraft.web import server
+from kvraft.frontends.http import server
 
 pytestmark = pytest.mark.asyncio
 

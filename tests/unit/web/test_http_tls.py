@@ -9,10 +9,10 @@ import pytest
 import trustme
 from http_node import HttpNode, close, serving
 
+from kvraft.frontends.http import listener as port
+from kvraft.frontends.http.connection import HttpLimits
 from kvraft.net import tls
 from kvraft.net.tls import Certificates, TlsFiles
-from kvraft.web import port
-from kvraft.web.connection import HttpLimits
 
 pytestmark = pytest.mark.asyncio
 

@@ -9,7 +9,7 @@ import pytest_asyncio
 from http_node import close, serving
 
 from kvraft.core.commands import Delete, Put, Txn
-from kvraft.web import calls
+from kvraft.frontends.http import calls
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,8 +10,8 @@ from http_node import HttpNode, serving
 from service_node import ScriptedNode
 
 from kvraft.consensus.port import PeerStatus
+from kvraft.frontends.http import metrics
 from kvraft.replica.port import NodeStatus
-from kvraft.web import metrics
 
 pytestmark = pytest.mark.asyncio
 Health = health_pb2.HealthCheckResponse

@@ -18,16 +18,16 @@ from prometheus_client.parser import text_string_to_metric_families
 from service_pipe import REQUESTS, Call, Pipe
 from service_wire import Wire
 
+from kvraft.api.cluster import HostStatus
+from kvraft.api.traffic import KEPT, METHODS, UNREAD
 from kvraft.core.commands import Outcome, Put, Reason, Release
+from kvraft.frontends.http import metrics
+from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, Look
 from kvraft.problems import Code
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import Kind as Watched
 from kvraft.replica.watches import WatchSpec
-from kvraft.service.cluster import HostStatus
-from kvraft.service.traffic import KEPT, METHODS, UNREAD
 from kvraft.v1 import kv_pb2
-from kvraft.web import metrics
-from kvraft.web.metrics import METRICS, PREFIX, Kind, Look
 
 pytestmark = pytest.mark.asyncio
 OPENMETRICS = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5"
@@ -214,7 +214,7 @@ async def test_a_scrape_is_reused_for_a_second(http, monkeypatch):
 
 
 async def test_the_metrics_library_is_loaded_by_the_first_scrape():
-    code = "import sys, kvraft.web.server; print('prometheus_client' in sys.modules)"
+    code = "import sys, kvraft.frontends.http.server; print('prometheus_client' in sys.modules)"
     run = await asyncio.create_subprocess_exec(sys.executable, "-c", code, stdout=PIPE)
 
     assert (await run.communicate())[0] == b"False\n"

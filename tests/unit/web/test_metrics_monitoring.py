@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from kvraft.config import load
-from kvraft.web.metrics import METRICS, PREFIX, Kind
+from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind
 
 ROOT = Path(__file__).resolve().parents[3]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()

@@ -13,9 +13,8 @@ from typing import Final
 
 from kvraft.consensus.port import ConsensusStatus
 from kvraft.core.commands import Reason
-from kvraft.net.tls import Certificates
-from kvraft.service.server import ClientServer
-from kvraft.web.calls import (
+from kvraft.frontends.grpc.server import ClientServer
+from kvraft.frontends.http.calls import (
     FOR_DATA,
     JSON_TYPE,
     SAFE,
@@ -27,18 +26,19 @@ from kvraft.web.calls import (
     require_cluster,
     require_method,
 )
-from kvraft.web.connection import (
+from kvraft.frontends.http.connection import (
     ClientGoneError,
     Connection,
     HttpLimits,
     Request,
     Response,
 )
-from kvraft.web.keys import PATH as KEYS
-from kvraft.web.keys import Keys, tags_of
-from kvraft.web.metrics import Metrics
-from kvraft.web.port import Port
-from kvraft.web.watches import Watches
+from kvraft.frontends.http.keys import PATH as KEYS
+from kvraft.frontends.http.keys import Keys, tags_of
+from kvraft.frontends.http.listener import Port
+from kvraft.frontends.http.metrics import Metrics
+from kvraft.frontends.http.watches import Watches
+from kvraft.net.tls import Certificates
 
 logger = logging.getLogger("kvraft")
 

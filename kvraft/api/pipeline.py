@@ -13,12 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
 
-from kvraft.core.commands import Outcome, Reason
-from kvraft.core.validation import not_within
-from kvraft.replica.locks import Waiter
-from kvraft.replica.outcomes import Answer, Denied
-from kvraft.replica.traits import TRAITS
-from kvraft.service.calls import (
+from kvraft.api.calls import (
     AcquireCall,
     Calls,
     CommandCall,
@@ -28,7 +23,7 @@ from kvraft.service.calls import (
     UnaryCall,
     answer_by,
 )
-from kvraft.service.errors import (
+from kvraft.api.errors import (
     CallError,
     abort,
     denied_error,
@@ -37,8 +32,13 @@ from kvraft.service.errors import (
     shutting_down,
     status_of,
 )
-from kvraft.service.requests import Demands, require_readable
-from kvraft.service.traffic import OK, PIPELINE_SAMPLE, SLOW_S, end_of, log_index
+from kvraft.api.requests import Demands, require_readable
+from kvraft.api.traffic import OK, PIPELINE_SAMPLE, SLOW_S, end_of, log_index
+from kvraft.core.commands import Outcome, Reason
+from kvraft.core.validation import not_within
+from kvraft.replica.locks import Waiter
+from kvraft.replica.outcomes import Answer, Denied
+from kvraft.replica.traits import TRAITS
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]

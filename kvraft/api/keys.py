@@ -6,6 +6,27 @@ from typing import Final, NamedTuple
 
 from google.protobuf.message import Message
 
+from kvraft.api.calls import (
+    Calls,
+    CommandCall,
+    Context,
+    ReadCall,
+    SlicedRead,
+    UnaryCall,
+    answering,
+    expect_reply,
+)
+from kvraft.api.errors import CallError, invalid, require
+from kvraft.api.requests import (
+    LINEARIZABLE,
+    ConditionReader,
+    Demands,
+    conditional,
+    identified,
+    is_serializable,
+    least,
+    page_limit,
+)
 from kvraft.core.commands import (
     Action,
     ActionKind,
@@ -40,27 +61,6 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import at, name_refusal, not_within, range_refusal, too_large, too_many
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.service.calls import (
-    Calls,
-    CommandCall,
-    Context,
-    ReadCall,
-    SlicedRead,
-    UnaryCall,
-    answering,
-    expect_reply,
-)
-from kvraft.service.errors import CallError, invalid, require
-from kvraft.service.requests import (
-    LINEARIZABLE,
-    ConditionReader,
-    Demands,
-    conditional,
-    identified,
-    is_serializable,
-    least,
-    page_limit,
-)
 from kvraft.v1 import kv_pb2, kv_pb2_grpc, watch_pb2
 
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut

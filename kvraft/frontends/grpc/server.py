@@ -10,23 +10,23 @@ import grpc
 import grpc.aio
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
+from kvraft.api.calls import Calls, Handler
+from kvraft.api.cluster import ClusterService, HostStatus
+from kvraft.api.cluster_name import NameCheck
+from kvraft.api.health import SERVICE_NAME as HEALTH_NAME
+from kvraft.api.health import HealthService, serve_reflection
+from kvraft.api.keys import KeyValueService
+from kvraft.api.leases import LeaseService
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.locks import LockService
+from kvraft.api.pipeline import Pipelines
+from kvraft.api.requests import reading
+from kvraft.api.sessions import SessionService
+from kvraft.api.watches import SERVICE_NAME as WATCH_NAME
+from kvraft.api.watches import WatchService
 from kvraft.core.limits import RequestLimits
 from kvraft.net.tls import Certificates, TlsPem
 from kvraft.replica.port import Node
-from kvraft.service.calls import Calls, Handler
-from kvraft.service.cluster import ClusterService, HostStatus
-from kvraft.service.cluster_name import NameCheck
-from kvraft.service.health import SERVICE_NAME as HEALTH_NAME
-from kvraft.service.health import HealthService, serve_reflection
-from kvraft.service.keys import KeyValueService
-from kvraft.service.leases import LeaseService
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.locks import LockService
-from kvraft.service.pipeline import Pipelines
-from kvraft.service.requests import reading
-from kvraft.service.sessions import SessionService
-from kvraft.service.watches import SERVICE_NAME as WATCH_NAME
-from kvraft.service.watches import WatchService
 from kvraft.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,

@@ -12,10 +12,10 @@ from google.protobuf.descriptor_pool import Default, DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
+from kvraft.api.calls import Calls, Context
+from kvraft.api.errors import CallError, abort
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.outcomes import Denied
-from kvraft.service.calls import Calls, Context
-from kvraft.service.errors import CallError, abort
 from kvraft.v1 import error_pb2
 
 # -- The standard health service: SERVING while this voter can serve what needs a quorum

@@ -8,8 +8,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from kvraft.core.keyspace import prefix_end
-from kvraft.v1 import kv_pb2
-from kvraft.web.calls import (
+from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
     JSON_TYPE,
     NAME_HEADER,
@@ -25,8 +24,9 @@ from kvraft.web.calls import (
     require_method,
     to_json,
 )
-from kvraft.web.connection import Request, Response
-from kvraft.web.watches import Watches
+from kvraft.frontends.http.connection import Request, Response
+from kvraft.frontends.http.watches import Watches
+from kvraft.v1 import kv_pb2
 
 SERVICE: Final = "/kvraft.v1.KVService"
 PATH: Final = "/v1/kv"

@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.api.traffic import OK
 from kvraft.consensus.port import PeerStatus, Role
 from kvraft.core.commands import Reason
+from kvraft.frontends.grpc.server import Services
+from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
+from kvraft.frontends.http.connection import Request, Response
 from kvraft.replica.contention import Histogram
-from kvraft.service.server import Services
-from kvraft.service.traffic import OK
-from kvraft.web.calls import JSON_TYPE, Query, to_json
-from kvraft.web.connection import Request, Response
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry

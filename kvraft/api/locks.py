@@ -3,6 +3,24 @@
 import asyncio
 from typing import Final
 
+from kvraft.api.calls import (
+    AcquireCall,
+    Calls,
+    CommandCall,
+    Context,
+    ReadCall,
+    answering,
+    expect_reply,
+    expect_result,
+)
+from kvraft.api.errors import CallError, abort, denied_error, require, shutting_down
+from kvraft.api.requests import (
+    identified,
+    no_choice,
+    page_limit,
+    require_readable,
+    require_understood,
+)
 from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
@@ -17,24 +35,6 @@ from kvraft.core.results import (
 from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.service.calls import (
-    AcquireCall,
-    Calls,
-    CommandCall,
-    Context,
-    ReadCall,
-    answering,
-    expect_reply,
-    expect_result,
-)
-from kvraft.service.errors import CallError, abort, denied_error, require, shutting_down
-from kvraft.service.requests import (
-    identified,
-    no_choice,
-    page_limit,
-    require_readable,
-    require_understood,
-)
 from kvraft.v1 import lock_pb2, lock_pb2_grpc
 
 # -- Requests as commands, and results in responses

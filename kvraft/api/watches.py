@@ -12,6 +12,11 @@ from typing import Final
 import grpc
 import grpc.aio
 
+from kvraft.api.calls import Calls, Context, Handler
+from kvraft.api.errors import CallError, abort, denied_error, invalid, require, shutting_down
+from kvraft.api.keys import fill_entry, span_of
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.requests import least, reading, require_readable
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.history import Cause
 from kvraft.core.limits import RequestLimits
@@ -20,11 +25,6 @@ from kvraft.core.results import KeyValue
 from kvraft.core.validation import name_refusal
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import Change, Kind, Message, WatchEnd, Watcher, WatchSpec
-from kvraft.service.calls import Calls, Context, Handler
-from kvraft.service.errors import CallError, abort, denied_error, invalid, require, shutting_down
-from kvraft.service.keys import fill_entry, span_of
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.requests import least, reading, require_readable
 from kvraft.v1 import watch_pb2
 
 SERVICE_NAME: Final = watch_pb2.DESCRIPTOR.services_by_name["WatchService"].full_name

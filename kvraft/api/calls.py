@@ -9,6 +9,10 @@ from typing import Any, Generic, NamedTuple, Never, Protocol, TypeAlias, TypeVar
 import grpc
 import grpc.aio
 
+from kvraft.api.errors import CallError, abort, denied_error, refused_error
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.requests import LINEARIZABLE, Demands, require_readable
+from kvraft.api.traffic import CURRENT, Traffic
 from kvraft.core.commands import Acquire, Command, Outcome, Reason
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
@@ -16,10 +20,6 @@ from kvraft.core.results import Refused, Replayed, Result, Unmet
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied
 from kvraft.replica.port import Node, StateHash
-from kvraft.service.errors import CallError, abort, denied_error, refused_error
-from kvraft.service.limits import ServiceLimits
-from kvraft.service.requests import LINEARIZABLE, Demands, require_readable
-from kvraft.service.traffic import CURRENT, Traffic
 from kvraft.v1 import kv_pb2
 
 # -- Deadlines: the client's, bounded, less the time that the answer travels

@@ -5,12 +5,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import accumulate, takewhile
 from typing import NamedTuple
 
-from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
-from kvraft.core.machine import StateMachine
-from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
-from kvraft.core.validation import lease_id_refusal
-from kvraft.replica.outcomes import Answer, Denied
-from kvraft.service.calls import (
+from kvraft.api.calls import (
     Calls,
     CommandCall,
     Context,
@@ -20,8 +15,13 @@ from kvraft.service.calls import (
     expect_reply,
     expect_result,
 )
-from kvraft.service.errors import CallError, abort, require, shutting_down
-from kvraft.service.requests import identified, least, page_limit, require_readable
+from kvraft.api.errors import CallError, abort, require, shutting_down
+from kvraft.api.requests import identified, least, page_limit, require_readable
+from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
+from kvraft.core.machine import StateMachine
+from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
+from kvraft.core.validation import lease_id_refusal
+from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import lease_pb2, lease_pb2_grpc
 
 # -- One KeepAlive stream: requests are submitted as they arrive, and answered in order

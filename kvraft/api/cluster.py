@@ -7,6 +7,12 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
+from kvraft.api.backups import Backups
+from kvraft.api.calls import Calls, Context, expect_result, unary
+from kvraft.api.errors import CallError, abort, invalid
+from kvraft.api.locks import fill_place
+from kvraft.api.members import peer_addresses, reconfigure
+from kvraft.api.requests import identified, page_limit
 from kvraft.consensus.port import Role
 from kvraft.core.commands import (
     EMPTY_SLOT,
@@ -27,12 +33,6 @@ from kvraft.problems import Problem
 from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
-from kvraft.service.backups import Backups
-from kvraft.service.calls import Calls, Context, expect_result, unary
-from kvraft.service.errors import CallError, abort, invalid
-from kvraft.service.locks import fill_place
-from kvraft.service.members import peer_addresses, reconfigure
-from kvraft.service.requests import identified, page_limit
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc
 
 # -- Invariants and guards

@@ -10,9 +10,9 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
+from kvraft.api.errors import CallError, abort
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.port import Node
-from kvraft.service.errors import CallError, abort
 
 KEY: Final = "kvraft-cluster"
 """The metadata with the name, in both directions."""

@@ -5,9 +5,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from kvraft.service.watches import WatchService
-from kvraft.v1 import kv_pb2, watch_pb2
-from kvraft.web.calls import (
+from kvraft.api.watches import WatchService
+from kvraft.frontends.http.calls import (
     FOR_DATA,
     SAFE,
     ProblemError,
@@ -23,7 +22,8 @@ from kvraft.web.calls import (
     to_json,
     whole_number,
 )
-from kvraft.web.connection import Request, Response
+from kvraft.frontends.http.connection import Request, Response
+from kvraft.v1 import kv_pb2, watch_pb2
 
 GET: Final = "/kvraft.v1.KVService/Get"
 TYPES: Final = {watch_pb2.EVENT_TYPE_PUT: "put", watch_pb2.EVENT_TYPE_DELETE: "delete"}

@@ -4,12 +4,12 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 
+from kvraft.api.calls import Calls, Context
+from kvraft.api.errors import CallError
+from kvraft.api.health import READ_S
+from kvraft.api.requests import Demands, is_serializable
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.port import BackupReader
-from kvraft.service.calls import Calls, Context
-from kvraft.service.errors import CallError
-from kvraft.service.health import READ_S
-from kvraft.service.requests import Demands, is_serializable
 from kvraft.v1 import cluster_pb2
 
 

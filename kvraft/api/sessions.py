@@ -1,5 +1,9 @@
 """SessionService: sessions, and the final outcomes of mutations."""
 
+from kvraft.api.calls import Calls, CommandCall, answering, expect_result
+from kvraft.api.errors import invalid
+from kvraft.api.keys import fill_cas, fill_delete, fill_put, fill_txn, fill_unmet, fill_update
+from kvraft.api.requests import identity_of
 from kvraft.core.commands import Resolve, SessionClose, SessionOpen
 from kvraft.core.results import (
     CasResult,
@@ -19,10 +23,6 @@ from kvraft.core.results import (
     UpdateResult,
 )
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.service.calls import Calls, CommandCall, answering, expect_result
-from kvraft.service.errors import invalid
-from kvraft.service.keys import fill_cas, fill_delete, fill_put, fill_txn, fill_unmet, fill_update
-from kvraft.service.requests import identity_of
 from kvraft.v1 import session_pb2, session_pb2_grpc
 
 

@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
+from kvraft.frontends.grpc.server import BindError
+from kvraft.frontends.http.connection import Answer, Connection, HttpLimits, Refusal
 from kvraft.net.listener import Listener, open_sockets
 from kvraft.net.tls import Certificates
-from kvraft.service.server import BindError
-from kvraft.web.connection import Answer, Connection, HttpLimits, Refusal
 
 logger = logging.getLogger("kvraft")
 

@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple, Self
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
+from kvraft.api.errors import CallError
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.contention import Histogram
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.replica.port import Node
 from kvraft.replica.timings import BOUNDS_S, PARTS
-from kvraft.service.errors import CallError
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 logger = logging.getLogger("kvraft")

@@ -14,14 +14,14 @@ from urllib.parse import unquote_to_bytes
 from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message
 
+from kvraft.api.calls import Context, Handler
+from kvraft.api.cluster_name import require_name
+from kvraft.api.errors import DETAILS_KEY, CallError
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.machine import StateMachine
+from kvraft.frontends.http.connection import Headers, Request, Response
 from kvraft.replica.port import Node
-from kvraft.service.calls import Context, Handler
-from kvraft.service.cluster_name import require_name
-from kvraft.service.errors import DETAILS_KEY, CallError
 from kvraft.v1 import error_pb2, kv_pb2
-from kvraft.web.connection import Headers, Request, Response
 
 JSON_TYPE: Final = "application/json"
 T = TypeVar("T")

@@ -6,12 +6,12 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from google.protobuf.descriptor import EnumDescriptor
 from google.protobuf.message import DecodeError
 
+from kvraft.api.errors import CallError, invalid, require
 from kvraft.core.commands import Fence, Identity, KeyIdentity, Mutation, Request, SessionIdentity
 from kvraft.core.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.conditions import Literal as Operand
 from kvraft.core.limits import RequestLimits
 from kvraft.core.validation import at, below, not_within, too_many
-from kvraft.service.errors import CallError, invalid, require
 from kvraft.v1 import kv_pb2
 
 # -- Requests that protobuf cannot read

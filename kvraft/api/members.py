@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from kvraft.api.calls import Calls, Context, expect_result
+from kvraft.api.errors import invalid, refused_error
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.commands import Configure, Reason
@@ -11,8 +13,6 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
 from kvraft.replica.outcomes import Denied
-from kvraft.service.calls import Calls, Context, expect_result
-from kvraft.service.errors import invalid, refused_error
 
 PATIENCE_S: Final = 2.0
 """Time for which a change is tried again while the leader cannot take it."""
