@@ -34,7 +34,7 @@ from benchmarks import (
 from benchmarks.machine import describe
 from benchmarks.report import Progress, Row, Step, load, save, show
 from benchmarks.sizes import FULL, QUICK, Sizes
-from kvraft.cli.local_cluster import ClusterError
+from kvraft.cli.admin.local_cluster import ClusterError
 
 Part = Callable[[Progress, Sizes], list[Row]]
 PARTS: dict[str, Part] = {

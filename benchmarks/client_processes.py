@@ -17,7 +17,7 @@ from typing import Any
 from benchmarks.contenders import CAS, OWN, RELEASED, contenders
 from benchmarks.peers.servers import Servers
 from benchmarks.releases import ROOT
-from kvraft.cli.closed_loop import Measured, closed_loop
+from kvraft.cli.testing.closed_loop import Measured, closed_loop
 
 FIRST_CALLER = 1_000_000
 """Their numbers, and so their keys, are not those of callers in the benchmark's own process."""

@@ -26,8 +26,8 @@ from benchmarks.peers.servers import Servers
 from benchmarks.private_cluster import pid_of, private_cluster, start
 from benchmarks.releases import LAST_RELEASE, is_in_clone, unpack
 from benchmarks.swapping import Swaps, key
-from kvraft.cli.closed_loop import Operation
-from kvraft.cli.workloads import Workloads
+from kvraft.cli.testing.closed_loop import Operation
+from kvraft.cli.testing.workloads import Workloads
 from kvraft.v1 import kv_pb2, kv_pb2_grpc
 from kvraft_client import AsyncClient
 

@@ -14,7 +14,7 @@ from benchmarks.peers.servers import Servers
 from benchmarks.process import Meter
 from benchmarks.report import Row, Step, medians, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli.closed_loop import Measured, closed_loop
+from kvraft.cli.testing.closed_loop import Measured, closed_loop
 
 SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 

@@ -22,7 +22,7 @@ from benchmarks.private_cluster import (
 )
 from benchmarks.report import Progress, Row, Step, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli.local_cluster import ClusterError, LocalCluster, LocalNode
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
 from kvraft_client import AsyncClient, KvraftError
 
 CALLERS = 16

@@ -15,7 +15,7 @@ from benchmarks.private_cluster import leader, pid_of, private_cluster, start
 from benchmarks.processor_time import Used
 from benchmarks.report import Progress, Row, Step, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft_client import AsyncClient, AsyncLease, LeaseState
 from kvraft_client.policy.progress import RENEWALS_PER_TTL
 

@@ -9,9 +9,9 @@ from benchmarks.private_cluster import bury, kill, memory_mib, private_cluster, 
 from benchmarks.report import Progress, Row, spread
 from benchmarks.sizes import Sizes
 from benchmarks.writers import STEP, VALUE, key, write_keys
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, LocalCluster
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft_client import Client
 
 FRESH_MIB = 125.0

@@ -11,9 +11,9 @@ from pathlib import Path
 
 from benchmarks import process
 from benchmarks.process import Meter
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, LocalCluster, LocalNode
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, NodeStatus

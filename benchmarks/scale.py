@@ -17,7 +17,7 @@ from benchmarks.scale_points import AXES, Point, Round
 from benchmarks.scale_watchers import watching
 from benchmarks.sizes import Sizes
 from benchmarks.writers import VALUE, key
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft_client import AsyncClient, operations
 
 CALLERS = 64

@@ -8,7 +8,7 @@ from statistics import median
 from benchmarks.private_cluster import leader, pid_of
 from benchmarks.processor_time import Used
 from benchmarks.scale_points import Round
-from kvraft.cli.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft_client import AsyncClient, NodeStatus
 
 WARM_S = 0.5

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from benchmarks.writers import key
-from kvraft.cli.local_cluster import ClusterError
+from kvraft.cli.admin.local_cluster import ClusterError
 from kvraft_client import AsyncClient
 
 OPEN_S = 60.0

@@ -15,7 +15,7 @@ from benchmarks.private_cluster import leader, private_cluster, start
 from benchmarks.report import Progress, Row, Step, spread
 from benchmarks.sizes import Sizes
 from benchmarks.writers import Latencies
-from kvraft.cli.local_cluster import ClusterError, LocalCluster, LocalNode
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
 from kvraft_client import AsyncClient
 
 CALLERS = 4

@@ -6,8 +6,8 @@ import time
 from benchmarks.private_cluster import private_cluster
 from benchmarks.report import Progress, Row, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft_client import Client, KvraftError
 
 GIVE_UP_S = 60.0

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
-from kvraft.cli.workloads import value_of
+from kvraft.cli.testing.workloads import value_of
 
 Known = TypeVar("Known")
 """What a store compares: a revision, a version or a value."""

@@ -15,7 +15,7 @@ from benchmarks import one_loop
 from benchmarks.private_cluster import leader, memory_mib, private_cluster, start
 from benchmarks.report import Progress, Row, spread
 from benchmarks.sizes import Sizes
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import watch_pb2, watch_pb2_grpc
 from kvraft_client import AsyncClient
 

@@ -23,7 +23,7 @@ from containers import docker_compose
 from processes import serve
 
 from kvraft import config
-from kvraft.cli import local_cluster
+from kvraft.cli.admin import local_cluster
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_chaos import compose
 from kvraft_chaos.machine import free_base_port, wait_until

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.cli.chaos import NO_VERDICT, STATUS
+from kvraft.cli.testing.chaos import NO_VERDICT, STATUS
 from kvraft_chaos.history import MAX_EVENTS
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import FAULTS

@@ -18,8 +18,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.progress import Progress
 
-from kvraft.cli import local_cluster
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft_chaos.call_proxy import CallFaults, CallProxy
 from kvraft_chaos.machine import free_base_port

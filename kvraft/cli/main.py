@@ -14,7 +14,7 @@ def main() -> None:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, _end_quietly)  # until there is something to interrupt
     if sys.argv[1:2] == ["serve"]:  # a node needs no typer
-        from kvraft.cli.serve import main as serve  # noqa: PLC0415
+        from kvraft.cli.admin.serve import main as serve  # noqa: PLC0415
 
         sys.exit(serve(sys.argv[2:]))
     _spell_out_what_is_not_there()

@@ -199,7 +199,7 @@ class Server:
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
     def _heed_signals(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.serve`), as
+        """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.admin.serve`), as
         loading can take long.
         """
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):

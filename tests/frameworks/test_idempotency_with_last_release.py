@@ -14,7 +14,7 @@ import pytest
 from processes import start
 from released import environment_of
 
-from kvraft.cli import local_cluster
+from kvraft.cli.admin import local_cluster
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 

@@ -18,7 +18,7 @@ from web_servers import (
     serving,
 )
 
-from kvraft.cli import local_cluster
+from kvraft.cli.admin import local_cluster
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client

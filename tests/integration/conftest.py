@@ -9,8 +9,8 @@ import pytest
 from forked_node import ForkedNode
 from processes import start
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.config import PORT_STEP
 from kvraft_chaos import cluster as chaos_cluster
 from kvraft_chaos.machine import free_base_port

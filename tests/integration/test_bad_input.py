@@ -7,7 +7,7 @@ import socket
 import pytest
 from waiting import until
 
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft_client import (
     AsyncClient,
     Client,

@@ -11,7 +11,7 @@ import pytest
 from command_line import kvraft
 from waiting import until
 
-from kvraft.cli.bench import WARM_S
+from kvraft.cli.testing.bench import WARM_S
 from kvraft_client import Client
 
 WORKLOADS = ["cas", "put", "read", "update", "lock"]

@@ -15,7 +15,7 @@ from benchmarks.client_processes import client_processes
 from benchmarks.contenders import RELEASED, contenders
 from benchmarks.releases import LAST_RELEASE, is_in_clone
 from benchmarks.report import Row, spread
-from kvraft.cli import local_cluster
+from kvraft.cli.admin import local_cluster
 from kvraft_client import KvraftError
 
 ROOT = Path(__file__).resolve().parents[2]

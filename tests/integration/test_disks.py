@@ -10,9 +10,9 @@ from command_line import kvraft
 from processes import kill, serve, start
 from waiting import until
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, LocalCluster
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft_client import Client
 
 LEAP = 1 << 32

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.cli import local_cluster
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client

@@ -8,8 +8,8 @@ import signal
 import pytest
 from processes import kill, start
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import LocalCluster, LocalNode
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import AsyncClient, KvraftError

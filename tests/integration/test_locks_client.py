@@ -18,7 +18,7 @@ from command_line import kvraft
 from own_time import own_time
 from processes import kill, start
 
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft_client import (
     AlreadyHeld,
     AsyncClient,

@@ -15,7 +15,7 @@ from own_time import own_time
 from processes import kill
 from service_wire import Failed, failing, failure_of
 
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
     kv_pb2,
     kv_pb2_grpc,

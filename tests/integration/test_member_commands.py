@@ -12,7 +12,7 @@ from processes import start
 from typer.testing import CliRunner, Result
 from waiting import until
 
-from kvraft.cli import local_cluster
+from kvraft.cli.admin import local_cluster
 from kvraft.cli.app import app
 from kvraft.config import PORT_STEP
 from kvraft_chaos.machine import free_base_port

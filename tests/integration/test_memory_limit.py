@@ -14,7 +14,7 @@ import pytest
 from processes import kill, start
 from waiting import until
 
-from kvraft.cli.local_cluster import LocalCluster, LocalNode
+from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
 from kvraft_client import Client, NoSpace, operations
 
 pytestmark = [

@@ -9,7 +9,7 @@ import grpc
 import pytest
 from processes import kill
 
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import (
     cluster_pb2,
     cluster_pb2_grpc,

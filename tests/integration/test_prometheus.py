@@ -18,9 +18,9 @@ from machines import Machines
 from processes import kill
 from waiting import until
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import LocalCluster, LocalNode
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft.frontends.http.metrics import METRICS, PREFIX
 from kvraft_chaos.machine import free_base_port, free_ports

@@ -6,8 +6,8 @@ from core_states import MEMBERS, bootstrapped
 from core_states import apply as applied
 from processes import kill, start
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError
 from kvraft.core.commands import Put
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk

@@ -18,9 +18,9 @@ from command_line import kvraft
 from own_time import own_time
 from processes import kill, serve, start
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, LocalCluster, LocalNode
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
+from kvraft.cli.admin.readiness import wait_until_ready
 from kvraft.config import PORT_STEP
 from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
@@ -127,7 +127,7 @@ def test_a_signal_during_the_start_ends_the_node_at_once(idle_cluster, monkeypat
 DATA_THAT_NEVER_OPENS = """
 import sys
 import kvraft.node.server as server
-from kvraft.cli.serve import main
+from kvraft.cli.admin.serve import main
 def opens(*_):
     print("opens", flush=True)
     while True:

@@ -9,7 +9,7 @@ import grpc.aio
 from processes import kill, start
 from service_wire import failure_of
 
-from kvraft.cli.local_cluster import LocalCluster
+from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.v1 import kv_pb2, kv_pb2_grpc, watch_pb2, watch_pb2_grpc
 
 WATCHES, CALLERS = 12, 8

@@ -9,9 +9,9 @@ from subprocess import PIPE
 
 from forked_node import ForkedNode
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import LocalCluster, LocalNode
-from kvraft.cli.readiness import wait_until_ready
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import LocalCluster, LocalNode
+from kvraft.cli.admin.readiness import wait_until_ready
 
 
 def start(cluster: LocalCluster, *extra: str) -> None:

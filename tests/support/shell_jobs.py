@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvraft.cli.descendants import descendants_of
+from kvraft.cli.locks.descendants import descendants_of
 from kvraft_chaos.testing import LocalCluster
 
 

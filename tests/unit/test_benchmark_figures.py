@@ -20,7 +20,7 @@ from benchmarks.report import Row, show, spread
 from benchmarks.sizes import Sizes
 from benchmarks.swapping import Swaps
 from benchmarks.table import markdown
-from kvraft.cli.closed_loop import Measured
+from kvraft.cli.testing.closed_loop import Measured
 
 HEAT = Heat("CAS", 16, times=(("etcd", 2.0), ("Redis", 1.0)))
 

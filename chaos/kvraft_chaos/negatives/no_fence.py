@@ -6,7 +6,7 @@ It takes the options of `kvraft serve`. A test double with a bug that checks mus
 import sys
 from unittest.mock import patch
 
-from kvraft.cli.serve import main
+from kvraft.cli.admin.serve import main
 from kvraft.core import machine
 from kvraft.core.commands import Fence
 from kvraft.core.locks import Places

@@ -17,7 +17,7 @@ from pysyncobj.node import Node, TCPNode
 from pysyncobj.transport import TCPTransport
 
 import kvraft.node.server
-from kvraft.cli.serve import main
+from kvraft.cli.admin.serve import main
 from kvraft.config import ServerConfig
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.port import (

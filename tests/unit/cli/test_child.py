@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
-from kvraft.cli.child import Child
+from kvraft.cli.locks.child import Child
 
 PARENT = """
 import os, signal, sys, threading
-from kvraft.cli.child import Child
+from kvraft.cli.locks.child import Child
 
 child = Child(["sh", "-c", f"echo up > {sys.argv[1]}; exec sleep 60"], os.environ)
 signal.signal(signal.SIGTERM, lambda number, _: child.signal(number))

@@ -13,9 +13,9 @@ import typer
 from fake_answers import NO_QUORUM, deny
 from fake_node import FakeNode
 
-from kvraft.cli.arguments import names_in
-from kvraft.cli.snapshots import backup_target
-from kvraft.cli.status import named_problems, print_nodes
+from kvraft.cli.admin.snapshots import backup_target
+from kvraft.cli.admin.status import named_problems, print_nodes
+from kvraft.cli.ui.arguments import names_in
 from kvraft.problems import Code
 from kvraft.v1 import cluster_pb2, kv_pb2
 from kvraft_client.values import NodeStatus, PeerStatus
@@ -321,7 +321,7 @@ def test_nodes_are_named_with_commas_or_one_by_one():
 
 
 def test_the_table_of_nodes_fits_a_narrow_terminal(capsys, monkeypatch):
-    monkeypatch.setattr("kvraft.cli.status.output_width", lambda: 50)
+    monkeypatch.setattr("kvraft.cli.admin.status.output_width", lambda: 50)
     figures = {"term": 3, "commit_index": 1_200, "revision": 900, "keys": 32}
     print_nodes([NodeStatus("127.0.0.1:4379", name="n1", role="follower", **figures)])
     shown = capsys.readouterr().out

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.cli.options import Settings
+from kvraft.cli.ui.options import Settings
 
 
 def test_a_node_that_cannot_say_its_name_is_refused(kvraft, node, monkeypatch):

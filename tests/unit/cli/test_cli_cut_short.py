@@ -13,7 +13,7 @@ import pytest
 from fake_node import deny
 from waiting import until
 
-from kvraft.cli.exit_status import telling
+from kvraft.cli.ui.exit_status import telling
 from kvraft_client import Client
 
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="lost")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.cli import listening
-from kvraft.cli.habits import meaning
+from kvraft.cli.ui import reachability as listening
+from kvraft.cli.ui.suggestions import meaning
 
 HERE, NODES = "kvraft cluster start --restore", "kvraft serve --restore"
 

@@ -14,8 +14,8 @@ import pytest
 from fake_node import deny
 from waiting import until
 
-from kvraft.cli import importing
-from kvraft.cli.exports import ExportError, read
+from kvraft.cli.data import importing
+from kvraft.cli.data.exports import ExportError, read
 
 MANUAL = Path(__file__).parents[3] / "docs/moving.md"
 DATA = {"app/": b"", "app/bin": b"\0\xff", "app/name": "Käse\n".encode(), "ключ": b"{}"}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from fake_node import NO_QUORUM
 
-from kvraft.cli.supervision import grace_period
+from kvraft.cli.locks.supervision import grace_period
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 INNER = """

@@ -7,7 +7,7 @@ import pytest
 from fake_members import FakeCluster
 from fake_node import NO_QUORUM, bare, deny, lost
 
-from kvraft.cli import members
+from kvraft.cli.admin import members
 
 N4, N5 = "n4=n4.test:4380", "n5=n5.test:4380"
 SILENT = deny(grpc.StatusCode.UNAVAILABLE, "MEMBER_SILENT", message="n2 is silent")

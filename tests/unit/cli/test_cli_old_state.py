@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.cli.output import tell_if_old
+from kvraft.cli.ui.output import tell_if_old
 from kvraft_client.values import NodeStatus, PeerStatus
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvraft.cli.status import members_told, print_nodes
+from kvraft.cli.admin.status import members_told, print_nodes
 from kvraft.v1 import cluster_pb2
 from kvraft_client.values import NodeStatus
 

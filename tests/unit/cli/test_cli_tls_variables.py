@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.cli.options import Settings
+from kvraft.cli.ui.options import Settings
 
 NODES, CLIENTS = "KVRAFT_CLIENT_TLS_CA", "KVRAFT_TLS_CA"
 

@@ -131,7 +131,7 @@ def test_each_line_is_there_at_once_and_ctrl_c_ends_it_with_status_0(kvraft, nod
 
 SWALLOWED = """
 import os, signal, sys, time
-from kvraft.cli import watch
+from kvraft.cli.data import watch
 from kvraft.cli.main import main
 
 def show(event, **_):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from steady_loop import steady
 
-from kvraft.cli.closed_loop import Measured, closed_loop
+from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft_client import NotApplied, OutcomeUnknown
 
 STEP_S = 0.01

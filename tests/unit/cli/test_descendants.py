@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import ctypes, os, subprocess, sys
-from kvraft.cli.descendants import adopting_orphans
+from kvraft.cli.locks.descendants import adopting_orphans
 
 def adopts():
     shell = subprocess.Popen(["sh", "-c", "sleep 60 >&- 2>&- & echo $!"], stdout=subprocess.PIPE)

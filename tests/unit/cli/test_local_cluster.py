@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.cli import local_cluster
-from kvraft.cli.local_cluster import ClusterError, describe, start, stop
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import ClusterError, describe, start, stop
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.standing import Standing

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvraft.cli import readiness
-from kvraft.cli.local_cluster import LocalNode, describe
+from kvraft.cli.admin import readiness
+from kvraft.cli.admin.local_cluster import LocalNode, describe
 from kvraft_client import NodeStatus
 from kvraft_client.values import NodeWarning
 

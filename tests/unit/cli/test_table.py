@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from kvraft.cli.table import SAMPLE, cells_of, lines_of
+from kvraft.cli.ui.table import SAMPLE, cells_of, lines_of
 
 
 def test_a_table():

@@ -9,10 +9,10 @@ import command_line
 import pytest
 import time_machine
 
-from kvraft.cli.locking import TTL_S
-from kvraft.cli.once import WAIT_TTLS
-from kvraft.cli.renewing import INTERVAL_MAX_S, INTERVAL_MIN_S, RENEWALS_PER_TTL
-from kvraft.cli.supervision import GRACE_S
+from kvraft.cli.locks.lock import TTL_S
+from kvraft.cli.locks.once import WAIT_TTLS
+from kvraft.cli.locks.renewing import INTERVAL_MAX_S, INTERVAL_MIN_S, RENEWALS_PER_TTL
+from kvraft.cli.locks.supervision import GRACE_S
 from kvraft_client.policy.progress import LeaseClock
 
 DOCS = Path(__file__).parents[3] / "docs"

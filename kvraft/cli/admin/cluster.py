@@ -1,0 +1,187 @@
+"""`kvraft cluster start|stop|status`: three nodes on this machine."""
+
+import os
+import shlex
+import time
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.admin import local_cluster
+from kvraft.cli.admin.local_cluster import DEFAULT_DIRECTORY, ClusterError, LocalCluster, LocalNode
+from kvraft.cli.ui.arguments import names_in, path_of
+from kvraft.cli.ui.help_pages import Commands
+from kvraft.cli.ui.options import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, reporting_command
+from kvraft.cli.ui.output import print_json, print_table
+from kvraft.formats.printable import printable
+from kvraft_client.values import NodeStatus
+
+if TYPE_CHECKING:
+    from rich.console import Console
+    from rich.status import Status
+
+COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
+
+app = Commands(help="Run a cluster of nodes on this machine.")
+
+
+@cache
+def _console() -> "Console":
+    """Return the console for people, which can show progress on a terminal."""
+    from rich.console import Console  # noqa: PLC0415
+
+    return Console(stderr=True, markup=False, emoji=False)
+
+
+Directory = Annotated[
+    Path, typer.Option("--dir", help="Directory for the nodes' data.", metavar="D", parser=path_of)
+]
+Backup = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="Begin a new cluster from this backup, in a new directory.",
+        parser=path_of,
+    ),
+]
+
+
+@app.command(epilog="example: kvraft cluster start --nodes 3")
+def start(
+    directory: Directory = DEFAULT_DIRECTORY,
+    nodes: Annotated[
+        int | None,
+        typer.Option(help="1, 3, 5 or 7; by default 3, or as it was before.", metavar="N"),
+    ] = None,
+    base_port: Annotated[
+        int | None,
+        typer.Option(help="The first client port; by default 4379, or as before.", metavar="PORT"),
+    ] = None,
+    restore: Backup = None,
+    rejoin: Annotated[
+        list[str],
+        typer.Option(
+            metavar="NODE",
+            help="""Start this node although its data is lost or damaged: it copies the others'
+            data, and keeps what is left of its own under another name.""",
+        ),
+    ] = [],  # noqa: B006 - how typer is told of a list that may be empty
+) -> None:
+    """Start all nodes that are not running, and wait until the cluster is ready."""
+    from kvraft.cli.admin.readiness import wait_until_ready  # noqa: PLC0415 - loads the client
+
+    def begin() -> None:
+        if restore is not None and rejoin:
+            raise ClusterError(
+                "use either --rejoin (return to a cluster) or --restore (start a new one)"
+            )
+        cluster = local_cluster.describe(directory, nodes, base_port)
+        begun = time.monotonic()
+        if restore is None and (backup := local_cluster.unfinished_restore(directory)) is not None:
+            text = f"the restore from {printable(str(backup))} has not finished: it goes on"
+            _console().print(text, soft_wrap=True)
+        with _starting(cluster), local_cluster.claimed(cluster):
+            if restore is None:
+                started = local_cluster.start(cluster, rejoin=names_in(rejoin), http=True)
+            else:
+                started = local_cluster.restore(cluster, restore, http=True)
+            wait_until_ready(cluster, started)
+        names = ", ".join(node.name for node in started) or "nothing: all were running"
+        told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
+        _console().print(told, soft_wrap=True)
+
+    _or_one_line(begin)
+
+
+def _starting(cluster: LocalCluster) -> "Status":
+    from rich.text import Text  # noqa: PLC0415 - a plain string would be read as markup
+
+    where = printable(str(cluster.directory))
+    return _console().status(Text(f"starting {len(cluster.nodes)} nodes in {where}"))
+
+
+@app.command(epilog="example: kvraft cluster stop")
+def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
+    """Stop all nodes; keeps their data."""
+
+    def end() -> None:
+        cluster = _existing(directory)
+        with _console().status("stopping"):
+            names = local_cluster.stop(list(cluster.nodes))
+        _console().print(f"stopped {', '.join(names) or 'nothing: no node was running'}")
+
+    _or_one_line(end)
+
+
+@app.command(epilog="example: kvraft cluster status -o json")
+@reporting_command
+def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
+    """Show every node: process, role, term, indexes."""
+
+    def show() -> None:
+        rows = _rows(_existing(directory))
+        if as_json:
+            print_json({"nodes": rows})
+        else:
+            print_table(COLUMNS, ([row[name] for name in COLUMNS] for row in rows))
+
+    _or_one_line(show)
+
+
+def _addresses(cluster: LocalCluster) -> str:
+    """Return where the cluster is, and how other commands find it if they would go elsewhere."""
+    told = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
+    if os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINTS) == cluster.endpoints:
+        return told
+    return f"{told}\nfor other commands: export {ENDPOINTS_VARIABLE}={cluster.endpoints}"
+
+
+def _http(cluster: LocalCluster) -> str:
+    """Return the address of the first node that serves HTTP, or that none does."""
+    none = f"none: {cluster.nodes[0].http} is taken, or the nodes were started without HTTP"
+    return next((f"http://{node.http}/" for node in cluster.nodes if node.serves_http()), none)
+
+
+def _existing(directory: Path) -> LocalCluster:
+    if not (directory / "cluster.json").exists():
+        where = "" if directory == DEFAULT_DIRECTORY else f" --dir {shlex.quote(str(directory))}"
+        raise ClusterError(f"no cluster in {directory}; to start one: kvraft cluster start{where}")
+    return local_cluster.describe(directory, None, None)
+
+
+def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
+    from kvraft.cli.admin.readiness import statuses  # noqa: PLC0415 - loads the client
+
+    pairs = zip(cluster.nodes, statuses(cluster), strict=True)
+    return [_row(node, answer) for node, answer in pairs]
+
+
+def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:
+    row: dict[str, Any] = {
+        "name": node.name,
+        "pid": node.pid(),
+        "endpoint": node.endpoint,
+        "peer": node.peer,
+        "role": answer.role,
+        "term": answer.term,
+        "commit": answer.commit_index,
+        "applied": answer.applied_index,
+        "revision": answer.revision,
+    }
+    if answer.error is not None:
+        row |= dict.fromkeys(("role", "term", "commit", "applied", "revision"))
+    return row
+
+
+def _or_one_line(action: Callable[[], None]) -> None:
+    try:
+        action()
+    except BrokenPipeError:  # the reader of the output has seen enough: no error
+        raise
+    except (ClusterError, OSError) as error:
+        told = f"kvraft cluster: {printable(str(error))}"
+        _console().print(told, style="red", highlight=False, soft_wrap=True)
+        raise typer.Exit(1) from error

@@ -1,0 +1,405 @@
+"""member list, add, remove, replace."""
+
+import shlex
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.exit_status import INTERRUPTED, asking, note
+from kvraft.cli.ui.help_pages import Commands, Group
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import print_done, print_json, print_table, printable
+from kvraft.cli.ui.suggestions import NO_MEMBER_COMMANDS
+from kvraft_client.errors import InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
+from kvraft_client.values import Member
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+WAIT_S = 600.0
+"""Default time for learners to become voters: to start their nodes, and to send a full store."""
+POLL_S = 0.2
+"""Pause between two looks at the learners."""
+CONFIRM_S = 2.0
+"""How long a list waits for a majority, unless --timeout is given: a few elections."""
+
+
+def _seconds(given: float) -> float:
+    if not given >= 0:  # also true of nan
+        raise typer.BadParameter(f"seconds are 0 or more, got {given:g}")
+    return given
+
+
+Members = Mapping[str, Member]
+Wait = Annotated[
+    float,
+    typer.Option(
+        help="How long to wait until new members are voters.", metavar="SECONDS", callback=_seconds
+    ),
+]
+
+
+class _Group(Group):
+    """Explains the commands of other stores that are not needed here."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Find the command named by the first word."""
+        if args[0] in NO_MEMBER_COMMANDS and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {args[0]!r}: {NO_MEMBER_COMMANDS[args[0]]}")
+        return super().resolve_command(ctx, args)
+
+
+app = Commands(cls=_Group, help="Members: list, add, remove and replace them while it runs.")
+
+
+@app.command("list", epilog="Example: kvraft member list")
+@client_command
+def list_members(settings: Settings) -> None:
+    """List the voters and learners, also without a majority.
+
+    `-o json` prints {"members": [...], "confirmed": true}; false if no majority has answered. Only
+    the leader tells what a learner waits for, so have it among the endpoints.
+    """
+    with settings.client() as kv:
+        try:
+            found, is_confirmed = kv.members(timeout=settings.timeout or CONFIRM_S), True
+        except Unavailable:
+            found, is_confirmed = kv.members(consistency="serializable"), False
+    columns = ("name", "role", "peer_address", "endpoint", "waits_for")
+    rows = [
+        (each.name, _role(each), each.peer_address, each.endpoint, each.waits_for) for each in found
+    ]
+    if settings.as_json:
+        shown = [{c: cell or None for c, cell in zip(columns, row, strict=True)} for row in rows]
+        print_json({"members": shown, "confirmed": is_confirmed})
+    else:
+        print_table(columns, ([printable(cell) for cell in row] for row in rows))
+    if not is_confirmed:
+        note("no majority answers: this is what one node knows, and it may be out of date")
+
+
+@app.command("add", epilog="Example: kvraft member add n4=10.0.0.4:4380 n5=10.0.0.5:4380")
+@client_command
+def add_members(
+    settings: Settings,
+    members: Annotated[
+        list[str],
+        typer.Argument(help="A name, and its address for other nodes.", metavar="NAME=HOST:PORT"),
+    ],
+    *,
+    wait: Wait = WAIT_S,
+    no_wait: Annotated[
+        bool, typer.Option("--no-wait", help="End as soon as they are learners.")
+    ] = False,
+) -> None:
+    """Add members, and wait until they are voters.
+
+    They begin as learners, which count for no majority. Start their nodes with `kvraft serve
+    --join`; the leader makes each a voter once it has caught up. Exit status 1 if that takes longer
+    than --wait: they stay learners, and the command can be run again.
+    """
+    new = _addresses(members)
+    with settings.client() as kv:
+        found = _add(settings, kv, new, _members(kv))
+        if not no_wait:
+            found = _await_voters(settings, kv, new, found, wait)
+    _print_result(settings, _roles(found, [*new]), found)
+
+
+@app.command("remove", epilog="Example: kvraft member remove n3")
+@client_command
+def remove_member(
+    settings: Settings,
+    name: Annotated[str, typer.Argument(help="A voter or a learner.", metavar="NAME")],
+    *,
+    single: Annotated[
+        bool, typer.Option("--single", help="Allow that a single voter is left.")
+    ] = False,
+) -> None:
+    """Remove a member; its node ends by itself.
+
+    A leader hands over first. It is refused if the other voters would have no working majority.
+    """
+    with settings.client() as kv:
+        found = _members(kv)
+        if name not in found:
+            raise InvalidRequest(_no_member(name, found))
+        found = _remove(settings, kv, name, found, single=single)
+    _print_result(settings, f"{name} is removed", found)
+
+
+@app.command("replace", epilog="Example: kvraft member replace n3 n4=10.0.0.4:4380")
+@client_command
+def replace_member(
+    settings: Settings,
+    old: Annotated[str, typer.Argument(help="The member that goes.", metavar="OLD")],
+    new: Annotated[
+        str,
+        typer.Argument(
+            help="The one that comes, and its address for other nodes.", metavar="NEW=HOST:PORT"
+        ),
+    ],
+    *,
+    wait: Wait = WAIT_S,
+) -> None:
+    """Add a member, wait until it is a voter, then remove another.
+
+    If NEW has the name or the address of OLD, or OLD is a learner, OLD is removed first. After an
+    interruption, run it again.
+    """
+    wanted = _addresses([new])
+    if len(wanted) > 1:
+        raise typer.BadParameter("one member is replaced at a time: give one NEW=HOST:PORT")
+    ((name, address),) = wanted.items()
+    with settings.client() as kv:
+        before = found = _members(kv)
+        _check_replacement(found, old, name, address)
+        goes = old in found and (old, found[old].peer_address) != (name, address)
+        if goes and _goes_first(found[old], name, address):
+            found, goes = _remove(settings, kv, old, found), False
+            _tell(f"{old} is removed; if this command ends early: {_add_command(settings, wanted)}")
+        found = _add(settings, kv, wanted, found, leaving=old)
+        stays = f"; {old} is still a member" if goes else ""
+        found = _await_voters(settings, kv, wanted, found, wait, also=stays)
+        if goes and old in found:
+            _tell(f"{name} is a voter; removing {old}")
+            found = _remove(settings, kv, old, found)
+    gone = f"{old} is removed" if old in before else f"{old} is no member"
+    _print_result(settings, _roles(found, [name]) + ("" if old == name else f"; {gone}"), found)
+    if old == name and name in _voters(before) and before[name].peer_address == address:
+        note(
+            f"nothing was changed: {name} had this address already. If it has lost its disk, start "
+            "it with kvraft serve --rejoin"
+        )
+
+
+# -- What is refused before anything is changed
+
+
+def _addresses(texts: list[str]) -> dict[str, str]:
+    from kvraft.config import ConfigError, parse_peers  # noqa: PLC0415 - the server's
+    from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name  # noqa: PLC0415
+    from kvraft.consensus.transport.framing import EVERY_ADDRESS  # noqa: PLC0415
+
+    try:
+        found = parse_peers(texts, option="member")
+    except ConfigError as error:
+        raise typer.BadParameter(str(error)) from None
+    for name, address in found.items():
+        if not is_node_name(name):
+            raise typer.BadParameter(f"a member's name: {NODE_NAME_RULE}, got {name!r}")
+        if address.host in EVERY_ADDRESS:
+            raise typer.BadParameter(f"member {name}: no node can be reached at {address}")
+    return {name: str(address) for name, address in found.items()}
+
+
+def _no_member(name: str, found: Members) -> str:
+    return f"{name} is no member; the members are {', '.join(found)}"
+
+
+def _goes_first(old: Member, name: str, address: str) -> bool:
+    """Whether the old member is in the way of the new one, or of no use meanwhile."""
+    return old.is_learner or old.name == name or old.peer_address == address
+
+
+def _check_replacement(found: Members, old: str, name: str, address: str) -> None:
+    """Refuse a replacement that would get stuck half-way."""
+    for each in found.values():
+        if each.name != old and (each.name == name) != (each.peer_address == address):
+            raise InvalidRequest(f"{each.name} is a member already, at {each.peer_address}")
+        if each.endpoint == address:
+            raise InvalidRequest(f"{address} is where clients reach {each.name}: give a peer port")
+    if old not in found:
+        if old != name and name not in found:
+            raise InvalidRequest(
+                f"{_no_member(old, found)}. If it is removed already, go on with kvraft member add"
+            )
+        return
+    voters = _voters(found)
+    if voters == [old]:
+        raise InvalidRequest(
+            f"{old} is the only voter: add two members (kvraft member add), then remove {old}; to "
+            "be left with one again, remove another with --single"
+        )
+    is_same = (old, found[old].peer_address) == (name, address)
+    if (
+        len(voters) == 2
+        and old in voters
+        and not is_same
+        and _goes_first(found[old], name, address)
+    ):
+        raise InvalidRequest(
+            f"{old} would have to go first, and leave a single voter: give the new member another "
+            "name and address, or add a third one before"
+        )
+
+
+# -- Steps; each returns the members after it
+
+
+def _members(kv: "Client") -> Members:
+    return {each.name: each for each in kv.members()}
+
+
+def _add(
+    settings: Settings, kv: "Client", new: Mapping[str, str], found: Members, leaving: str = ""
+) -> Members:
+    """Add learners, and say how to start those that have not come yet."""
+    with asking(kv, f"member list{settings.cluster_options}"):
+        kv.add_members(new)
+    if not any(each.peer_address for each in found.values()):  # a new cluster had none recorded
+        found = _members(kv)
+    added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
+    found = {**added, **found}
+    for name in new:
+        if found[name].is_learner and not found[name].disk_id:
+            start = _serve_command(settings, found, name, leaving)
+            _tell(f"{name} is added; start it with an empty directory: {start}")
+    return found
+
+
+def _remove(
+    settings: Settings, kv: "Client", name: str, found: Members, *, single: bool = False
+) -> Members:
+    """Remove a member. Nothing is asked afterwards: its node may be the only endpoint."""
+    with asking(kv, f"member list{settings.cluster_options}"):
+        try:
+            kv.remove_member(name, allow_single=single)
+        except OutcomeUnknown as unknown:
+            if not _is_gone_after_all(kv, name, single=single):
+                unknown.why += f"; see kvraft member list{settings.cluster_options}"
+                raise
+    return {each: member for each, member in found.items() if each != name}
+
+
+def _is_gone_after_all(kv: "Client", name: str, *, single: bool) -> bool:
+    """Settle a removal without an answer, as from a node that was the one to end."""
+    with suppress(KvraftError):
+        kv.remove_member(name, allow_single=single)
+        return True
+    with suppress(KvraftError):
+        return name not in _members(kv)
+    return False
+
+
+def _await_voters(
+    settings: Settings,
+    kv: "Client",
+    new: Mapping[str, str],
+    found: Members,
+    wait_s: float,
+    *,
+    also: str = "",
+) -> Members:
+    """Wait until they are voters, and tell what they wait for whenever that changes."""
+    end, told, trouble = time.monotonic() + wait_s, dict[str, str](), ""
+    try:
+        while True:
+            try:
+                found, trouble = _members(kv), ""
+            except Unavailable as error:
+                trouble = f", as last heard ({error})"
+            _check_as_added(new, found, also)
+            waiting = {name: found[name].waits_for for name in new if found[name].is_learner}
+            if not waiting or _has_lone_learner(found):
+                return found
+            for name, reason in waiting.items():
+                if reason and reason != told.get(name):
+                    _tell(f"{name} waits for {reason}")
+                    told[name] = reason
+            if time.monotonic() >= end:
+                break
+            time.sleep(POLL_S)
+    except KeyboardInterrupt:
+        _tell(f"interrupted: {_unfinished(settings, found, [*new], trouble + also)}")
+        raise typer.Exit(INTERRUPTED) from None
+    _tell(f"error: after {wait_s:g} s, {_unfinished(settings, found, [*new], trouble + also)}")
+    raise typer.Exit(1)
+
+
+def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
+    """Refuse to go on waiting for a member that is gone, or is another node than was meant."""
+    for name, address in new.items():
+        if name not in found:
+            raise InvalidRequest(f"{name} was removed meanwhile by somebody else{also}")
+        if found[name].peer_address != address:
+            raise InvalidRequest(
+                f"{name} was added at {address}, but a node of that name has joined from "
+                f"{found[name].peer_address}{also}. If that is the wrong one, stop it, then run "
+                f"kvraft member replace {shlex.join([name, f'{name}={address}'])}"
+            )
+
+
+# -- What is told
+
+
+def _role(member: Member) -> str:
+    return "learner" if member.is_learner else "voter"
+
+
+def _voters(found: Members) -> list[str]:
+    return sorted(name for name, each in found.items() if not each.is_learner)
+
+
+def _has_lone_learner(found: Members) -> bool:
+    """Whether one voter has one learner, which it does not promote: two are worse than one."""
+    return len(found) == 2 and len(_voters(found)) == 1
+
+
+def _roles(found: Members, names: Sequence[str]) -> str:
+    return ", ".join(f"{name} is a {_role(found[name])}" for name in names)
+
+
+def _unfinished(settings: Settings, found: Members, names: Sequence[str], also: str) -> str:
+    learners = [name for name in names if found[name].is_learner] or names
+    undo = "; ".join(
+        f"kvraft member remove {shlex.quote(name)}{settings.cluster_options}" for name in learners
+    )
+    state = "is still a learner" if len(learners) == 1 else "are still learners"
+    return (
+        f"{' and '.join(learners)} {state}{also}. A learner becomes a voter by itself once it has "
+        f"caught up; run this command again to go on. To take it back: {undo}"
+    )
+
+
+def _add_command(settings: Settings, new: Mapping[str, str]) -> str:
+    words = shlex.join(f"{name}={address}" for name, address in new.items())
+    return f"kvraft member add {words}{settings.cluster_options}"
+
+
+def _serve_command(settings: Settings, found: Members, name: str, leaving: str) -> str:
+    """Return how to start a learner. It joins by a voter that stays, and is known to be there."""
+    voters = [found[each] for each in _voters(found)]
+    best = min(voters, key=lambda each: (each.name == leaving, not each.endpoint))
+    words = ["--name", name, "--data-dir", "DIR", "--listen", "HOST:PORT"]
+    words += ["--peer-listen", found[name].peer_address, "--join", best.peer_address or "HOST:PORT"]
+    if cluster := settings.access["cluster"]:
+        words += ["--cluster", cluster]
+    return f"kvraft serve {shlex.join(words)}"
+
+
+def _print_result(settings: Settings, done: str, found: Members) -> None:
+    """Print what was done, and what the number of members means."""
+    voters = _voters(found)
+    print_done(settings, done, {"voters": voters, "learners": sorted(found.keys() - voters)})
+    count = len(found)
+    if _has_lone_learner(found):
+        note(
+            "a single voter promotes its learners only once two have caught up, as two voters "
+            "would stop when either fails: add another member"
+        )
+    elif count % 2 == 0:
+        note(
+            f"{'there are' if len(voters) == count else 'with the learners there will be'} {count} "
+            f"voters, which is no safer than {count - 1}: add or remove one"
+        )
+    elif len(voters) % 2 == 0:
+        note(f"there are {len(voters)} voters, an even number, until a learner has caught up")
+
+
+def _tell(text: str) -> None:
+    """Print how far the command has come, apart from its result."""
+    typer.echo(f"kvraft: {printable(text)}", err=True)

@@ -1,0 +1,231 @@
+"""Commands for operators: hash, transfer, begin, resume, limits, upgrade."""
+
+from collections.abc import Sequence
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from kvraft.cli.admin.offline import DataDir, read_directories
+from kvraft.cli.admin.status import require_answer, warn
+from kvraft.cli.ui.arguments import names_in, path_of
+from kvraft.cli.ui.exit_status import asking
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import print_done, print_json, print_table, printable
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.values import NodeHash, NodeStatus, StateHash
+
+
+def register(app: typer.Typer) -> None:
+    """Add the commands on the cluster."""
+    app.command("hash", epilog="Example: kvraft hash")(client_command(state_hash))
+    app.command("transfer", epilog="Example: kvraft transfer n2")(client_command(transfer))
+    app.command("begin", epilog="Example: kvraft begin --without n3")(client_command(begin))
+    app.command("resume", epilog="Example: kvraft resume --data-dir /var/lib/kvraft")(resume)
+    app.command("limits", epilog="Example: kvraft limits set leases=50000")(client_command(limits))
+    app.command("upgrade", epilog="Example: kvraft upgrade hold")(client_command(upgrade))
+
+
+def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
+    """Compare the state of all nodes by its hash at one log index.
+
+    Exit status 1 if they differ, 3 if a node did not answer. Names endpoints of another cluster.
+    With --data-dir, it shows the hash that a stopped node comes to if this kvraft runs it.
+    """
+    if data_dir is not None:
+        result = _stored_hash(data_dir)
+    else:
+        with settings.client() as kv:
+            result = kv.state_hash()
+    columns = ("node", "index", "revision", "digest")
+    rows = [(each.node, each.index, each.revision, each.digest) for each in result.hashes]
+    if settings.as_json:
+        print_json(
+            {
+                "hashes": [dict(zip(columns, row, strict=True)) for row in rows],
+                "missing": list(result.missing),
+                "equal": result.is_equal,
+                "problems": list(result.problems),
+            }
+        )
+    else:
+        print_table(columns, rows)
+        warn(result.problems)
+    if result.missing:
+        names = ", ".join(result.missing)
+        typer.echo(f"kvraft: no answer in time from {names}: not all nodes are compared", err=True)
+    if not result.is_equal:
+        typer.echo(
+            "kvraft: error: the nodes' states differ at one log index: a bug in kvraft",
+            err=True,
+        )
+        raise typer.Exit(1)
+    if result.missing:
+        raise typer.Exit(3)
+
+
+def _stored_hash(data_dir: Path) -> StateHash:
+    from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - the server's
+
+    stored = read_directories([data_dir], only_whole=True)
+    machine = stored.machine
+    *_, digest = steps(machine.freeze())
+    assert digest is not None, "the digest comes last"
+    return StateHash((NodeHash(stored.node, machine.index, machine.revision, digest),), ())
+
+
+def transfer(
+    settings: Settings,
+    to: Annotated[
+        str | None,
+        typer.Argument(
+            help="Name of the node; by default the most up-to-date one.", metavar="NODE"
+        ),
+    ] = None,
+) -> None:
+    """Transfer leadership to another node."""
+    with settings.client() as kv, asking(kv, f"status{settings.cluster_options}"):
+        leader = kv.transfer_leadership(to)
+    print_done(settings, f"{leader} leads", {"leader": leader})
+
+
+def begin(
+    settings: Settings,
+    *,
+    without: Annotated[
+        list[str] | None,
+        typer.Option(help="A member that will not come; several with commas.", metavar="NAME"),
+    ] = None,
+) -> None:
+    """Begin a new, empty store: the first step after its nodes have started.
+
+    Never do so if there was data before. This cannot be undone: data that turns up later, on a
+    volume that was not mounted for example, has no place in the new cluster. So look for it first.
+    It is for nodes that wait, as `kvraft status` shows; ask one of them. It is refused while a
+    member that can be heard has data, or one is missing that --without does not name. That one
+    joins later, with an empty directory.
+    """
+    with settings.client() as kv:
+        _refuse_second_store(kv.status())
+        kv.begin_cluster(without=names_in(without or ()), timeout=settings.timeout)
+    print_done(
+        settings,
+        "a new store begins; it is empty, unless its nodes were restored from a backup",
+        {"begins": True},
+    )
+
+
+def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
+    """Refuse to begin with empty nodes beside a store that has removed or never had them."""
+    full = [each for each in statuses if each.cluster_id]
+    members = {name for each in full for name in (*each.voters, *each.learners)}
+    strangers = [each.name for each in statuses if each.name and each.name not in members]
+    if members and strangers:
+        raise InvalidRequest(
+            f"cannot begin: {full[0].endpoint} has a store already, of which "
+            f"{', '.join(strangers)} is no member. Add it (`kvraft member add`), or name only the "
+            "new store's endpoints"
+        )
+
+
+def resume(
+    data_dir: Annotated[
+        Path,
+        typer.Option(help="The data directory of the stopped node.", metavar="DIR", parser=path_of),
+    ],
+) -> None:
+    """Let a node start again that stopped to protect its data.
+
+    It stopped because other nodes have another history, and its data may be the only good copy.
+    Decide first which data to keep. Where it is this node's, correct what led the others astray (a
+    wrong address, an old copy of a directory), then resume. Where it is the others', leave this
+    directory as it is, and start the node on an empty one with --rejoin.
+    """
+    from kvraft.datadir.open_disk import resume as resume_directory  # noqa: PLC0415 - the server's
+    from kvraft.storage.errors import StorageError  # noqa: PLC0415
+
+    try:
+        reason = resume_directory(str(data_dir))
+    except StorageError as error:
+        raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
+    text = f"{data_dir}: may start again; it had stopped because {reason}"
+    typer.echo(printable(text))
+
+
+def limits(
+    settings: Settings,
+    words: Annotated[
+        list[str] | None, typer.Argument(help="What to change.", metavar="[set NAME=VALUE ...]")
+    ] = None,
+) -> None:
+    """Show the limits of the store, or change some of them for all nodes at once."""
+    changes = _changes(words or [])
+    with settings.client() as kv:
+        found = kv.set_limits(changes) if changes else kv.limits()
+    shown = [each for each in found if not changes or each.name in changes]
+    columns = ("name", "value", "usual", "least", "most")
+    rows = [(each.name, each.value, each.usual, each.least, each.most) for each in shown]
+    if settings.as_json:
+        print_json({"limits": [dict(zip(columns, row, strict=True)) for row in rows]})
+    else:
+        print_table(columns, rows)
+
+
+def _changes(words: list[str]) -> dict[str, int]:
+    if not words:
+        return {}
+    verb, *pairs = words
+    if verb != "set" or not pairs:
+        raise typer.BadParameter("write `kvraft limits`, or `kvraft limits set NAME=VALUE ...`")
+    changes = {}
+    for pair in pairs:
+        name, _, value = pair.partition("=")
+        name = name.strip()
+        try:
+            number = int(value)
+        except ValueError:
+            raise typer.BadParameter(f"{pair}: write NAME=VALUE, with an integer") from None
+        if name in changes:
+            raise typer.BadParameter(f"{name}: each limit once")
+        changes[name] = number
+    return changes
+
+
+class Step(StrEnum):
+    """What an operator wants of an upgrade."""
+
+    HOLD = "hold"
+    GO = "go"
+
+
+def upgrade(
+    settings: Settings,
+    step: Annotated[
+        Step | None,
+        typer.Argument(
+            help="hold: keep using the present version. go: use the next one.", metavar="[hold|go]"
+        ),
+    ] = None,
+) -> None:
+    """Show which version the cluster uses, hold its upgrade, or let it go on.
+
+    A cluster uses a newer version within seconds once all nodes know it. Until then, nodes can go
+    back to the older kvraft.
+    """
+    with settings.client() as kv:
+        if step is not None:
+            kv.hold_upgrade(hold=step is Step.HOLD)
+            text = "held" if step is Step.HOLD else "the upgrade goes on"
+            print_done(settings, text, {"held": step is Step.HOLD})
+            return
+        nodes = kv.status()
+    require_answer(nodes)
+    versions = sorted({node.command_version for node in nodes if node.command_version})
+    waits = list(dict.fromkeys(line for node in nodes for line in node.upgrade_waits_for))
+    if settings.as_json:
+        print_json({"versions": versions, "waits_for": waits})
+        return
+    typer.echo(f"version in use: {', '.join(map(str, versions)) or 'that of kvraft 0.1'}")
+    for line in waits:
+        typer.echo(f"the next one waits: {printable(line.encode())}")

@@ -1,0 +1,172 @@
+"""Waits until a local cluster answers, and identifies the nodes that failed."""
+
+import os
+import shlex
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import grpc
+
+from kvraft.cli.admin.local_cluster import (
+    DEFAULT_DIRECTORY,
+    POLL_S,
+    ClusterError,
+    LocalCluster,
+    LocalNode,
+    forget_restore,
+    stop,
+    stopped_on_failure,
+)
+from kvraft.problems import Code
+from kvraft.storage.errors import REJOIN_TAG
+from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
+from kvraft_client import Client, NodeStatus
+
+START_WAIT_S = 30.0
+"""Longest wait without progress. New nodes take a second, those with much data take minutes."""
+PROBE_S = 1.0
+"""Longest wait for one node's answer."""
+BUSY_S = 1.0
+"""Processor time that proves that a node without an answer is working: it is loading its data."""
+RECEIVED_BYTES = 1 << 20
+"""Bytes received from peers that prove that a node is getting a snapshot, not just heartbeats."""
+
+
+def wait_until_ready(
+    cluster: LocalCluster, started: list[LocalNode], timeout_s: float = START_WAIT_S
+) -> None:
+    """Wait until every node counts and a linearizable read is answered; otherwise say why not.
+
+    The time limit applies to time without progress, because a node with much data takes minutes. If
+    the cluster works without the failed nodes, only these are stopped, otherwise all that were
+    started.
+    """
+    patience = Patience(timeout_s)
+    with stopped_on_failure(started):
+        while True:
+            answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
+            lacking = [node for node, answer in answers.items() if not _counts(answer)]
+            late = patience.is_over({node: answers[node] for node in lacking})
+            starting = any(answers[node].error and node.pid() for node in lacking)
+            counting = [node for node in cluster.nodes if node not in lacking]
+            disks = None if starting and not late else _disks(counting)
+            reasons = {node: _failure(node, answers[node], disks, late=late) for node in lacking}
+            failed = {node: why for node, why in reasons.items() if why is not None}
+            if disks is not None and len(failed) == len(lacking):
+                break
+            if late or 2 * len(failed) > len(cluster.nodes):
+                silent = f"no read was answered; logs are in {cluster.directory}"
+                raise ClusterError("; ".join(failed.values()) or silent)
+            time.sleep(POLL_S)
+    if failed:
+        lost = [node for node in failed if _needs_rejoin(node, answers[node], disks)]
+        stop([node for node in failed if node in started])
+        raise ClusterError(_gone_on_without(cluster, failed, lost))
+    forget_restore(cluster.directory)
+
+
+def statuses(cluster: LocalCluster) -> list[NodeStatus]:
+    """Return the status of every node, in order."""
+    with Client(cluster.endpoints) as client:
+        return client.status(timeout=PROBE_S)
+
+
+def _counts(answer: NodeStatus) -> bool:
+    """Whether the node is a member in contact with a majority."""
+    return answer.quorum_reachable and answer.cluster_id != 0
+
+
+def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
+    """Return the disk that the cluster knows for each name; None: no read was answered."""
+    for node in members:
+        with grpc.insecure_channel(node.endpoint, (("grpc.enable_http_proxy", 0),)) as channel:
+            kv = kv_pb2_grpc.KVServiceStub(channel)
+            cluster = cluster_pb2_grpc.ClusterServiceStub(channel)
+            try:
+                # Linearizable, so that this node's member table is current afterwards.
+                kv.Get(kv_pb2.GetRequest(key=b"kvraft/ready"), timeout=PROBE_S)
+                known = cluster.Members(cluster_pb2.MembersRequest(), timeout=PROBE_S)
+            except grpc.RpcError:
+                continue
+            return {member.name: member.disk_id for member in known.members}
+    return None
+
+
+def _failure(
+    node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None, *, late: bool
+) -> str | None:
+    """Return why a node will not count; None: it may still do so."""
+    if node.pid() is None:
+        return f"{node.name} ended: {node.last_words()}"
+    if _needs_rejoin(node, answer, disks):
+        return f"{node.name} is refused: its data was lost or replaced, so it needs --rejoin"
+    return f"{node.name} is not ready: {node.last_words()}" if late else None
+
+
+def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None) -> bool:
+    """Return whether a node has lost its data, or runs on a disk that the cluster does not know."""
+    if node.pid() is None:
+        return node.last_words().endswith(REJOIN_TAG)
+    if any(each.code == Code.LOST_ENTRIES.name for each in answer.warnings):
+        return True
+    known = (disks or {}).get(node.name)
+    return bool(known) and answer.disk_id not in ("", known) and answer.role != "rejoining"
+
+
+def _gone_on_without(
+    cluster: LocalCluster, failed: Mapping[LocalNode, str], lost: Sequence[LocalNode]
+) -> str:
+    text = f"{'; '.join(failed.values())}. The other nodes run and answer"
+    if not lost:
+        return text
+    directory = shlex.quote(str(cluster.directory))
+    where = "" if cluster.directory == DEFAULT_DIRECTORY else f" --dir {directory}"
+    options = "".join(f" --rejoin {node.name}" for node in lost)
+    return f"{text}; to copy the data from them: kvraft cluster start{where}{options}"
+
+
+class Patience:
+    """Ends the wait once no node has made progress for some time."""
+
+    def __init__(self, limit_s: float) -> None:
+        """The wait starts with the first call of `is_over`."""
+        self._limit_s = limit_s
+        self._end = time.monotonic() + limit_s
+        self._seen: dict[str, Mapping[str, float]] = {}
+
+    def is_over(self, awaited: Mapping[LocalNode, NodeStatus]) -> bool:
+        """Check the progress of these nodes; return whether to give up."""
+        now = time.monotonic()
+        for node, answer in awaited.items():
+            work, before = _work(node, answer), self._seen.get(node.name, {})
+            if any(after >= before.get(kind, 0.0) + step(kind) for kind, after in work.items()):
+                self._seen[node.name] = {**before, **work}
+                self._end = now + self._limit_s
+        return now >= self._end
+
+
+def step(kind: str) -> float:
+    """Return how much a value must grow to count as progress."""
+    return {"busy": BUSY_S, "received": float(RECEIVED_BYTES)}.get(kind, 1.0)
+
+
+def _work(node: LocalNode, answer: NodeStatus) -> Mapping[str, float]:
+    """Return values that only grow while a node makes progress."""
+    if answer.error is not None:
+        return {"busy": _processor_s(node.pid())}
+    return {
+        "last": answer.last_index,
+        "applied": answer.applied_index,
+        "snapshot": answer.snapshot_index,
+        "received": answer.counters.get("bytes_received", 0),
+    }
+
+
+def _processor_s(pid: int | None) -> float:
+    """Return a process's processor time; 0 if the system does not provide it."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:
+        return 0.0
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

@@ -1,0 +1,186 @@
+"""snapshot save, check: backups."""
+
+import sys
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
+
+import typer
+
+from kvraft.cli.admin.offline import DataDirs, read_directories
+from kvraft.cli.ui.arguments import Serializable, path_of
+from kvraft.cli.ui.help_pages import Commands
+from kvraft.cli.ui.options import Settings, client_command, reporting_command
+from kvraft.cli.ui.output import count_of_keys, print_done, print_json, printable, tell_if_old
+from kvraft_client.values import SnapshotInfo
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+SALVAGED = (
+    "this backup has what one node had stored: it can include last writes that were never "
+    "acknowledged, and lacks what only the other nodes had"
+)
+COMBINED = (
+    "this backup has what these nodes had stored: it can include last writes that were never "
+    "acknowledged, and lacks what only other members had"
+)
+CUT_OFF = (
+    "this backup lacks the log's entries from {before} on ({count} in all), whose clients may have "
+    "been told that they are done; if a node that still runs has applied them, save from that one"
+)
+
+app = Commands(help="Backups.")
+
+
+def backup_target(name: str) -> "Path | BinaryIO":
+    """Return where a backup goes; refuse what other programs would not take for a file's name."""
+    if name.endswith("/"):
+        raise typer.BadParameter(f"a backup goes to a file, and {name} is a folder")
+    if name != "-":
+        return path_of(name)
+    if sys.stdout.isatty():
+        raise typer.BadParameter(
+            "a backup is not for a terminal: append `> backup.kvraft` (and from a container, use "
+            "`docker compose exec -T`)"
+        )
+    return sys.stdout.buffer
+
+
+@app.command("save", epilog="Example: kvraft snapshot save backup.kvraft")
+@client_command
+def save(
+    settings: Settings,
+    file: Annotated[
+        Any,
+        typer.Argument(
+            help="The file; an existing one is replaced once the backup is complete. -: standard "
+            "output, for a pipe.",
+            metavar="FILE",
+            parser=backup_target,
+        ),
+    ],
+    *,
+    serializable: Serializable = False,
+    data_dirs: DataDirs = None,
+    before: Annotated[
+        int | None,
+        typer.Option(
+            help="With --data-dir: only what the node's log has before this entry.",
+            metavar="INDEX",
+            min=1,
+        ),
+    ] = None,
+) -> None:
+    """Back up the current state to a file, for `kvraft serve --restore`.
+
+    Without a majority it ends within 5 seconds; else it may take 5 minutes. --timeout replaces both
+    limits.
+    """
+    with _busy("saving a snapshot ..."):
+        if data_dirs:
+            info = _salvage(data_dirs, before, file)
+        elif before is not None:
+            raise typer.BadParameter("it needs --data-dir", param_hint="'--before'")
+        else:
+            info = _ask(settings, file, serializable=serializable)
+    size, revision = info.size_bytes, info.revision
+    done = f"{info.path}: {size} bytes, revision {revision}, index {info.index}"
+    if isinstance(file, Path):
+        answer = {"file": info.path, "index": info.index, "revision": revision, "bytes": size}
+        print_done(settings, done, answer)
+    else:
+        typer.echo(done, err=True)
+
+
+@app.command("check", epilog="Example: kvraft snapshot check backup.kvraft")
+@reporting_command
+def check(
+    file: Annotated[Path, typer.Argument(help="The backup.", metavar="FILE", parser=path_of)],
+    *,
+    as_json: bool,
+) -> None:
+    """Read a backup whole, as a restore does, and show what is in it. Nothing is started.
+
+    Exit status 1 if it is damaged, cut off, or no backup. It takes as much memory as a node does.
+    """
+    from kvraft.core.versions import RELEASES  # noqa: PLC0415 - the server's
+    from kvraft.datadir.open_disk import read_backup  # noqa: PLC0415
+    from kvraft.storage.disk import OsDisk  # noqa: PLC0415
+    from kvraft.storage.errors import StorageError  # noqa: PLC0415
+
+    with _busy("reading the backup ..."):
+        try:
+            backup, state = read_backup(OsDisk(), str(file))
+        except StorageError as error:
+            typer.echo(f"kvraft: error: {printable(str(error))}", err=True)
+            raise typer.Exit(1) from error
+    cluster = f"{state.cluster_id:016x}"
+    if as_json:
+        shown = {"file": str(file), "index": backup.index, "revision": state.revision}
+        size = {"bytes": backup.file_bytes, "keys": state.key_count}
+        named = {"cluster_id": cluster, "cluster_name": state.cluster_name or None}
+        print_json({**shown, **size, **named, "command_version": state.version})
+    else:
+        cluster += f" ({state.cluster_name})" if state.cluster_name else ""
+        what = f"{count_of_keys(state.key_count)}, revision {state.revision}, of cluster {cluster}"
+        needed = f"for kvraft {RELEASES[state.version]} or newer"
+        typer.echo(f"{printable(str(file))} is whole: {what}, {needed}")
+
+
+def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
+    """Save what the cluster has, or one of its nodes."""
+    from kvraft_client.config import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+
+    with settings.client() as kv:
+        if settings.timeout is None and not serializable:
+            _require_majority(kv)
+        info = kv.snapshot(
+            file,
+            consistency="serializable" if serializable else "linearizable",
+            timeout=settings.timeout or SNAPSHOT_TIMEOUT_S,
+        )
+        if serializable:
+            tell_if_old(kv)
+    return info
+
+
+def _require_majority(kv: "Client") -> None:
+    """Raise NoQuorum within the usual time limit if there is no majority."""
+    from kvraft_client.errors import NoQuorum  # noqa: PLC0415
+
+    try:
+        kv.get("any")  # whether the key exists does not matter
+    except NoQuorum as error:
+        error.args = (f"{error}; --serializable saves what one node has",)
+        raise
+
+
+def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
+    """Save the data in directories without a running node, and describe it."""
+    from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - the server's
+    from kvraft_client.environment import target_of  # noqa: PLC0415
+
+    stored = read_directories(data_dirs, before)
+    target = target_of(file)
+    try:
+        for part in as_backup(stored):
+            target.write(part)
+        info = target.commit()
+    finally:
+        target.abort()
+    text = SALVAGED if len(data_dirs) == 1 else COMBINED
+    if before is not None:
+        text = CUT_OFF.format(before=before, count=stored.left_out)
+    for line in (text, *stored.doubts):
+        typer.echo(f"kvraft: {printable(line)}", err=True)
+    return info
+
+
+def _busy(text: str) -> AbstractContextManager[Any]:
+    """Show on a terminal that an operation is in progress."""
+    if not sys.stderr.isatty():
+        return nullcontext()
+    from rich.console import Console  # noqa: PLC0415
+
+    return Console(stderr=True, markup=False, emoji=False).status(text)

@@ -1,0 +1,229 @@
+"""status: the nodes of a cluster, and what is wrong with them."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
+from datetime import UTC, datetime
+from typing import Any
+
+import typer
+
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import output_width, print_json, print_table, printable
+from kvraft.cli.ui.reachability import advice
+from kvraft.cli.ui.table import width_of, widths_of
+from kvraft_client.values import NodeStatus
+
+COLUMNS = (
+    "name", "endpoint", "role", "term", "commit", "revision", "keys", "store", "disk free",
+    "TLS until", "note",
+)  # fmt: skip
+"""Columns that fit into `WIDE` even with TLS; `-o json` has all values."""
+LEFT_OUT = ("commit", "revision", "term", "keys")
+"""Those that a narrow terminal goes without, in this order."""
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    app.command("status", epilog="Example: kvraft status -o json")(
+        client_command(status, asks_each=True)
+    )
+
+
+def status(settings: Settings) -> None:
+    """Show each node's role, progress and free room, and warn of nodes that take no part.
+
+    Exit status 1 if none answers. `-o json` prints {"nodes": [...]}; a node that does not answer
+    has `error`, and no figures. Each of a node's `warnings` has a `code` for scripts.
+    """
+    with settings.client() as kv:
+        nodes = kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
+    if settings.as_json:
+        print_json({"nodes": [node_json(node) for node in nodes]})
+    else:
+        print_nodes(nodes)
+        _tell_members(nodes)
+        warn(named_problems(nodes))
+        _tell_upgrade(nodes)
+    require_answer(nodes)
+
+
+def require_answer(nodes: Iterable[NodeStatus]) -> None:
+    """End with status 1 if no node has answered."""
+    errors = [node.error for node in nodes]
+    if None not in errors:
+        is_stopped = all("refused" in str(error) for error in errors)
+        endpoints = ",".join(node.endpoint for node in nodes)
+        hint = f"; {advice(endpoints)}" if is_stopped else ""
+        typer.echo(f"kvraft: error: no endpoint answers{hint}", err=True)
+        raise typer.Exit(1)
+
+
+def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the node that knows the members best; None: none knows them."""
+    knowing = (node for node in nodes if node.voters)
+    return max(
+        knowing, key=lambda node: (node.quorum_reachable, node.term, node.last_index), default=None
+    )
+
+
+def _tell_members(nodes: Iterable[NodeStatus]) -> None:
+    """Name the members while a change is unfinished: the endpoints may lack the new ones."""
+    node = members_told(nodes)
+    if node is None:
+        return
+    voters = len(node.voters)
+    if node.learners or voters % 2 == 0:
+        kinds = {"voters": node.voters, "learners": node.learners}
+        text = "; ".join(f"{kind}: {', '.join(names)}" for kind, names in kinds.items() if names)
+        typer.echo(f"kvraft: {printable(text.encode())}", err=True)
+    if voters % 2 == 0:
+        advised = "" if node.learners else ": add or remove a member"
+        warn([f"{voters} voters survive no more failures than {voters - 1}{advised}"])
+
+
+def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
+    """Tell which version is in use, where a newer one waits."""
+    waiting = [node for node in nodes if node.upgrade_waits_for]
+    if waiting:
+        lines = dict.fromkeys(line for node in waiting for line in node.upgrade_waits_for)
+        reasons = printable("; ".join(lines).encode())
+        used = waiting[0].command_version
+        typer.echo(
+            f"kvraft: the cluster uses version {used}; the next one waits: {reasons}", err=True
+        )
+
+
+def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
+    """Yield each problem once, with the nodes that have it if the text does not name one.
+
+    Of a node that did not answer, the others know what it says: perhaps why no client reaches it.
+    """
+    said = [(node.name or node.endpoint, node.problems) for node in nodes]
+    answered = {node.name for node in nodes}
+    peers = {peer.name: peer for node in nodes for peer in node.peers if peer.connected}
+    said += [(name, peer.problems) for name, peer in peers.items() if name not in answered]
+    found: dict[str, list[str]] = {}
+    for name, problems in said:
+        for problem in problems:
+            found.setdefault(problem, []).append(name)
+    for problem, names in found.items():
+        is_named = not set(names).isdisjoint(re.findall(r"[\w.-]+", problem))
+        yield problem if is_named else f"{', '.join(names)}: {problem}"
+
+
+def warn(problems: Iterable[str]) -> None:
+    """Print each problem once, as text."""
+    for problem in dict.fromkeys(problems):
+        typer.echo(f"kvraft: warning: {printable(problem.encode())}", err=True)
+
+
+def node_json(node: NodeStatus) -> dict[str, Any]:
+    """Return a node's status as JSON; one that did not answer only has `error`."""
+    identity = {"name": node.name, "endpoint": node.endpoint, "role": node.role}
+    if node.error is not None:
+        figures = ("leader", "term", "commit", "applied", "revision")
+        return {**identity, **dict.fromkeys(figures), "counters": {}, "error": node.error}
+    return {
+        **identity,
+        "leader": node.leader,
+        "term": node.term,
+        "commit": node.commit_index,
+        "applied": node.applied_index,
+        "revision": node.revision,
+        "last_index": node.last_index,
+        "durable_index": node.durable_index,
+        "snapshot_index": node.snapshot_index,
+        "cluster_id": f"{node.cluster_id:016x}",  # too large for a JSON number
+        "cluster_name": node.cluster_name or None,
+        "disk_id": node.disk_id,
+        "cluster_time_ms": node.cluster_time_ms,
+        "keys": node.keys,
+        "leases": node.leases,
+        "state_bytes": node.state_bytes,
+        "state_limit_bytes": node.state_limit_bytes,
+        "disk_free_bytes": node.disk_free_bytes,
+        "certificate_end_s": node.certificate_end_s,
+        "quorum_reachable": node.quorum_reachable,
+        "voters": list(node.voters),
+        "learners": list(node.learners),
+        "is_learner": node.name in node.learners,
+        "version": node.version,
+        "command_version": node.command_version,
+        "upgrade_waits_for": list(node.upgrade_waits_for),
+        "peers": [
+            {
+                "name": peer.name,
+                "connected": peer.connected,
+                "match_index": peer.match_index,
+                "contact_age_ms": peer.contact_age_ms,
+                "problems": list(peer.problems),
+                "warnings": [asdict(each) for each in peer.warnings],
+            }
+            for peer in node.peers
+        ],
+        "counters": dict(sorted(node.counters.items())),
+        "problems": list(node.problems),
+        "warnings": [asdict(each) for each in node.warnings],
+    }
+
+
+def print_nodes(nodes: Sequence[NodeStatus]) -> None:
+    """Print a table of nodes without empty columns, then the errors of those without an answer."""
+    columns = zip(COLUMNS, *map(_node_row, nodes), strict=True)
+    shown = [each for each in columns if any(cell is not None for cell in each[1:])]
+    for name in LEFT_OUT:
+        if width_of(widths_of(shown)) > output_width():
+            shown = [each for each in shown if each[0] != name]
+    names, *rows = zip(*shown, strict=True)
+    print_table(names, rows)
+    for node in nodes:
+        if node.error is not None:
+            typer.echo(f" {node.endpoint}: {printable(' '.join(node.error.split()))}")
+
+
+def _node_row(node: NodeStatus) -> Sequence[Any]:
+    if node.error is not None:
+        return (node.name, node.endpoint, "no answer", *(None,) * (len(COLUMNS) - 3))
+    return (
+        node.name,
+        node.endpoint,
+        "learner" if node.name in node.learners else node.role,
+        node.term,
+        node.commit_index,
+        node.revision,
+        node.keys,
+        _store_cell(node),
+        _disk_cell(node),
+        _certificate_cell(node),
+        _note_cell(node),
+    )
+
+
+def _note_cell(node: NodeStatus) -> str | None:
+    """Return why the node takes no part; one without a vote has no quorum to lose."""
+    if node.name in node.learners:
+        return "no vote yet"
+    # Nodes of older versions tell no voters either, but have peers from the start.
+    is_joining = node.role == "rejoining" and not node.voters and not node.peers
+    if is_joining or (node.voters and node.name not in node.voters):
+        return "no member yet"
+    return None if node.quorum_reachable else "no quorum"
+
+
+def _store_cell(node: NodeStatus) -> str | None:
+    """Return how full the store is."""
+    limit = node.state_limit_bytes
+    return f"{node.state_bytes / limit:.0%}" if limit else None
+
+
+def _disk_cell(node: NodeStatus) -> str | None:
+    """Return what the disk has left."""
+    free = node.disk_free_bytes
+    return None if free is None else f"{free / (1 << 30):.1f} GiB"
+
+
+def _certificate_cell(node: NodeStatus) -> str | None:
+    """Return when the node's certificate expires."""
+    end = node.certificate_end_s
+    return None if end is None else str(datetime.fromtimestamp(end, UTC).date())

@@ -1,0 +1,116 @@
+"""`--if CONDITION`: parses the condition, and quotes the clause that was false."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import reduce
+from operator import and_
+from typing import Any
+
+import typer
+
+from kvraft.cli.ui.arguments import bytes_of
+from kvraft.cli.ui.exit_status import note, telling
+from kvraft.cli.ui.options import Settings
+from kvraft.cli.ui.output import entry_json, print_entries, print_json, printable
+from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
+from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
+from kvraft_client.named_values import Values
+from kvraft_client.values import FirstAnswer, Unmet
+
+
+def condition_of(
+    texts: Sequence[str], key: str | None = None, values: Values | None = None
+) -> Condition | None:
+    """Parse the values of `--if`, which must all be true; a target without a key means `key`."""
+    if not texts:
+        return None
+    from kvraft_client.text import parse_condition  # noqa: PLC0415 - loads the parser
+
+    own = None if key is None else bytes_of(key)
+    with told_as("--if"):
+        return reduce(
+            and_, [parse_condition(text, own, values=values, strict=True) for text in texts]
+        )
+
+
+@contextmanager
+def told_as(option: str) -> Iterator[None]:
+    """Add the name of the option to errors in its text."""
+    try:
+        yield
+    except InvalidRequest as error:
+        error.args = (f"{option}: {error}",)
+        raise
+
+
+@contextmanager
+def told_if_false(settings: Settings, when: Condition | None, key: str | None) -> Iterator[None]:
+    """If the condition is false, print the false clause and the current entries; exit status 2."""
+    try:
+        yield
+    except ConditionFailed as failed:
+        with telling("the condition was false"):
+            if settings.as_json:
+                print_json({"unmet": unmet_json(failed.unmet, when, key)})
+            else:
+                print_unmet(failed.unmet, when, key)
+        note_if_earlier(failed)
+        raise typer.Exit(2) from failed
+
+
+def note_if_earlier(answer: FirstAnswer | Conflict) -> None:
+    """Say that a result is the earlier answer to the idempotency key: nothing was done now."""
+    if answer.replayed:
+        note(EARLIER)
+
+
+def clauses_of(condition: Condition | None) -> list[Clause]:
+    """Return the clauses in reading order, as the store numbers them."""
+    match condition:
+        case Clause():
+            return [condition]
+        case All() | AnyOf():
+            return [clause for part in condition.parts for clause in clauses_of(part)]
+        case Not():
+            return clauses_of(condition.part)
+    return []
+
+
+def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | None:
+    """Return a clause as text; None: the condition is not known here."""
+    if index >= len(clauses):
+        return None
+    from kvraft_client.text import format_condition  # noqa: PLC0415 - loads the parser
+
+    return format_condition(clauses[index], None if key is None else bytes_of(key))
+
+
+def unmet_json(unmet: Unmet, when: Condition | None, key: str | None) -> dict[str, Any]:
+    """Return why a condition was false as JSON; clauses are numbered from 0."""
+    shown: dict[str, Any] = {
+        "clause": unmet.clause,
+        "text": clause_text(clauses_of(when), unmet.clause, key),
+        "mismatched": list(unmet.mismatched),
+        "entries": [entry_json(entry) for entry in unmet.entries],
+    }
+    if unmet.entries_omitted:
+        shown["entries_omitted"] = True
+    return shown
+
+
+def print_unmet(unmet: Unmet, when: Condition | None, key: str | None) -> None:
+    """Print the false clause on stderr, then the current entries."""
+    clauses = clauses_of(when)
+    blamed = clause_text(clauses, unmet.clause, key) or f"clause {unmet.clause}"
+    typer.echo(f"condition false: {printable(blamed.encode())}", err=True)
+    for index in unmet.mismatched:
+        text = clause_text(clauses, index, key) or f"clause {index}"
+        typer.echo(f"type mismatch: {printable(text.encode())}", err=True)
+    if unmet.entries_omitted:
+        typer.echo("the entry at that time was too large to keep for a retried request", err=True)
+        return
+    named = {clause.key for clause in clauses if clause.target is not Target.COUNT}
+    for absent in sorted(named - {entry.key for entry in unmet.entries}):
+        typer.echo(f"absent: {printable(absent)}", err=True)
+    if unmet.entries:
+        print_entries(unmet.entries)

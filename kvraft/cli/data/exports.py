@@ -1,0 +1,201 @@
+"""Reads the files of keys that `consul kv export`, `etcdctl get -w json` and `kvraft list -o json`
+write, and the answers of their HTTP interfaces.
+"""
+
+import binascii
+import json
+import re
+from base64 import b64decode
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from kvraft.cli.ui.output import printable
+from kvraft.core.limits import RequestLimits
+from kvraft.formats.text_file import is_compressed, opened
+
+FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
+_BLANKS = re.compile(r"[\s\x00]*")
+_LISTS = ("kvs", "entries", "keys")
+"""Where a file has its keys: etcd's, kvraft's, and those of kvraft's HTTP interface."""
+_LIMITS = RequestLimits()
+_LEASES = ("lease", "lease_id", "leaseid", "session")
+"""Fields that tie a key to a lease, or to a session of Consul."""
+_UNSET = (None, 0, "0", "")
+"""Values of a field that is not set; protobuf's JSON writes 64-bit integers as strings."""
+_SHOWN = 60
+"""Characters of a wrong file's text in its error."""
+
+
+class ExportError(ValueError):
+    """The file cannot be loaded; the text is one line that says why."""
+
+
+class _Form(Enum):
+    """How an entry has its key and its value."""
+
+    CONSUL = auto()
+    """The key as text, the value in base64 or null."""
+    ETCD = auto()
+    """Both in base64; what is empty is left out. Protobuf's JSON of kvraft too."""
+    KVRAFT = auto()
+    """Both as text, or as `key_base64` and `value_base64`."""
+
+
+class _Entry(NamedTuple):
+    """A key that was read."""
+
+    key: bytes
+    may_lack_value: bool
+    """Whether its value may have been left out: etcd writes an empty value in the same way."""
+
+
+@dataclass
+class Export:
+    """The keys of a file, and what is noteworthy about it."""
+
+    values: dict[bytes, bytes] = field(default_factory=dict)
+    leased: int = 0
+    """Keys that had a lease."""
+    flagged: int = 0
+    """Keys that had flags, as Consul has them."""
+    is_partial: bool = False
+    """Whether there were more keys than the file has."""
+    valueless: set[bytes] = field(default_factory=set)
+    """Keys that may come from `etcdctl get --keys-only`; `values` has them as empty."""
+
+
+def read(path: Path) -> Export:
+    """Read a file; ExportError names what is wrong with it."""
+    with opened(path) as file:
+        if is_compressed(file):
+            raise ExportError("it is compressed: unpack it first, as with `gunzip -c FILE | ...`")
+        try:
+            text = file.read()
+        except UnicodeDecodeError as error:
+            advice = "save it as such (a backup is restored by nodes that start with --restore)"
+            raise ExportError(f"it is not UTF-8: {advice}") from error
+    if _BLANKS.fullmatch(text):
+        raise ExportError("it is empty: has the command that wrote it failed?")
+    export = Export()
+    listings = [_add_all(export, document) for document in _documents(text)]
+    whole_file = [entry for listing in listings for entry in listing]
+    # A single value shows that a listing includes values. A listing of one key cannot show that,
+    # so it is judged together with the rest of the file.
+    for listing in (whole_file, *(each for each in listings if len(each) > 1)):
+        if all(entry.may_lack_value for entry in listing):
+            export.valueless.update(entry.key for entry in listing)
+    return export
+
+
+def _documents(text: str) -> Iterator[Any]:
+    """Yield each value of a text of JSON, which may have several in a row."""
+    decoder, at = json.JSONDecoder(), 0
+    while (at := _BLANKS.match(text, at).end()) < len(text):  # type: ignore[union-attr]
+        try:
+            document, at = decoder.raw_decode(text, at)
+        except (ValueError, RecursionError) as error:
+            if text[at] not in "[{":
+                found = _quoted(text[at : at + 2 * _SHOWN])
+                raise ExportError(f"{found} is no JSON: {_ways()}") from error
+            raise ExportError(f"its JSON is broken or cut off: {error}") from error
+        yield document
+
+
+def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
+    """Take the keys of one document: a list of entries, a list within an object, or an entry."""
+    within = None
+    entries = document
+    if isinstance(document, dict):
+        within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
+        if within is None and set(document) <= {"header", "count"} and document:
+            if document.get("count") not in _UNSET:
+                raise ExportError("it has only the number of keys: export them without count_only")
+            entries = []  # etcd found no key
+        else:
+            entries = [document] if within is None else document[within]
+        export.is_partial |= any(document.get(name) for name in ("more", "next", "folders"))
+    if not isinstance(entries, list):
+        raise ExportError(f"{_quoted(json.dumps(document))} is no list of keys: {_ways()}")
+    return [_add(export, entry, within) for entry in entries]
+
+
+def _add(export: Export, entry: Any, within: str | None) -> _Entry:
+    if isinstance(entry, str):
+        raise ExportError(f"it lists only the names of keys, such as {_quoted(entry)}: {_ways()}")
+    form = _form_of(entry, within)
+    if form is None:
+        raise ExportError(f"{_quoted(json.dumps(entry))} is no key with its value: {_ways()}")
+    fields = {name.lower(): value for name, value in entry.items()}
+    if form is _Form.KVRAFT:
+        key, value = _part(fields, "key"), _part(fields, "value")
+    else:
+        given = fields.get("key")
+        key = _text("a key", given) if form is _Form.CONSUL else _decoded("a key", given)
+        value = _decoded(f"the value of {printable(key)}", fields.get("value") or "")
+    if not key:
+        raise ExportError("a key is empty or missing")
+    if value is None or fields.get("value_omitted") or fields.get("valueomitted"):
+        raise ExportError(f"{printable(key)} has no value in it: list the keys with their values")
+    _check_size(key, value)
+    if export.values.setdefault(key, value) != value:
+        raise ExportError(f"{printable(key)} is in it twice, with different values")
+    export.leased += any(fields.get(name) not in _UNSET for name in _LEASES)
+    export.flagged += fields.get("flags") not in _UNSET
+    return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
+
+
+def _form_of(entry: Any, within: str | None) -> _Form | None:
+    """Return the form of an entry; None: it is none of these."""
+    if not isinstance(entry, dict):
+        return None
+    if {"flags", "Flags"} & entry.keys():
+        return _Form.CONSUL
+    if within == "kvs" or "modRevision" in entry:
+        return _Form.ETCD
+    if within is not None or {"lease_id", "key_base64"} & entry.keys():
+        return _Form.KVRAFT
+    return _Form.ETCD if "mod_revision" in entry else None
+
+
+def _part(fields: dict[str, Any], name: str) -> bytes | None:
+    """Return the key or the value of an entry of `kvraft list -o json`; None if it is missing."""
+    if f"{name}_base64" in fields:
+        return _decoded(f"a {name}", fields[f"{name}_base64"])
+    return _text(f"a {name}", fields[name]) if name in fields else None
+
+
+def _text(what: str, given: Any) -> bytes:
+    if not isinstance(given, str):
+        raise ExportError(f"{what} is no text: {_quoted(json.dumps(given))}")
+    try:
+        return given.encode()
+    except UnicodeEncodeError as error:
+        raise ExportError(f"{what} is no Unicode text: {given!a}") from error
+
+
+def _decoded(what: str, given: Any) -> bytes:
+    try:
+        return b64decode(b"".join(_text(what, given).split()), validate=True)
+    except binascii.Error as error:
+        raise ExportError(f"{what} is not in base64: {_quoted(given)}") from error
+
+
+def _check_size(key: bytes, value: bytes) -> None:
+    """Refuse what the store would refuse, before anything is loaded."""
+    for what, size, most in (
+        (f"the key {_quoted(printable(key))}", len(key), _LIMITS.key_bytes),
+        (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),
+    ):
+        if size > most:
+            raise ExportError(f"{what} has {size} bytes, and may have {most}")
+
+
+def _quoted(text: str) -> str:
+    return repr(text if len(text) <= _SHOWN else f"{text[:_SHOWN]}...")
+
+
+def _ways() -> str:
+    return f"import reads what {FORMS} write"

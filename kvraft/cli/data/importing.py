@@ -1,0 +1,265 @@
+"""import: load the keys of a file that another store, or this one, has written."""
+
+import sys
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from kvraft.cli.data.exports import Export, ExportError, read
+from kvraft.cli.ui.arguments import Fences, fences_in, path_of
+from kvraft.cli.ui.exit_status import INTERRUPTED, note, telling
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, printable
+from kvraft_client.conditions import All, exists
+from kvraft_client.errors import KvraftError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+    from kvraft_client.fences import Fence
+
+EXAMPLE = "Example: kvraft import keys.json --dry-run"
+STDIN = Path("/dev/stdin")
+OPERATIONS = 256
+"""Most keys in a transaction, which is the store's limit."""
+BYTES = 1 << 20
+"""Most bytes in a transaction, unless one key has more: a request may have half as much again."""
+PAGE = 1_000
+"""Keys that are read at a time to compare them. A larger gap between two keys is skipped unread."""
+SHOWN = 5
+"""Most keys that a message names; `-o json` has all."""
+
+File = Annotated[
+    str, typer.Argument(help="A file with keys in JSON; - reads stdin.", metavar="FILE")
+]
+DryRun = Annotated[
+    bool, typer.Option("--dry-run", help="Load nothing, and say what would be loaded.")
+]
+Overwrite = Annotated[
+    bool, typer.Option("--overwrite", help="Replace keys that have another value here.")
+]
+SkipExisting = Annotated[
+    bool, typer.Option("--skip-existing", help="Leave keys that have another value here.")
+]
+AllowEmpty = Annotated[
+    bool,
+    typer.Option("--allow-empty", help="Load an etcd listing that has no values as empty values."),
+]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    app.command("import", epilog=EXAMPLE)(client_command(import_keys))
+
+
+def import_keys(
+    settings: Settings,
+    file: File,
+    *,
+    dry_run: DryRun = False,
+    overwrite: Overwrite = False,
+    skip_existing: SkipExisting = False,
+    allow_empty: AllowEmpty = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+) -> None:
+    """Load the keys of a file that Consul, etcd or kvraft has written.
+
+    The file is the output of `consul kv export`, `etcdctl get --prefix P -w json` or `kvraft list
+    -o json`. If a key has another value here, nothing is loaded, and the exit status is 2. After an
+    interruption, the same command loads the rest.
+    """
+    if overwrite and skip_existing:
+        raise typer.BadParameter("give --overwrite or --skip-existing, not both")
+    export = _read(file)
+    valueless = set() if allow_empty else export.valueless
+    if len(valueless) > 1:
+        raise typer.BadParameter(_no_values(file, valueless))
+    with settings.client() as kv:
+        loading = Loading(
+            kv, export.values, overwrite=overwrite, skips=skip_existing, fence=fences_in(fence)
+        )
+        if overwrite and valueless.intersection(loading.different):
+            raise typer.BadParameter(_no_values(file, valueless))
+        _note_losses(file, export, valueless)
+        if not (dry_run or loading.is_refused):
+            with _resumable(loading), _progress(len(loading.writes)) as advance:
+                loading.load(advance)
+    with telling(f"loaded {count_of_keys(loading.loaded)}"):
+        _tell(settings, loading, dry_run=dry_run)
+    if loading.is_refused:
+        raise typer.Exit(2)
+
+
+class Loading:
+    """Compares the keys of a file with those of the store, and writes what the store lacks."""
+
+    def __init__(
+        self,
+        kv: "Client",
+        values: Mapping[bytes, bytes],
+        *,
+        overwrite: bool,
+        skips: bool,
+        fence: "list[Fence] | None",
+    ) -> None:
+        self._kv, self._values, self._fence = kv, values, fence
+        self._overwrite, self._skips = overwrite, skips
+        self.loaded = self.same = 0
+        self.new, self.different = self._compared(sorted(values))
+        """Keys that the store lacks, and those that have another value there."""
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether keys are different, and nobody has said what to do with them."""
+        return bool(self.different) and not (self._overwrite or self._skips)
+
+    @property
+    def writes(self) -> list[bytes]:
+        """The keys to write, in order."""
+        return sorted(self.new + self.different) if self._overwrite else self.new
+
+    def load(self, advance: Callable[[int], None]) -> None:
+        """Write them, in transactions of many keys."""
+        for keys in self._chunks():
+            self._write(keys)
+            if self.is_refused:
+                return
+            advance(len(keys))
+
+    def _chunks(self) -> Iterator[list[bytes]]:
+        chunk: list[bytes] = []
+        size = 0
+        for key in self.writes:
+            more = 2 * len(key) + len(self._values[key])  # the condition names it too
+            if chunk and (len(chunk) == OPERATIONS or size + more > BYTES):
+                yield chunk
+                chunk, size = [], 0
+            chunk.append(key)
+            size += more
+        if chunk:
+            yield chunk
+
+    def _write(self, keys: Sequence[bytes]) -> None:
+        """Write keys if they are still absent; else compare them again, as somebody wrote one."""
+        from kvraft_client.operations import put  # noqa: PLC0415 - loads gRPC
+
+        while keys:
+            when = None if self._overwrite else All(tuple(~exists(key) for key in keys))
+            writes = [put(key, self._values[key]) for key in keys]
+            if self._kv.txn(when=when, then=writes, fence=self._fence):
+                self.loaded += len(keys)
+                return
+            keys, different = self._compared(keys)
+            self.different += different
+            if self.is_refused:
+                return
+
+    def _compared(self, keys: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
+        """Return which of these keys, in order, are absent and which have another value."""
+        new, different, at = [], [], 0
+        while at < len(keys):
+            found, last, count = {}, keys[-1], 0
+            entries = self._kv.list(start=keys[at], end=last + b"\0", page_size=PAGE)
+            for count, entry in enumerate(islice(entries, PAGE), 1):  # noqa: B007
+                if entry.key in self._values:
+                    found[entry.key] = entry.value
+            if count == PAGE:
+                last = entry.key
+            while at < len(keys) and keys[at] <= last:
+                value = found.get(keys[at])
+                if value is None:
+                    new.append(keys[at])
+                elif value != self._values[keys[at]]:
+                    different.append(keys[at])
+                else:
+                    self.same += 1
+                at += 1
+        return new, different
+
+
+def _read(file: str) -> Export:
+    """Read the file, or standard input for `-`."""
+    if file == "-" and sys.stdin is not None and sys.stdin.isatty():
+        note("paste the keys, then Ctrl-D")
+    try:
+        return read(STDIN if file == "-" else path_of(file))
+    except ExportError as error:
+        raise typer.BadParameter(f"{file}: {error}") from error
+
+
+def _no_values(file: str, keys: Collection[bytes]) -> str:
+    """Return the error message for keys whose values may have been left out of the file."""
+    subject = f"{len(keys)} keys have" if len(keys) > 1 else f"{printable(min(keys))} has"
+    return (
+        f"{file}: {subject} no value, as in the output of `etcdctl get --keys-only`: "
+        "export again with values, or pass --allow-empty if the values are really empty"
+    )
+
+
+def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> None:
+    """Report what the file lacks, and what cannot be carried over."""
+    for key in valueless:
+        note(f"{printable(key)} has no value in {file}: it is empty, or --keys-only left it out")
+    if export.is_partial:
+        note(f"{file} has only a part of the keys: it was listed with a limit or a delimiter")
+    if export.leased:
+        count = count_of_keys(export.leased)
+        note(f"leases are not loaded: {count} had one, and would stay here until deleted")
+    if export.flagged:
+        note(f"flags are not loaded: {count_of_keys(export.flagged)} had some")
+
+
+@contextmanager
+def _resumable(loading: Loading) -> Iterator[None]:
+    """If loading ends early, say how far it came, and that it can be repeated."""
+    try:
+        yield
+    except (KvraftError, KeyboardInterrupt) as error:
+        why, status = "interrupted", INTERRUPTED
+        if isinstance(error, KvraftError):
+            why = printable(" ".join(str(getattr(error, "why", None) or error).split()))
+            status = 3 if isinstance(error, OutcomeUnknown) else 1
+        typer.echo(
+            f"kvraft: {why}: {loading.loaded} of {count_of_keys(len(loading.writes))} are loaded; "
+            "the same command loads the rest",
+            err=True,
+        )
+        raise typer.Exit(status) from error
+
+
+@contextmanager
+def _progress(total: int) -> Iterator[Callable[[int], None]]:
+    """Show on a terminal how many keys are loaded."""
+    if not sys.stderr.isatty():
+        yield lambda _: None
+        return
+    from rich.console import Console  # noqa: PLC0415
+    from rich.progress import Progress  # noqa: PLC0415
+
+    with Progress(console=Console(stderr=True, markup=False, emoji=False), transient=True) as bars:
+        task = bars.add_task("loading", total=total)
+        yield lambda keys: bars.update(task, advance=keys)
+
+
+def _tell(settings: Settings, loading: Loading, *, dry_run: bool) -> None:
+    """Print what was done, or would be."""
+    if settings.as_json:
+        different = [bytes_json("key", key) for key in loading.different]
+        counts = {"loaded": loading.loaded, "new": len(loading.new), "same": loading.same}
+        print_json({**counts, "different": different})
+        return
+    number = len(loading.writes) if dry_run and not loading.is_refused else loading.loaded
+    told = [f"{'would load' if dry_run else 'loaded'} {count_of_keys(number)}"]
+    if loading.same:
+        told.append(f"{loading.same} already here")
+    if loading.different:
+        named = [printable(key) for key in loading.different[:SHOWN]]
+        named += ["..."] * (len(loading.different) > SHOWN)
+        told.append(f"{len(loading.different)} with another value here ({', '.join(named)})")
+    typer.echo(", ".join(told))
+    if loading.is_refused:
+        text = "kvraft: nothing is replaced: --overwrite does, --skip-existing loads the others"
+        typer.echo(text, err=True)

@@ -1,0 +1,149 @@
+"""invariant set, list, remove."""
+
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import (
+    Fences,
+    IdempotencyKey,
+    OneKey,
+    Prefix,
+    bytes_of,
+    fences_in,
+    note_of_all_keys,
+    one_target,
+    prefix_of,
+)
+from kvraft.cli.ui.help_pages import Commands
+from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
+from kvraft.cli.ui.output import (
+    bytes_json,
+    print_done,
+    print_json,
+    print_removed,
+    print_table,
+    printable,
+)
+from kvraft_client.values import Invariant
+
+INT64_MIN = -INT64_MAX - 1
+
+app = Commands(help="Invariants: rules for values that the store enforces.")
+
+Min = Annotated[
+    int | None,
+    typer.Option("--min", help="At least this integer.", metavar="N", min=INT64_MIN, max=INT64_MAX),
+]
+Max = Annotated[
+    int | None,
+    typer.Option("--max", help="At most this integer.", metavar="N", min=INT64_MIN, max=INT64_MAX),
+]
+Immutable = Annotated[
+    bool, typer.Option("--immutable", help="Once written, a key cannot be changed or deleted.")
+]
+
+
+@app.command("set", epilog="Example: kvraft invariant set --prefix stock/ --min 0")
+@client_command
+def set_invariant(
+    settings: Settings,
+    key: OneKey = None,
+    *,
+    prefix: Prefix = None,
+    minimum: Min = None,
+    maximum: Max = None,
+    immutable: Immutable = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Set a rule that every later write must keep, for a key or for all keys with a prefix.
+
+    Replaces the previous invariant there. Existing values are not checked.
+    """
+    one_target(key, prefix)
+    key, prefix = _named(key, prefix)
+    if minimum is None and maximum is None and not immutable:
+        raise typer.BadParameter("give --min, --max or --immutable")
+    with settings.client() as kv:
+        kv.set_invariant(
+            key,
+            prefix=prefix,
+            minimum=minimum,
+            maximum=maximum,
+            immutable=immutable,
+            fence=fences_in(fence),
+            idempotency_key=idempotency_key,
+        )
+    print_done(settings, "invariant set", {"done": "set"})
+    note_of_all_keys(prefix)
+
+
+@app.command("remove", epilog="Example: kvraft invariant remove --prefix stock/")
+@client_command
+def remove_invariant(
+    settings: Settings,
+    key: OneKey = None,
+    *,
+    prefix: Prefix = None,
+    fence: Fences = [],  # noqa: B006
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Remove the invariant of a key or a prefix. Succeeds even if there is none, and says so."""
+    one_target(key, prefix)
+    with settings.client() as kv:
+        known = {(each.key, each.is_prefix) for each in kv.invariants()}
+        if _identified(key, prefix) not in known:
+            key, prefix = _named(key, prefix)
+        kv.remove_invariant(
+            key, prefix=prefix, fence=fences_in(fence), idempotency_key=idempotency_key
+        )
+    name, is_prefix = _identified(key, prefix)
+    what = f"invariant of {_shown(name, is_prefix=is_prefix)}"
+    print_removed(settings, what, existed=(name, is_prefix) in known)
+
+
+@app.command("list", epilog="Example: kvraft invariant list -o json")
+@client_command
+def list_invariants(settings: Settings) -> None:
+    """List all invariants; `-o json` prints {"invariants": [...]}."""
+    with settings.client() as kv:
+        found = kv.invariants()
+    if settings.as_json:
+        print_json({"invariants": [invariant_json(each) for each in found]})
+    else:
+        rows = (
+            (
+                _shown(each.key, is_prefix=each.is_prefix),
+                each.minimum,
+                each.maximum,
+                each.immutable or None,
+            )
+            for each in found
+        )
+        print_table(("of", "min", "max", "immutable"), rows)
+
+
+def invariant_json(invariant: Invariant) -> dict[str, Any]:
+    """Return an invariant as JSON, with `key` or `prefix`."""
+    return {
+        **bytes_json("prefix" if invariant.is_prefix else "key", invariant.key),
+        "min": invariant.minimum,
+        "max": invariant.maximum,
+        "immutable": invariant.immutable,
+    }
+
+
+def _named(key: str | None, prefix: str | None) -> tuple[str | None, str | None]:
+    """Treat a name that ends in `*`, as the list shows it, as a prefix."""
+    if key is not None and key.endswith("*"):
+        return None, prefix_of(key)
+    return key, None if prefix is None else prefix_of(prefix)
+
+
+def _identified(key: str | None, prefix: str | None) -> tuple[bytes, bool]:
+    return bytes_of(prefix or "" if key is None else key), key is None
+
+
+def _shown(name: bytes, *, is_prefix: bool) -> str:
+    return printable(name) + ("*" if is_prefix else "")

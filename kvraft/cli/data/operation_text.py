@@ -1,0 +1,168 @@
+"""Parses operations of a transaction: `put KEY VALUE`, quoted as in a shell."""
+
+import io
+import json
+import re
+import shlex
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from kvraft.cli.ui.arguments import value_of
+from kvraft_client import operations
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.named_values import Values
+from kvraft_client.operations import Operation
+
+_OF_ONE: dict[str, Callable[[str], Operation]] = {
+    "get": operations.get,
+    "list": operations.list,
+    "delete": operations.delete,
+    "delete-prefix": operations.delete_prefix,
+}
+_OPTIONS = frozenset({"--ttl", "--lease", "--keep-lease", "--detach"})
+_KEPT, _DETACHED = {"keep_lease": True}, {"keep_lease": False}
+
+
+def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operation:
+    """Return the operation; InvalidRequest names the valid `forms`.
+
+    A key or value `:name` is one of `values`, if that has one of this name.
+    """
+    words = words_of(text)
+    operation = _Reading(values).operation(words)
+    if operation is not None:
+        return operation
+    verb = words[0] if words else ""
+    valid = [form for form in forms if form.split()[0] == verb] or forms
+    raise InvalidRequest(f"{text!r} is not one of: {', '.join(valid)} (put spaces in quotes)")
+
+
+class _Reading:
+    """Converts the words of one operation."""
+
+    def __init__(self, values: Values) -> None:
+        self._values = values
+
+    def operation(self, words: list[str]) -> Operation | None:
+        """Return the operation; None: it has another form."""
+        match words:
+            case ["put" | "update", _, _, *_]:
+                return self._write(words)
+            case [verb, only] if verb in _OF_ONE:
+                return _OF_ONE[verb](self._plain(only))
+            case ["list" | "delete" as verb, "--prefix", prefix]:
+                return _OF_ONE["list" if verb == "list" else "delete-prefix"](self._plain(prefix))
+            case ["list-range", start, end]:
+                return operations.list(start=self._plain(start), end=self._plain(end))
+            case ["delete-range", start, end]:
+                return operations.delete_range(self._plain(start), self._plain(end))
+        return None
+
+    def _is_named(self, word: str) -> bool:
+        return word.startswith(":") and word[1:] in self._values
+
+    def _plain(self, word: str) -> str:
+        return str(self._values[word[1:]]) if self._is_named(word) else word
+
+    def _write(self, words: list[str]) -> Operation | None:
+        """Parse a put or an update; options come last, after at least one value or action."""
+        if words[0] == "update" and words[2:] == ["--detach"]:
+            return self._update(self._plain(words[1]), [], **_DETACHED)
+        options = next(
+            (at for at, word in enumerate(words) if at > 2 and word in _OPTIONS), len(words)
+        )
+        attached = self._attachment(words[options:])
+        match words[:options]:
+            case ["put", key, value] if attached is not None and attached != _DETACHED:
+                written = self._plain(value) if self._is_named(value) else value_of(value)
+                return operations.put(self._plain(key), written, **attached)
+            case ["update", key, *actions] if attached is not None and attached != _KEPT:
+                return self._update(self._plain(key), actions, **attached)
+        return None
+
+    def _attachment(self, words: list[str]) -> dict[str, Any] | None:
+        """Return the lease or TTL in these words; None: they are not such an option."""
+        match words:
+            case []:
+                return {}
+            case ["--ttl", seconds]:
+                return {"ttl": _number(float, self._plain(seconds))}
+            case ["--lease", lease_id]:
+                return {"lease": _number(int, self._plain(lease_id))}
+            case ["--keep-lease"]:
+                return _KEPT
+            case ["--detach"]:
+                return _DETACHED
+        return None
+
+    def _update(self, key: str, actions: list[str], **attached: Any) -> Operation:
+        """Parse an update; `--set` is optional before an action, as in `kvraft update`."""
+        from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
+
+        parsed = [
+            parse_action(each, values=self._values, strict=True)
+            for each in actions
+            if each != "--set"
+        ]
+        return operations.update(key, *parsed, **attached)
+
+
+def _number(kind: type[int] | type[float], word: str) -> float:
+    try:
+        return kind(word)
+    except ValueError as error:
+        what = "a number of seconds" if kind is float else "a number, as a lease id is"
+        raise InvalidRequest(f"{word!r} is not {what}") from error
+
+
+# -- Words, as a shell reads them
+
+
+_QUOTED = re.compile(r"""(?:'[^']*'|"(?:[^"\\]|\\.)*"|\\[\s'"])+""", re.DOTALL)
+"""A completely quoted word."""
+_PLAIN = re.compile(r"""(?:[^\s'"\\]|\\[\s'"])+""")
+"""A word without quotes; a backslash may precede a space or a quote."""
+
+
+def words_of(text: str) -> list[str]:
+    """Split a text into words. InvalidRequest: a word is ambiguous.
+
+    Within an unquoted word, a shell drops quotes and backslashes: `{"a":1}` becomes `{a:1}`. JSON
+    is accepted as written; anything else with quotes inside must be quoted as a whole.
+    """
+    stream = io.StringIO(text)
+    lexer = shlex.shlex(stream, posix=True)
+    lexer.whitespace_split, lexer.commenters = True, ""
+    words, begun = [], 0
+    while (word := _next(lexer, text)) is not None:
+        ended = stream.tell()
+        words.append(_meant(text[begun:ended].strip(), word))
+        begun = ended
+    return words
+
+
+def _next(lexer: shlex.shlex, text: str) -> str | None:
+    try:
+        return lexer.get_token()
+    except ValueError as error:
+        raise InvalidRequest(f"{text!r}: {str(error).lower()}") from error
+
+
+def _meant(written: str, read: str) -> str:
+    """Return the intended word, given its text and how a shell reads it."""
+    if _QUOTED.fullmatch(written) or _PLAIN.fullmatch(written):
+        return read
+    if _is_json(written):
+        return written
+    raise InvalidRequest(
+        f"{written!r}: a shell would drop quotes or backslashes within a word; "
+        "put the whole value in single quotes"
+    )
+
+
+def _is_json(text: str) -> bool:
+    try:
+        json.loads(text)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,113 @@
+"""get, list: read keys."""
+
+import itertools
+import sys
+from dataclasses import replace
+from typing import Annotated
+
+import typer
+
+from kvraft.cli.ui.arguments import (
+    AtRevision,
+    End,
+    Key,
+    Limit,
+    MaxAge,
+    MinRevision,
+    Prefix,
+    PrefixFirst,
+    Serializable,
+    Start,
+    one_prefix,
+)
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import entry_json, print_entries, print_json, printable, tell_if_old
+
+
+def register(app: typer.Typer) -> None:
+    """Add the reads."""
+    app.command("get", epilog="Example: kvraft get seat/14C -o json")(client_command(get))
+    app.command("list", epilog="Example: kvraft list --prefix seat/ --limit 20")(
+        client_command(list_entries)
+    )
+
+
+def get(
+    settings: Settings,
+    key: Key,
+    *,
+    revision: AtRevision = None,
+    serializable: Serializable = False,
+    min_revision: MinRevision = None,
+    max_age: MaxAge = None,
+    raw: Annotated[bool, typer.Option("--raw", help="Print only the bytes of the value.")] = False,
+) -> None:
+    """Read a key. Exit status 2 if it does not exist (`-o json` then prints null)."""
+    with settings.client() as kv:
+        entry = kv.get(
+            key,
+            revision=revision,
+            consistency="serializable" if serializable else "linearizable",
+            min_revision=min_revision,
+            max_age=max_age,
+        )
+        if serializable:
+            tell_if_old(kv)
+    if settings.as_json and not raw:
+        print_json(entry_json(entry))
+    elif entry is None:
+        then = "" if revision is None else f" at revision {revision}"
+        typer.echo(f"kvraft: no key {key!r}{then}", err=True)
+    elif raw:
+        sys.stdout.buffer.write(entry.value)
+        sys.stdout.buffer.flush()
+    else:
+        print_entries([entry])
+    if entry is None:
+        raise typer.Exit(2)
+
+
+def list_entries(
+    settings: Settings,
+    first: PrefixFirst = None,
+    *,
+    prefix: Prefix = None,
+    start: Start = None,
+    end: End = None,
+    revision: AtRevision = None,
+    keys_only: Annotated[bool, typer.Option("--keys-only", help="Without values.")] = False,
+    limit: Limit = None,
+    serializable: Serializable = False,
+    min_revision: MinRevision = None,
+    max_age: MaxAge = None,
+) -> None:
+    """List all keys, or those with a prefix or in a range, in order and as of one revision.
+
+    `-o json` prints {"entries": [...]}.
+    """
+    under = one_prefix(first, prefix) or ""
+    if under and (start, end) != (None, None):
+        raise typer.BadParameter("give --prefix P, or --start and --end")
+    with settings.client() as kv:
+        found = kv.list(
+            under,
+            start=start,
+            end=end,
+            keys_only=keys_only,
+            revision=revision,
+            consistency="serializable" if serializable else "linearizable",
+            min_revision=min_revision,
+            max_age=max_age,
+        )
+        if serializable:
+            tell_if_old(kv)
+        entries = itertools.islice(found, limit)
+        if settings.as_json:
+            # Without `value_omitted`, `kvraft import` would load the missing values as empty ones.
+            marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)
+            print_json({"entries": [entry_json(entry) for entry in marked]})
+        elif keys_only:
+            for entry in entries:
+                typer.echo(printable(entry.key))
+        else:
+            print_entries(entries)

@@ -1,0 +1,154 @@
+"""watch: print changes of keys."""
+
+import io
+import os
+import select
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from threading import Thread
+from types import FrameType
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import End, OneKey, Prefix, Start, note_of_one_key, one_target
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import bytes_json, entry_json, print_json, printable
+
+if TYPE_CHECKING:
+    from kvraft_client import Event, Watch
+
+FromRevision = Annotated[
+    int | None,
+    typer.Option(
+        help="Start with the changes of this revision instead of now.", metavar="N", min=1
+    ),
+]
+Current = Annotated[
+    bool, typer.Option("--current", help="Begin with the keys that are there, then their changes.")
+]
+Previous = Annotated[bool, typer.Option("--previous", help="Also show the previous value.")]
+NoPuts = Annotated[bool, typer.Option("--no-puts", help="Only deletes.")]
+NoDeletes = Annotated[bool, typer.Option("--no-deletes", help="Only writes.")]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the watch."""
+    app.command("watch", epilog="Example: kvraft watch --prefix seat/ --previous")(
+        client_command(watch)
+    )
+
+
+def watch(
+    settings: Settings,
+    key: OneKey = None,
+    *,
+    prefix: Prefix = None,
+    start: Start = None,
+    end: End = None,
+    from_revision: FromRevision = None,
+    current: Current = False,
+    previous: Previous = False,
+    no_puts: NoPuts = False,
+    no_deletes: NoDeletes = False,
+) -> None:
+    """Print changes as they happen, one per line, until Ctrl-C (exit status 0).
+
+    Continues across failovers without gaps or repeats; --timeout limits how long an outage may be.
+    """
+    if current and (from_revision is not None or no_puts):
+        raise typer.BadParameter("--current cannot be combined with --from-revision or --no-puts")
+    bounds = (start, end)
+    one_target(key, prefix, bounds, "KEY, --prefix P, or --start and --end")
+    span = None if bounds == (None, None) else bounds
+    before = signal.signal(signal.SIGINT, _end_at_once)
+    try:
+        with settings.client() as kv:
+            wanted = partial(
+                kv.watch,
+                key,
+                prefix=prefix,
+                range=span,
+                previous=previous,
+                puts=not no_puts,
+                deletes=not no_deletes,
+            )
+            begin = _begin(wanted, settings, from_revision)
+            since = {"current": True} if current else {"start_revision": begin}
+            events = wanted(**since, patience=settings.timeout)
+            typer.echo(f"watching from revision {begin}", err=True)
+            if key is not None:
+                note_of_one_key(key, "watch")
+            with suppress(io.UnsupportedOperation, AttributeError):  # no file, or a closed one
+                Thread(target=_end_unread, args=(sys.stdout.fileno(),), daemon=True).start()
+            for event in events:
+                _show(event, as_json=settings.as_json)
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def _end_at_once(_number: int, _frame: FrameType | None) -> None:
+    """End at once; every printed line has been flushed.
+
+    A KeyboardInterrupt may be lost in a finaliser. Inside gRPC's bookkeeping of a call, it can make
+    closing the channel wait for that call forever (seen with gRPC 1.85).
+    """
+    os._exit(0)
+
+
+def _end_unread(output: int) -> None:
+    """End once nobody reads the output any more, as in `kvraft watch KEY | head -1`.
+
+    Writing would only fail with the next change, which may never come.
+    """
+    poll = select.poll()
+    poll.register(output, 0)
+    gone = select.POLLERR | select.POLLHUP  # of a pipe, and of a socket, as Node.js gives it
+    if any(state & gone for _, state in poll.poll()):
+        os._exit(1)
+
+
+def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None) -> int:
+    """Return the first revision to watch once a node has answered, because a watch itself would
+    wait forever.
+    """
+    from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
+
+    patience_s = settings.timeout or DEFAULT_TIMEOUT_S
+    with wanted(patience=patience_s) as probe:
+        now = probe.revision or 0
+    return now + 1 if given is None else given
+
+
+def _show(event: "Event", *, as_json: bool) -> None:
+    """Print one line; `echo` flushes it."""
+    if as_json:
+        print_json(event_json(event))
+    else:
+        typer.echo(event_line(event))
+
+
+def event_json(event: "Event") -> dict[str, Any]:
+    """Return a change as JSON; only a put has `value`."""
+    is_put = event.type == "put"
+    return {
+        "type": event.type,
+        "cause": event.cause,
+        **bytes_json("key", event.key),
+        **(bytes_json("value", event.entry.value) if is_put else {}),
+        "mod_revision": event.revision,
+        "previous": entry_json(event.previous),
+    }
+
+
+def event_line(event: "Event") -> str:
+    """Return a change as text: revision, type, key, value, then its cause and the previous
+    value.
+    """
+    value = f" {printable(event.entry.value)}" if event.type == "put" else ""
+    cause = "" if event.cause == "request" else f" ({event.cause})"
+    before = "" if event.previous is None else f" (was {printable(event.previous.value)})"
+    return f"{event.revision} {event.type} {printable(event.key)}{value}{cause}{before}"

@@ -1,0 +1,316 @@
+"""put, delete, cas, update."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.data.conditional import (
+    condition_of,
+    note_if_earlier,
+    print_unmet,
+    told_as,
+    told_if_false,
+    unmet_json,
+)
+from kvraft.cli.data.replies import update_json
+from kvraft.cli.ui.arguments import (
+    End,
+    Fences,
+    IdempotencyKey,
+    If,
+    KeepLease,
+    Key,
+    Lease,
+    Numbers,
+    OneKey,
+    Start,
+    Texts,
+    Ttl,
+    Value,
+    fences_in,
+    named_values,
+    note_of_one_key,
+    one_target,
+    value_of,
+)
+from kvraft.cli.ui.exit_status import telling
+from kvraft.cli.ui.help_pages import Page
+from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
+from kvraft.cli.ui.output import (
+    count_of_keys,
+    entry_json,
+    print_done,
+    print_entries,
+    print_json,
+    print_written,
+)
+from kvraft_client.actions import Action
+from kvraft_client.conditions import Condition
+from kvraft_client.named_values import Values
+from kvraft_client.values import CasResult
+
+UPDATE_EXAMPLE = "Example: kvraft update item/456 'value -= 75' --if 'value > 500'"
+Set = Annotated[
+    list[str],
+    typer.Option(
+        "--set",
+        help="The same as ACTION.",
+        metavar="ACTION",
+        hidden=True,
+    ),
+]
+Actions = Annotated[
+    list[str],
+    typer.Argument(
+        help="Such as 'value += 3' or 'value ./price = 5'; several are one atomic change.",
+        metavar="ACTION",
+    ),
+]
+Detach = Annotated[
+    bool,
+    typer.Option("--detach", help="The key stays when its lease ends; needs no ACTION."),
+]
+ExpectValue = Annotated[str | None, typer.Option(help="Its value.", metavar="V")]
+ExpectRevision = Annotated[
+    int | None,
+    typer.Option(help="Its mod_revision: not written since.", metavar="N", min=0, max=INT64_MAX),
+]
+ExpectVersion = Annotated[
+    int | None,
+    typer.Option(
+        help="Its version, which begins again when a key is made anew: rather --expect-revision.",
+        metavar="N",
+        min=0,
+        max=INT64_MAX,
+    ),
+]
+ExpectAbsent = Annotated[bool, typer.Option("--expect-absent", help="There is no such key.")]
+
+
+class DeletePage(Page):
+    """Parses `--prefix P` as a flag and a key, so that the key may also come first."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the words, including `--prefix=P`."""
+        end = args.index("--") if "--" in args else len(args)
+        words = [
+            part
+            for word in args[:end]
+            for part in (word.split("=", 1) if word.startswith("--prefix=") else [word])
+        ]
+        return super().parse_args(ctx, words + args[end:])
+
+
+def register(app: typer.Typer) -> None:
+    """Add the writes."""
+    app.command("put", epilog="Example: kvraft put workers/7 up --ttl 10")(client_command(put))
+    app.command("delete", cls=DeletePage, epilog="Example: kvraft delete --prefix workers/")(
+        client_command(delete)
+    )
+    app.command("update", epilog=UPDATE_EXAMPLE)(client_command(update))
+    app.command("cas", epilog="Example: kvraft cas seat/14C alice --expect-value free")(
+        client_command(cas)
+    )
+
+
+def put(
+    settings: Settings,
+    key: Key,
+    value: Value,
+    *,
+    condition: If = [],  # noqa: B006
+    text: Texts = [],  # noqa: B006
+    number: Numbers = [],  # noqa: B006
+    ttl: Ttl = None,
+    lease: Lease = None,
+    keep_lease: KeepLease = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Write a key. Detaches it from its lease, unless you give --ttl, --lease or --keep-lease."""
+    with named_values(text, number) as values:
+        when = condition_of(condition, key, values)
+    with settings.client() as kv, told_if_false(settings, when, key):
+        entry = kv.put(
+            key,
+            value_of(value),
+            lease=lease,
+            ttl=ttl,
+            keep_lease=keep_lease,
+            when=when,
+            fence=fences_in(fence),
+            idempotency_key=idempotency_key,
+        )
+    with telling("the write was applied"):
+        if settings.as_json:
+            print_json(entry_json(entry))
+        else:
+            print_written(entry)
+    note_if_earlier(entry)
+
+
+def delete(
+    settings: Settings,
+    key: OneKey = None,
+    *,
+    prefix: Annotated[
+        bool, typer.Option("--prefix", help="All keys with this prefix.", metavar="P")
+    ] = False,
+    start: Start = None,
+    end: End = None,
+    condition: If = [],  # noqa: B006
+    text: Texts = [],  # noqa: B006
+    number: Numbers = [],  # noqa: B006
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Delete a key, or all keys with a prefix or in a range. Succeeds even if there are none."""
+    one_target(key, None, (start, end), "KEY, --prefix P, or --start and --end")
+    if prefix and key is None:
+        raise typer.BadParameter(
+            "--prefix needs a prefix, and cannot be combined with --start and --end"
+        )
+    named = None if prefix else key
+    with named_values(text, number) as values:
+        when = condition_of(condition, named, values)
+    with settings.client() as kv, told_if_false(settings, when, named):
+        remove: Callable[..., int]  # for a single key, the result says whether it existed
+        if key is None:
+            remove = partial(kv.delete_range, start, end)
+        else:
+            remove = partial(kv.delete_prefix if prefix else kv.delete, key)
+        deleted = int(remove(when=when, fence=fences_in(fence), idempotency_key=idempotency_key))
+    print_done(settings, f"deleted {count_of_keys(deleted)}", {"deleted": deleted})
+    if not deleted and named is not None:
+        note_of_one_key(named, "delete")
+
+
+def update(
+    settings: Settings,
+    key: Key,
+    actions: Actions = [],  # noqa: B006
+    *,
+    more: Set = [],  # noqa: B006
+    condition: If = [],  # noqa: B006
+    text: Texts = [],  # noqa: B006
+    number: Numbers = [],  # noqa: B006
+    ttl: Ttl = None,
+    lease: Lease = None,
+    detach: Detach = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Change a key's value atomically, if a condition is true. The key keeps its lease.
+
+    Exit status 2 if the condition is false; prints the false clause and the current entry.
+    """
+    if not (actions or more or detach):
+        raise typer.BadParameter("give an ACTION, such as 'value += 3'")
+    name = "each ACTION is one word, so quote it" if len(actions) > 1 else "ACTION"
+    with named_values(text, number) as values:
+        when = condition_of(condition, key, values)
+        steps = actions_of([*actions, *more], name if actions else "--set", values)
+    with settings.client() as kv, told_if_false(settings, when, key):
+        result = kv.update(
+            key,
+            *steps,
+            lease=lease,
+            ttl=ttl,
+            keep_lease=not detach,
+            when=when,
+            fence=fences_in(fence),
+            idempotency_key=idempotency_key,
+        )
+    with telling("the update was applied"):
+        if settings.as_json:
+            print_json(update_json(result))
+        elif result.entry is None:
+            typer.echo("deleted" if result.applied else "absent, nothing to do", err=True)
+        else:
+            if not result.applied:
+                typer.echo("nothing to change; it is:", err=True)
+            print_entries([result.entry])
+    note_if_earlier(result)
+
+
+def actions_of(texts: list[str], option: str, values: Values) -> list[Action]:
+    """Parse actions; errors name the option that contains them."""
+    from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
+
+    with told_as(option):
+        return [parse_action(text, values=values, strict=True) for text in texts]
+
+
+def cas(
+    settings: Settings,
+    key: Key,
+    value: Value,
+    *,
+    expect_value: ExpectValue = None,
+    expect_revision: ExpectRevision = None,
+    expect_version: ExpectVersion = None,
+    expect_absent: ExpectAbsent = False,
+    condition: If = [],  # noqa: B006
+    text: Texts = [],  # noqa: B006
+    number: Numbers = [],  # noqa: B006
+    ttl: Ttl = None,
+    lease: Lease = None,
+    keep_lease: KeepLease = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Write a key if it is as expected; all that is given must hold.
+
+    Exit status 2 if it is not; either way the entry as it is now is printed.
+    """
+    given = (expect_value, expect_revision, expect_version, expect_absent or None)
+    if all(each is None for each in given):
+        raise typer.BadParameter(
+            "give --expect-value, --expect-revision, --expect-version or --expect-absent"
+        )
+    with named_values(text, number) as values:
+        when = condition_of(condition, key, values)
+    with settings.client() as kv:
+        result = kv.try_cas(
+            key,
+            value_of(value),
+            expect_absent=expect_absent,
+            expect_value=expect_value,
+            expect_revision=expect_revision,
+            expect_version=expect_version,
+            ttl=ttl,
+            lease=lease,
+            keep_lease=keep_lease,
+            when=when,
+            fence=fences_in(fence),
+            idempotency_key=idempotency_key,
+        )
+    with telling("the write was applied" if result.swapped else "the condition was false"):
+        _show_swap(settings, result, when, key)
+    note_if_earlier(result)
+    if not result.swapped:
+        raise typer.Exit(2)
+
+
+def _show_swap(settings: Settings, result: CasResult, when: Condition | None, key: str) -> None:
+    if settings.as_json:
+        shown: dict[str, Any] = {"swapped": result.swapped, "entry": entry_json(result.entry)}
+        if result.unmet is not None:
+            shown["unmet"] = unmet_json(result.unmet, when, key)
+        print_json(shown)
+    elif result.unmet is not None:
+        print_unmet(result.unmet, when, key)
+    else:
+        _print_swap(result)
+
+
+def _print_swap(result: CasResult) -> None:
+    now = "it is now:" if result.entry is not None else "it is absent"
+    typer.echo("swapped" if result.swapped else f"not swapped; {now}", err=not result.swapped)
+    if result.entry is not None:
+        if result.swapped:
+            print_written(result.entry)
+        else:
+            print_entries([result.entry])

@@ -1,0 +1,176 @@
+"""contention: a live table of contended keys and locks."""
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from types import FrameType
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.locks.listing import place_json
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import bytes_json, print_json, print_table, printable, table_of
+from kvraft_client.lock_values import Contention, Histogram, KeyContention, LockContention
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+INTERVAL_S = 1.0
+SHARES = {"p50": 0.5, "p99": 0.99}
+KEY_COLUMNS = ("key", "attempts", "conflicts", "rate")
+LOCK_COLUMNS = (
+    "lock", "grants", "waited", "abandoned", "wait p50", "wait p99", "hold p50", "hold p99",
+    "queue",
+)  # fmt: skip
+HOLDER_COLUMNS = ("lock", "holders", "blocked")
+
+Once = Annotated[bool, typer.Option("--once", help="Print once and exit.")]
+Limit = Annotated[int, typer.Option(help="At most this many of each.", metavar="N", min=1)]
+Interval = Annotated[float, typer.Option(help="Seconds between refreshes.", metavar="S", min=0.05)]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    app.command("contention", epilog="Example: kvraft contention --once")(
+        client_command(contention)
+    )
+
+
+def contention(
+    settings: Settings,
+    *,
+    once: Once = False,
+    limit: Limit = 20,
+    interval: Interval = INTERVAL_S,
+) -> None:
+    """Show the keys with the most conflicts, and the locks with the longest waits.
+
+    As seen by the leader since it started. Refreshes until Ctrl-C; prints once if not on a
+    terminal.
+    """
+    with settings.client() as kv:
+        if settings.as_json:
+            print_json(contention_json(kv.contention(limit=limit)))
+        elif once or not sys.stdout.isatty():
+            _print(kv.contention(limit=limit))
+        else:
+            _live(kv, limit, interval)
+
+
+def _print(seen: Contention) -> None:
+    for columns, rows in _parts(seen):
+        print_table(columns, rows)
+
+
+def _live(kv: "Client", limit: int, interval_s: float) -> None:
+    """Refresh the tables until Ctrl-C."""
+    from rich.live import Live  # noqa: PLC0415
+
+    with Live(_tables(kv.contention(limit=limit)), auto_refresh=False) as live:
+        before = signal.signal(signal.SIGINT, _ending(live))
+        try:
+            while True:
+                time.sleep(interval_s)
+                live.update(_tables(kv.contention(limit=limit)), refresh=True)
+        finally:
+            signal.signal(signal.SIGINT, before)
+
+
+def _ending(live: Any) -> Any:
+    """Return a signal handler that ends at once, as in `watch`: an exception during a call can make
+    closing its channel hang.
+    """
+
+    def end(_number: int, _frame: FrameType | None) -> None:
+        live.stop()
+        sys.stdout.flush()
+        os._exit(0)
+
+    return end
+
+
+def _tables(seen: Contention) -> Any:
+    from rich.console import Group  # noqa: PLC0415
+
+    return Group(*(table_of(columns, rows) for columns, rows in _parts(seen)))
+
+
+def _parts(seen: Contention) -> Iterator[tuple[Sequence[str], list[Sequence[Any]]]]:
+    """Yield the tables: keys, locks with their counts, and who holds or waits for them."""
+    yield KEY_COLUMNS, [_key_row(each) for each in seen.keys]
+    yield LOCK_COLUMNS, [_lock_row(each) for each in seen.locks]
+    yield HOLDER_COLUMNS, [_holder_row(each) for each in seen.locks]
+
+
+def _key_row(key: KeyContention) -> Sequence[Any]:
+    rate = key.conflicts / key.attempts if key.attempts else 0.0
+    return (printable(key.key), key.attempts, key.conflicts, f"{rate:.1%}")
+
+
+def _lock_row(lock: LockContention) -> Sequence[Any]:
+    return (
+        printable(lock.name),
+        lock.grants,
+        lock.waits,
+        lock.abandoned,
+        *(_shown(lock.wait_ms, share) for share in SHARES.values()),
+        *(_shown(lock.hold_ms, share) for share in SHARES.values()),
+        lock.queue_length,
+    )
+
+
+def _holder_row(lock: LockContention) -> Sequence[Any]:
+    holders = ", ".join(f"{each.token} {printable(each.owner)}".strip() for each in lock.holders)
+    over = f" ({lock.overheld} too long)" if lock.overheld else ""
+    blockers = " waits for ".join(printable(each.encode()) for each in lock.blockers)
+    return (printable(lock.name), holders + over, blockers)
+
+
+def _shown(histogram: Histogram, share: float) -> str | None:
+    found = histogram.quantile(share)
+    return None if found is None else f"{found} ms"
+
+
+def contention_json(seen: Contention) -> dict[str, Any]:
+    """Return everything as JSON."""
+    return {
+        "node": seen.node,
+        "keys": [
+            {
+                **bytes_json("key", each.key),
+                "attempts": each.attempts,
+                "conflicts": each.conflicts,
+                "error": each.error,
+            }
+            for each in seen.keys
+        ],
+        "locks": [_lock_json(each) for each in seen.locks],
+    }
+
+
+def _lock_json(lock: LockContention) -> dict[str, Any]:
+    return {
+        **bytes_json("name", lock.name),
+        "grants": lock.grants,
+        "waits": lock.waits,
+        "abandoned": lock.abandoned,
+        "wait_ms": _histogram_json(lock.wait_ms),
+        "hold_ms": _histogram_json(lock.hold_ms),
+        "queue_length": lock.queue_length,
+        "overheld": lock.overheld,
+        "holders": [place_json(each) for each in lock.holders],
+        "blockers": list(lock.blockers),
+        "error": lock.error,
+    }
+
+
+def _histogram_json(histogram: Histogram) -> dict[str, Any]:
+    return {
+        "bounds": list(histogram.bounds),
+        "counts": list(histogram.counts),
+        "sum": histogram.total,
+        **{name: histogram.quantile(share) for name, share in SHARES.items()},
+    }

@@ -1,0 +1,113 @@
+"""guard set, list, remove."""
+
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import (
+    Fences,
+    IdempotencyKey,
+    Prefix,
+    PrefixFirst,
+    bytes_of,
+    fences_in,
+    note_of_all_keys,
+    one_prefix,
+    prefix_of,
+)
+from kvraft.cli.ui.help_pages import Commands
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import (
+    bytes_json,
+    print_done,
+    print_json,
+    print_removed,
+    print_table,
+    printable,
+)
+from kvraft_client.lock_values import Guard
+
+app = Commands(help="Guards: prefixes that can only be written with a lock's fence.")
+
+
+@app.command("set", epilog="Example: kvraft guard set --prefix billing/ --lock billing")
+@client_command
+def set_guard(
+    settings: Settings,
+    first: PrefixFirst = None,
+    *,
+    prefix: Prefix = None,
+    lock: Annotated[
+        str | None, typer.Option(help="The lock whose fence is required.", metavar="L")
+    ] = None,
+    per_key: Annotated[
+        bool, typer.Option("--per-key", help="Each key requires the lock with its own name.")
+    ] = False,
+    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Refuse writes under a prefix without the fence of a lock's exclusive holder."""
+    guarded = _guarded(first, prefix)
+    if (lock is None) != per_key:
+        raise typer.BadParameter("give --lock L or --per-key")
+    with settings.client() as kv:
+        kv.guard(
+            prefix_of(guarded),
+            lock=lock,
+            per_key=per_key,
+            fence=fences_in(fence),
+            idempotency_key=idempotency_key,
+        )
+    print_done(settings, "guard set", {"done": "set"})
+    note_of_all_keys(prefix_of(guarded))
+
+
+@app.command("remove", epilog="Example: kvraft guard remove --prefix billing/")
+@client_command
+def remove_guard(
+    settings: Settings,
+    first: PrefixFirst = None,
+    *,
+    prefix: Prefix = None,
+    fence: Fences = [],  # noqa: B006
+    idempotency_key: IdempotencyKey = None,
+) -> None:
+    """Remove the guard of a prefix. Succeeds even if there is none, and says so."""
+    guarded = _guarded(first, prefix)
+    with settings.client() as kv:
+        known = {guard.prefix for guard in kv.guards()}
+        wanted = bytes_of(guarded)
+        if wanted not in known:
+            wanted = bytes_of(prefix_of(guarded))
+        kv.unguard(wanted, fence=fences_in(fence), idempotency_key=idempotency_key)
+    print_removed(settings, f"guard of {printable(wanted)}*", existed=wanted in known)
+
+
+@app.command("list", epilog="Example: kvraft guard list -o json")
+@client_command
+def list_guards(settings: Settings) -> None:
+    """List all guards; `-o json` prints {"guards": [...]}, with `lock` null where per key."""
+    with settings.client() as kv:
+        found = kv.guards()
+    if settings.as_json:
+        print_json({"guards": [guard_json(each) for each in found]})
+    else:
+        rows = ((printable(each.prefix) + "*", _lock_of(each)) for each in found)
+        print_table(("keys", "lock"), rows)
+
+
+def _guarded(first: str | None, option: str | None) -> str:
+    found = one_prefix(first, option)
+    if found is None:
+        raise typer.BadParameter("give --prefix P")
+    return found
+
+
+def guard_json(guard: Guard) -> dict[str, Any]:
+    """Return a guard as JSON."""
+    lock = {"lock": None} if guard.lock is None else bytes_json("lock", guard.lock)
+    return {**bytes_json("prefix", guard.prefix), **lock, "per_key": guard.per_key}
+
+
+def _lock_of(guard: Guard) -> str:
+    return "(named like the key)" if guard.lock is None else printable(guard.lock)

@@ -1,0 +1,83 @@
+"""locks: who holds locks, and who waits for them."""
+
+import itertools
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import Limit
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import bytes_json, print_json, print_table, printable
+from kvraft_client.lock_values import LockDescription, LockPlace
+
+
+def register(app: typer.Typer) -> None:
+    """Add the list of locks."""
+    app.command("locks", epilog="Example: kvraft locks --prefix jobs/ -o json")(
+        client_command(locks)
+    )
+
+
+def locks(
+    settings: Settings,
+    *,
+    prefix: Annotated[str, typer.Option(help="Only names with this prefix.", metavar="P")] = "",
+    limit: Limit = None,
+) -> None:
+    """List the locks in use, who holds them, and who waits.
+
+    `-o json` prints {"locks": [...]}.
+    """
+    with settings.client() as kv:
+        found = list(itertools.islice(kv.list_locks(prefix), limit))
+    if settings.as_json:
+        print_json({"locks": [lock_json(each) for each in found]})
+    else:
+        columns = ("lock", "mode", "token", "owner", "lease", "age", "waiting")
+        print_table(columns, (row for each in found for row in _rows(each)))
+
+
+def lock_json(lock: LockDescription) -> dict[str, Any]:
+    """Return a lock as JSON."""
+    return {
+        **bytes_json("name", lock.name),
+        "capacity": lock.capacity,
+        "holders": [place_json(each) for each in lock.holders],
+        "waiters": [place_json(each) for each in lock.waiters],
+        "holder_count": lock.holder_count,
+        "waiter_count": lock.waiter_count,
+    }
+
+
+def place_json(place: LockPlace) -> dict[str, Any]:
+    """Return a holder, or a waiter (`token` null), as JSON."""
+    return {
+        "place": place.place,
+        **bytes_json("owner", place.owner),
+        "lease_id": place.lease_id,
+        "mode": place.mode,
+        "token": place.token or None,
+        "age_s": place.age_s,
+    }
+
+
+def _rows(lock: LockDescription) -> list[tuple[Any, ...]]:
+    """Return a row for each known holder and waiter; the first one names the lock and its queue."""
+    rows: list[tuple[Any, ...]] = []
+    for place in (*lock.holders, *lock.waiters):
+        first = not rows
+        rows.append(
+            (
+                printable(lock.name) if first else None,
+                place.mode if lock.capacity == 1 else f"{place.mode}, {lock.capacity}",
+                place.token or "waits",
+                printable(place.owner),
+                place.lease_id,
+                f"{place.age_s:.1f} s",
+                lock.waiter_count if first else None,
+            )
+        )
+    left = lock.holder_count + lock.waiter_count - len(rows)
+    if left > 0:
+        rows.append((None, None, f"{left} more", None, None, None, None))
+    return rows

@@ -1,0 +1,145 @@
+"""lock NAME -- COMMAND: run a command while holding a lock."""
+
+import logging
+import os
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.locks.child import forwarded_signals
+from kvraft.cli.locks.supervision import GRACE_S, LOST, UnderLock, grace_period
+from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.help_pages import Page
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.reachability import NobodyListens
+from kvraft.formats.printable import printable
+from kvraft_client.errors import AccessDenied, AlreadyHeld, InvalidRequest, LockLost, NotApplied
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+NOT_HAD = 75
+"""Exit status if the lock was not acquired (EX_TEMPFAIL in sysexits)."""
+TTL_S = 10.0
+EXAMPLE = "Example: kvraft lock jobs/nightly --wait 30 -- ./report.sh --full"
+
+LockName = Annotated[str, typer.Argument(help="The lock's name.", metavar="NAME")]
+Command = Annotated[
+    list[str], typer.Argument(help="The command to run, after --.", metavar="COMMAND")
+]
+Ttl = Annotated[
+    float,
+    typer.Option(help="Seconds until others can get the lock if this process dies.", metavar="S"),
+]
+Wait = Annotated[
+    float | None,
+    typer.Option(
+        help="Wait at most this many seconds (0: do not wait). Default: forever.", metavar="S"
+    ),
+]
+Shared = Annotated[bool, typer.Option("--shared", help="Share the lock with other shared holders.")]
+Capacity = Annotated[
+    int | None, typer.Option(help="Allow up to this many holders.", metavar="N", min=1)
+]
+Grace = Annotated[
+    float | None,
+    typer.Option(
+        help="Seconds between SIGTERM and SIGKILL when the command must be stopped. At most half "
+        f"the TTL. Default: {GRACE_S:g}, or half the TTL if that is less.",
+        metavar="S",
+        min=0,
+    ),
+]
+
+
+class LockPage(Page):
+    """Says which options behind the command were not passed to it."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the words after `lock`."""
+        words = [*args]
+        rest = super().parse_args(ctx, args)
+        command = ctx.params.get("command")
+        if command and "--" not in words:
+            behind = words[words.index(command[0], words.index(ctx.params["name"]) + 1) :]
+            if taken := [word for word in behind if word.startswith("-") and word != "-"]:
+                ours = f"taken as options of kvraft {self.name}"
+                note(f"{' '.join(taken)}: {ours}; put -- before COMMAND")
+        return rest
+
+
+def register(app: typer.Typer) -> None:
+    """Add the lock."""
+    app.command("lock", cls=LockPage, epilog=EXAMPLE)(client_command(lock))
+
+
+def lock(
+    settings: Settings,
+    name: LockName,
+    command: Command,
+    *,
+    ttl: Ttl = TTL_S,
+    wait: Wait = None,
+    shared: Shared = False,
+    capacity: Capacity = None,
+    grace: Grace = None,
+) -> None:
+    """Run a command while holding a lock; exit with the command's status.
+
+    If the lock cannot be renewed, the command and its descendants get SIGTERM, and after the grace
+    period SIGKILL, so that they have ended before another holder can start. With the defaults, an
+    outage of 3 s stops nothing. Exit status 75: did not get the lock, so the command did not run.
+    76: lost the lock or could not renew it, and stopped the command.
+
+    The command gets the lock's name as KVRAFT_LOCK and its token as KVRAFT_FENCE. If it writes with
+    `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store refuses its writes once the lock is lost, even
+    if this process was killed or paused and cannot stop it.
+    """
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # a loss is reported below
+    if settings.timeout is not None and wait is None:
+        note("--timeout does not limit the wait for the lock; --wait does")
+    grace_s = grace_period(grace, ttl)
+    with _client(settings) as kv, forwarded_signals() as signals:
+        held = kv.lock(name, ttl=ttl, wait=wait, shared=shared, capacity=capacity)
+        try:
+            if wait != 0 and not shared and capacity is None:
+                _refuse_own(kv, name)
+            held.acquire()
+        except (InvalidRequest, AccessDenied):
+            raise
+        except NotApplied as error:
+            settings.explain(error)
+            raise _not_had(error) from error
+        try:
+            signals.is_waiting = False
+            status = UnderLock(settings, name, held, grace_s).status(command, signals)
+        except LockLost as error:  # lost before the command started
+            typer.echo(f"kvraft: {printable(str(error))}", err=True)
+            raise typer.Exit(LOST) from error
+        finally:
+            held.release()
+    raise typer.Exit(status)
+
+
+def _client(settings: Settings) -> "AbstractContextManager[Client]":
+    try:
+        return settings.client()
+    except NobodyListens as error:
+        raise _not_had(error) from error
+
+
+def _not_had(error: Exception) -> typer.Exit:
+    typer.echo(f"kvraft: lock not acquired: {printable(' '.join(str(error).split()))}", err=True)
+    return typer.Exit(NOT_HAD)
+
+
+def _refuse_own(kv: "Client", name: str) -> None:
+    """Raise AlreadyHeld if this command runs inside one that holds the lock, because both would
+    wait forever.
+    """
+    token = os.environ.get("KVRAFT_FENCE", "")
+    if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
+        return
+    if kv.check_fence(name, int(token)):  # otherwise the lock was held long ago
+        raise AlreadyHeld(f"{name!r} is already held by the kvraft lock command that runs this one")

@@ -1,0 +1,212 @@
+"""once NAME --per day -- COMMAND: run a command on one of several machines."""
+
+import errno
+import logging
+import os
+import shutil
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta, tzinfo
+from enum import StrEnum
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import typer
+
+from kvraft.cli.locks.child import forwarded_signals
+from kvraft.cli.locks.lock import NOT_HAD, TTL_S, Command, Grace, LockPage, Ttl
+from kvraft.cli.locks.supervision import UnderLock, grace_period, not_started
+from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.formats.printable import printable
+from kvraft_client.errors import LockTimeout
+
+if TYPE_CHECKING:
+    from kvraft_client import Client, Lock, Once
+    from kvraft_client.lock_values import JobState
+
+WAIT_TTLS = 1.5
+"""Default wait for the job's lock, in TTLs: the lease of a holder that died expires within it."""
+POLL_S = 1.0
+"""How often a waiting machine checks whether the holder of the lock has started this very run."""
+EXAMPLE = "Example: kvraft once report --per day -- ./report.sh (in the crontab of each machine)"
+
+
+class Period(StrEnum):
+    """How often a job runs."""
+
+    minute = "minute"
+    hour = "hour"
+    day = "day"
+    week = "week"
+    month = "month"
+
+
+_FORMS = {
+    Period.minute: "%Y-%m-%dT%H:%M",
+    Period.hour: "%Y-%m-%dT%H",
+    Period.day: "%Y-%m-%d",
+    Period.week: "%G-W%V",
+    Period.month: "%Y-%m",
+}
+
+
+_KEEP_S = {Period.minute: 86_400.0, Period.hour: 86_400.0}
+"""There are so many of these that the store forgets each after a day; it keeps the others."""
+
+
+class CommandFailed(Exception):  # noqa: N818 - `kvraft runs` shows it as it is
+    """The command ended with another status than 0."""
+
+
+Per = Annotated[Period | None, typer.Option(help="Once a minute, hour, day, week or month.")]
+Timezone = Annotated[
+    str | None,
+    typer.Option(
+        help="The time zone of --per, such as Europe/Berlin: give the one that cron uses. "
+        "Default: UTC.",
+        metavar="ZONE",
+    ),
+]
+Key = Annotated[
+    str | None,
+    typer.Option("--for", help="Or once for this key, such as a version.", metavar="KEY"),
+]
+Retry = Annotated[
+    bool, typer.Option("--retry", help="Also run it if it has failed or crashed before.")
+]
+Wait = Annotated[
+    float | None,
+    typer.Option(
+        help="Wait at most this many seconds for another run of the job to end. "
+        f"Default: {WAIT_TTLS:g} times the TTL.",
+        metavar="S",
+        min=0,
+    ),
+]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    app.command("once", cls=LockPage, epilog=EXAMPLE)(client_command(once))
+
+
+def once(
+    settings: Settings,
+    name: Annotated[str, typer.Argument(help="The job's name.", metavar="NAME")],
+    command: Command,
+    *,
+    per: Per = None,
+    timezone: Timezone = None,
+    one: Key = None,
+    retry: Retry = False,
+    wait: Wait = None,
+    ttl: Ttl = TTL_S,
+    grace: Grace = None,
+) -> None:
+    """Run a command unless it ran before, on any machine; exit with its status.
+
+    Exit status 0 also if another machine ran it, or is running it. 1: it failed or crashed earlier;
+    `kvraft runs list` shows it. 75: it ran nowhere, because a run for another period or key held
+    the job's lock for longer than --wait. 76: the lock was lost or could not be renewed.
+
+    As with `kvraft lock`, the command gets KVRAFT_LOCK and KVRAFT_FENCE, and is stopped before the
+    lock can pass to another machine.
+    """
+    key = _key_of(per, timezone, one)
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # reported below
+    _require_executable(command)
+    grace_s = grace_period(grace, ttl)
+    wait_s = WAIT_TTLS * ttl if wait is None else wait
+    with settings.client() as kv, forwarded_signals() as signals:
+
+        def run(held: "Lock") -> int:
+            signals.is_waiting = False
+            return UnderLock(settings, name, held, grace_s).status(command, signals)
+
+        keep = None if per is None else _KEEP_S.get(per)
+        new_job = partial(kv.once, name, key=key, ttl=ttl, retry=retry, keep=keep)
+        give_up_at = time.monotonic() + wait_s
+        state = _attempt(kv, new_job(wait=0), run, retry=retry)
+        while state is None and (left_s := give_up_at - time.monotonic()) > 0:
+            state = _attempt(kv, new_job(wait=min(left_s, POLL_S)), run, retry=retry)
+    if state is None:
+        text = (
+            f"{name} for {key} did not run: the lock {name!r} was not free within {wait_s:g} s. "
+            "See its holder with kvraft locks, or use a longer --wait"
+        )
+        typer.echo(f"kvraft: {printable(text)}", err=True)
+        raise typer.Exit(NOT_HAD)
+    if state not in ("done", "running"):
+        note(f"{name} for {key} has {state}, and is not repeated: see kvraft runs, or --retry")
+        raise typer.Exit(1)
+
+
+def _require_executable(command: list[str]) -> None:
+    """Exit if the command cannot start here, so that the job is left to the other machines."""
+    if shutil.which(command[0]) is None:
+        is_there = os.path.exists(command[0])  # noqa: PTH110 - a word, and perhaps no path
+        number = errno.EACCES if is_there else errno.ENOENT
+        raise typer.Exit(not_started(command, OSError(number, os.strerror(number))))
+
+
+def _attempt(
+    kv: "Client", job: "Once", run: Callable[["Lock"], int], *, retry: bool
+) -> "JobState | None":
+    """Run the job if it is due and its lock is free; return its state, None: it is still due.
+
+    Raises typer.Exit if the command ran here and failed.
+    """
+    from kvraft_client._sync.elections import state_of  # noqa: PLC0415 - loads gRPC
+
+    status = 0
+    try:
+        with job:
+            if job:
+                status = run(job.lock)
+                if status:  # the error marks the run as failed
+                    raise CommandFailed(f"exit status {status}")  # noqa: TRY301
+    except CommandFailed:
+        raise typer.Exit(status) from None
+    except LockTimeout:
+        # All runs of a job share its lock, so only the record says whether the holder has this one.
+        record = kv.get(job.marker)
+        state = None if record is None else state_of(kv, record)
+        return None if retry and state in ("failed", "crashed") else state
+    return job.state
+
+
+def _key_of(per: Period | None, timezone: str | None, one: str | None) -> str:
+    """Return the key of the run that the options mean."""
+    if per is not None and one is None:
+        return period_key(per, datetime.now(UTC), UTC if timezone is None else _zone(timezone))
+    if per is not None or one is None:
+        raise typer.BadParameter("give --per day (or minute, hour, week, month), or --for KEY")
+    if timezone is not None:
+        raise typer.BadParameter("--timezone applies only to --per: leave it out with --for")
+    return one
+
+
+def period_key(per: Period, now: datetime, zone: tzinfo) -> str:
+    """Return the name of the period in `zone` that contains `now`.
+
+    Minutes and hours are named after their start in UTC, because their local names occur twice when
+    daylight saving time ends.
+    """
+    named = now.astimezone(zone)
+    if per is Period.hour:  # some zones are half an hour off UTC
+        named = now.astimezone(UTC) - timedelta(minutes=named.minute)
+    elif per is Period.minute:
+        named = now.astimezone(UTC)
+    return named.strftime(_FORMS[per])
+
+
+def _zone(name: str) -> ZoneInfo:
+    try:
+        return ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise typer.BadParameter(
+            f"unknown time zone {name!r}: give an IANA name such as Europe/Berlin. If the name is "
+            "right, install the package tzdata"
+        ) from error

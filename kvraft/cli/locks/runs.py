@@ -1,0 +1,100 @@
+"""runs list, settle, repeat: jobs and calls that did not end well."""
+
+import json
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.help_pages import Commands
+from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table, printable
+
+if TYPE_CHECKING:
+    from kvraft_client._sync.runs import Runs
+    from kvraft_client.marks import Job
+
+app = Commands(help="Runs: jobs and calls that happen once, and did not end well.")
+
+Name = Annotated[str, typer.Argument(help="The name of the job or function.", metavar="NAME")]
+Key = Annotated[str, typer.Argument(help="Its key, as `kvraft runs list` shows it.", metavar="KEY")]
+
+
+@app.command("list", epilog="Example: kvraft runs list charge -o json")
+@client_command
+def list_runs(
+    settings: Settings,
+    name: Annotated[
+        str | None, typer.Argument(help="Only runs with this name.", metavar="NAME")
+    ] = None,
+) -> None:
+    """List what runs, has failed or has crashed, and so may have had an effect.
+
+    `-o json` prints {"runs": [...]}.
+    """
+    with settings.client() as kv:
+        found = list(_runs(kv).list(name))
+    if settings.as_json:
+        print_json({"runs": [_json(each) for each in found]})
+        return
+    rows = (
+        (printable(each.name), printable(each.key), each.state, each.mark.at or None,
+         printable(each.mark.by) or None, printable(each.mark.error) or None)
+        for each in found
+    )  # fmt: skip
+    print_table(("name", "key", "state", "begun", "by", "error"), rows)
+
+
+@app.command("settle", epilog="""Example: kvraft runs settle charge order-17 --answer '"paid"'""")
+@client_command
+def settle(
+    settings: Settings,
+    name: Name,
+    key: Key,
+    *,
+    answer: Annotated[
+        str, typer.Option(help="What its calls get from now on, as JSON.", metavar="JSON")
+    ] = "null",
+) -> None:
+    """Say that a run had its effect: it is not repeated, and its calls get the answer."""
+    try:
+        given = json.loads(answer)
+    except ValueError as error:
+        raise typer.BadParameter(f"--answer is no JSON: {error}") from error
+    with settings.client() as kv:
+        runs = _runs(kv)
+        runs.settle(_one(runs, name, key), given)
+    print_done(settings, f"{name} {key} is settled", {"settled": True})
+
+
+@app.command("repeat", epilog="Example: kvraft runs repeat charge order-17")
+@client_command
+def repeat(settings: Settings, name: Name, key: Key) -> None:
+    """Say that a run had no effect: the next call or machine runs it again."""
+    with settings.client() as kv:
+        runs = _runs(kv)
+        runs.repeat(_one(runs, name, key))
+    print_done(settings, f"{name} {key} runs again with its next call", {"settled": True})
+
+
+def _runs(kv: Any) -> "Runs":
+    from kvraft_client._sync.runs import Runs  # noqa: PLC0415 - as slow to load as the client
+
+    return Runs(kv)
+
+
+def _one(runs: "Runs", name: str, key: str) -> "Job":
+    for each in runs.list(name):
+        if each.key == key.encode(errors="surrogateescape"):
+            return each
+    raise typer.BadParameter(f"{name} has no unfinished run with the key {key}")
+
+
+def _json(job: "Job") -> dict[str, Any]:
+    return {
+        **bytes_json("name", job.name),
+        **bytes_json("key", job.key),
+        "state": job.state,
+        "begun": job.mark.at or None,
+        "by": job.mark.by or None,
+        "error": job.mark.error or None,
+    }

@@ -1,0 +1,125 @@
+"""Runs a command under a lock, and stops it before the lock can pass to another holder."""
+
+import os
+import shutil
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+import typer
+
+from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
+from kvraft.cli.locks.descendants import adopting_orphans
+from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.options import Settings
+from kvraft.formats.printable import printable
+
+if TYPE_CHECKING:
+    from kvraft_client import Lease, Lock
+
+LOST = 76
+"""Exit status if the lock was lost, or could not be renewed in time."""
+GRACE_S = 5.0
+"""Default time between SIGTERM and SIGKILL."""
+POLL_S = 0.25
+"""Longest wait between two readings of the clock: a wait does not count the time in suspend."""
+FIRST_RENEWAL_POLL_S = 0.005
+"""Polling interval for the first renewal, which delays the start of the command."""
+
+
+def grace_period(grace: float | None, ttl: float) -> float:
+    """Return the seconds between SIGTERM and SIGKILL; print a note if `--grace` is too long.
+
+    The grace period is the end of the lease, so the rest of the TTL must suffice for renewals.
+    """
+    limit_s = ttl / 2
+    if grace is None:
+        return min(GRACE_S, limit_s)
+    if grace <= limit_s:
+        return grace
+    if limit_s > 0:  # otherwise the TTL is refused
+        note(
+            f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command "
+            f"must end before the lease can expire: for {grace:g} s, use --ttl {2 * grace:g}"
+        )
+    return limit_s
+
+
+def not_started(command: list[str], error: OSError) -> int:
+    """Say why a command did not start, and return the exit status for that."""
+    typer.echo(f"kvraft: {printable(f'{command[0]}: {_why_not(command, error)}')}", err=True)
+    return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
+
+
+def _why_not(command: list[str], error: OSError) -> str | None:
+    """Return why a command cannot be started; for a missing file there are several causes."""
+    if isinstance(error, FileNotFoundError) and shutil.which(command[0]):
+        return "the interpreter in its first line does not exist"
+    if isinstance(error, FileNotFoundError) and " " in command[0] and len(command) == 1:
+        return f"{error.strerror}; write its arguments as separate words, or use sh -c"
+    return error.strerror
+
+
+class UnderLock:
+    """One command under one lock, which has its own lease."""
+
+    def __init__(self, settings: Settings, name: str, held: "Lock", grace_s: float) -> None:
+        """Prepare to run a command under `held`, the lock called `name`."""
+        self._settings, self._name, self._held, self._grace_s = settings, name, held, grace_s
+        self._lease = cast("Lease", held.lease)
+        self._now = self._lease.caller.now
+        self._is_over = threading.Event()
+        self._was_stopped = False
+
+    def status(self, command: list[str], signals: Signals) -> int:
+        """Run the command, and return the exit status. LockLost: the command did not start."""
+        from kvraft.cli.locks.renewing import FrequentRenewals  # noqa: PLC0415 - loads gRPC
+
+        granted_before = self._now()
+        with FrequentRenewals(self._lease), adopting_orphans():
+            self._wait_for_renewal(granted_before)
+            variables = {"KVRAFT_LOCK": self._name, "KVRAFT_FENCE": str(self._held.token)}
+            try:
+                child = Child(command, {**os.environ, **variables, **self._settings.variables})
+            except OSError as error:
+                return not_started(command, error)
+            signals.pass_to(child)
+            guard = threading.Thread(target=self._guard, args=(child,), daemon=True)
+            guard.start()
+            status = child.wait()
+            self._is_over.set()
+            if self._was_stopped:
+                guard.join()
+                return LOST
+            return status
+
+    def _wait_for_renewal(self, sent_after: float) -> None:
+        """Wait for a renewal that confirms the grant, or for the loss of the lock.
+
+        The store may withdraw an unconfirmed grant long before the lease expires. And after a wait
+        in the queue, a third of the lease may be used up.
+        """
+        while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
+            self._held.lost.wait(FIRST_RENEWAL_POLL_S)
+
+    def _guard(self, child: Child) -> None:
+        """Stop the command if the lock is lost, or only the grace period is left of the lease."""
+        while self._held.held and (left_s := self._left_s() - self._grace_s) > 0:
+            self._held.lost.wait(min(left_s, POLL_S))
+        if self._is_over.is_set():
+            return
+        self._was_stopped = True
+        kill_at = min(self._now() + self._grace_s, self._lease.deadline)
+        why = "was not renewed in time" if self._held.held else "is lost"
+        # Writing may block or fail, for example over SSH from a machine that is cut off.
+        report = threading.Thread(target=self._report, args=(why,), daemon=True)
+        report.start()
+        child.end(lambda: kill_at - self._now())
+        report.join(POLL_S)
+
+    def _left_s(self) -> float:
+        return self._lease.deadline - self._now()
+
+    def _report(self, why: str) -> None:
+        with suppress(OSError):
+            typer.echo(f"kvraft: {self._name!r} {why}: stopping the command", err=True)

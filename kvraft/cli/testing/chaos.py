@@ -1,0 +1,459 @@
+"""chaos: test a private cluster under faults, or put faults between your program and its cluster.
+
+Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict, because the request was not possible.
+"""
+
+import logging
+import os
+import random
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.arguments import path_of
+from kvraft.cli.ui.help_pages import Commands, Group
+from kvraft.cli.ui.options import (
+    DEFAULT_ENDPOINTS,
+    ENDPOINTS_VARIABLE,
+    Settings,
+    endpoints_of,
+    reporting_command,
+)
+from kvraft.cli.ui.output import print_json
+
+if TYPE_CHECKING:
+    from kvraft_chaos.front import Front
+    from kvraft_chaos.nemesis.plan import Plan
+    from kvraft_chaos.run.directory import RunDirectory
+    from kvraft_chaos.run.judge import Judgement
+    from kvraft_chaos.run.request import Request
+
+STATUS = {"valid": 0, "invalid": 1, "unknown": 2}
+NO_VERDICT = 3
+"""Not 1 or 2, which would be a verdict on the cluster."""
+
+
+def chaos_module(name: str) -> Any:
+    """Import a module of `kvraft_chaos`; explain what to install if it is missing."""
+    try:
+        return import_module(f"kvraft_chaos.{name}")
+    except ModuleNotFoundError as error:
+        if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
+            raise
+        typer.echo(
+            f"kvraft: error: chaos needs {error.name}: pip install 'kvraft[chaos]'", err=True
+        )
+        raise typer.Exit(NO_VERDICT) from error
+
+
+@contextmanager
+def told_as_no_verdict() -> Iterator[None]:
+    """Convert errors to one line and exit status 3. Also for bugs, and silently if the output is
+    closed (`| head`).
+    """
+    errors = (chaos_module("run.directory").RunError, chaos_module("history").HistoryError, OSError)
+    try:
+        yield
+    except typer.Exit:
+        raise
+    except (BrokenPipeError, SystemExit) as error:  # rich makes one of the other
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise typer.Exit(NO_VERDICT) from error
+    except errors as error:
+        first, *rest = str(error).splitlines() or [type(error).__name__]
+        typer.echo(f"kvraft: error: {first}", err=True)
+        if rest:  # the end of the nodes' logs
+            typer.echo("\n".join(rest), err=True)
+        raise typer.Exit(NO_VERDICT) from error
+    except Exception as error:  # Python's own status would be 1: invalid
+        traceback.print_exc()
+        raise typer.Exit(NO_VERDICT) from error
+
+
+def names_in(text: str) -> list[str]:
+    """Return the names in a list such as `kill, pause`."""
+    return [each.strip() for each in text.split(",") if each.strip()]
+
+
+def console(*, to_stderr: bool) -> Any:
+    """Return the console for people: standard error or standard output."""
+    from rich.console import Console  # noqa: PLC0415 - in an extra
+
+    return Console(
+        file=sys.stderr if to_stderr else sys.stdout,
+        highlight=False,
+        soft_wrap=True,
+        markup=False,
+        emoji=False,
+    )
+
+
+def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
+    """Check a run, write its reports and print the verdict; return the exit status."""
+    judge = chaos_module("run.judge")
+    judgement: Judgement = judge.concluded(directory)
+    out = console(to_stderr=as_json)
+    for line in judge.summary(judgement, directory, verbose=verbose):
+        out.print(line)
+    if as_json:
+        print_json({"directory": str(directory.path), **judgement.as_json()})
+    return STATUS[judgement.verdict.value]
+
+
+# -- run
+
+RUN_EXAMPLE = (
+    "Example: kvraft chaos run --workload register --faults isolate-leader,one-way,kill "
+    "--duration 60 --seed 7"
+)
+RUNS = Path("runs")
+"""The directory for runs without a given name."""
+
+Workload = Annotated[
+    str | None, typer.Option(help="What clients do; --list shows all.", metavar="NAME")
+]
+Faults = Annotated[
+    str | None,
+    typer.Option(
+        help="Faults to use, at times drawn from the seed. Default: a mix; '' for none.",
+        metavar="A,B,C",
+    ),
+]
+Duration = Annotated[
+    float | None, typer.Option(help="How long the clients work; default 20.", metavar="SECONDS")
+]
+Seed = Annotated[
+    int | None,
+    typer.Option(help="The same seed gives the same plan. Default: random.", metavar="N"),
+]
+Out = Annotated[
+    Path | None,
+    typer.Option(
+        help="A new or empty directory; default runs/TIME-WORKLOAD-SEED.",
+        metavar="DIR",
+        parser=path_of,
+    ),
+]
+PlanFile = Annotated[
+    Path | None,
+    typer.Option("--plan", help="Run this plan.json again.", metavar="FILE", parser=path_of),
+]
+NegativeName = Annotated[
+    str | None,
+    typer.Option(
+        "--negative",
+        help="Run with a deliberate bug in the nodes or clients, which must be found.",
+        metavar="NAME",
+    ),
+]
+Nodes = Annotated[int, typer.Option(help="3 or 5.", metavar="N")]
+Storm = Annotated[
+    bool,
+    typer.Option(
+        "--storm", help="Let all faults overlap, so that there is often no majority to serve."
+    ),
+]
+Http = Annotated[
+    bool, typer.Option("--http", help="Let clients use the nodes' HTTP ports instead of gRPC.")
+]
+RunEndpoints = Annotated[
+    str | None,
+    typer.Option(
+        "--endpoints",
+        help="Test this cluster, which is there already, instead of a private one.",
+        metavar="HOST:PORT,...",
+    ),
+]
+On = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="With --endpoints: the command that does this to a node: kill, start, pause, resume, "
+        "cut, join. {node}, {host}, {peer} and {peer_host} are filled in. Give it again for each.",
+        metavar="ACTION=COMMAND",
+    ),
+]
+List = Annotated[bool, typer.Option("--list", help="List all workloads, faults and negatives.")]
+Verbose = Annotated[
+    bool,
+    typer.Option(
+        "--verbose", help="Print a line for each event and finding instead of a live panel."
+    ),
+]
+
+
+def run(
+    *,
+    workload: Workload = None,
+    faults: Faults = None,
+    duration: Duration = None,
+    seed: Seed = None,
+    out: Out = None,
+    plan_file: PlanFile = None,
+    negative: NegativeName = None,
+    nodes: Nodes = 3,
+    storm: Storm = False,
+    http: Http = False,
+    endpoints: RunEndpoints = None,
+    on: On = None,
+    show: List = False,
+    settings: Settings,
+    as_json: bool,
+    verbose: Verbose = False,
+) -> None:
+    """Run clients and faults on a private cluster, or on yours, then check the history.
+
+    Starts real nodes in a temporary folder on free ports, with every link through a Toxiproxy: the
+    server at $TOXIPROXY_URL, a toxiproxy-server on PATH, or else the embedded one. The results stay
+    in a directory: plan, history, verdict, logs, and a timeline to look at. Ctrl-C heals the
+    cluster and checks the run so far. `-o json` prints verdict.json on one line at the end, and
+    everything else to stderr. Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict.
+    """
+    requests = chaos_module("run.request")
+    if show:
+        _print_catalogue(requests.catalogue(), as_json=as_json)
+        return
+    with told_as_no_verdict():
+        asked = requests.Request(
+            workload=workload,
+            faults=None if faults is None else names_in(faults),
+            seconds=duration,
+            seed=seed,
+            plan=plan_file,
+            negative=negative,
+            nodes=nodes,
+            storm=storm,
+            http=http,
+        )
+
+        def view(plan: "Plan") -> Any:
+            return chaos_module("run.view").Watching(console(to_stderr=as_json), plan, verbose)
+
+        directory = _run(asked, out, view, endpoints, on or (), settings)
+        status = conclude(directory, as_json=as_json, verbose=verbose)
+    raise typer.Exit(status)
+
+
+def _run(
+    asked: "Request",
+    out: Path | None,
+    view: "Callable[[Plan], Any]",
+    endpoints: str | None,
+    on: Sequence[str],
+    settings: Settings,
+) -> "RunDirectory":
+    """Run the plan that was asked for, on a private cluster or on that of `endpoints`."""
+    # Losing leases is normal here.
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
+    session = chaos_module("run.session")
+
+    def path(plan: "Plan") -> Path:
+        now = time.strftime("%Y%m%d-%H%M%S")
+        return out or RUNS / f"{now}-{plan.workload}-{plan.seed}"
+
+    directory: RunDirectory
+    with chaos_module("machine").signals_noted() as stop:
+        if endpoints is None:
+            given = {"on": on, "ca": settings.ca, "cert": settings.cert, "key": settings.key}
+            for name, value in {**given, "cluster": settings.cluster}.items():
+                if value:
+                    raise chaos_module("run.directory").RunError(f"--{name} goes with --endpoints")
+            plan = asked.plan_asked()
+            directory = session.run(plan, path(plan), stop, view(plan))
+        else:
+            commands = chaos_module("operated").Commands(on)
+            access = chaos_module("access").Access(settings.access)
+            with session.opened(_parsed(endpoints), commands, access) as cluster:
+                there = replace(asked, names=cluster.names, possible=cluster.possible())
+                plan = there.plan_asked()
+                directory = session.run_on(cluster, plan, path(plan), stop, view(plan))
+    return directory
+
+
+def _print_catalogue(catalogue: dict[str, list[dict[str, str | None]]], *, as_json: bool) -> None:
+    if as_json:
+        print_json(catalogue)
+        return
+    width = max(len(str(each["name"])) for entries in catalogue.values() for each in entries)
+    for kind, entries in catalogue.items():
+        typer.echo(f"{kind}:")
+        for each in entries:
+            lacks = f" (not here: {each['lacks']})" if each.get("lacks") else ""
+            typer.echo(f"  {each['name']:<{width}}  {each['sentence']}{lacks}")
+
+
+# -- check
+
+Directory = Annotated[
+    Path, typer.Argument(help="The directory of a run.", metavar="DIR", parser=path_of)
+]
+EachFinding = Annotated[bool, typer.Option("--verbose", help="Print a line for each finding.")]
+
+
+def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) -> None:
+    """Check a run again from its files, and draw its timeline again.
+
+    `-o json` prints verdict.json on one line at the end, and everything else to stderr.
+    Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (no run, or damaged files).
+    """
+    with told_as_no_verdict():
+        run = chaos_module("run.directory").RunDirectory(directory)
+        status = conclude(run, as_json=as_json, verbose=verbose)
+    raise typer.Exit(status)
+
+
+# -- proxy
+
+PROXY_EXAMPLE = (
+    "Example: kvraft chaos proxy --endpoints 127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
+)
+
+Endpoints = Annotated[
+    str | None,
+    typer.Option(
+        help=f"Of the cluster; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
+        metavar="HOST:PORT,...",
+    ),
+]
+Listen = Annotated[
+    int | None,
+    typer.Option(help="The first local port. Default: any free ports.", min=0, metavar="PORT"),
+]
+ProxyFaults = Annotated[
+    str | None,
+    typer.Option(help="Faults to use. Default: all; '' for none.", metavar="A,B,C"),
+]
+ProxySeed = Annotated[
+    int | None,
+    typer.Option(help="The same seed gives the same faults. Default: random.", metavar="N"),
+]
+ProxyDuration = Annotated[
+    float | None,
+    typer.Option(
+        help="Stop after this many seconds. Default: at Ctrl-C.", min=0.1, metavar="SECONDS"
+    ),
+]
+Lost = Annotated[
+    float,
+    typer.Option(
+        help="Share of calls that are processed but not answered.",
+        min=0.0,
+        max=1.0,
+        metavar="SHARE",
+    ),
+]
+Repeated = Annotated[
+    float,
+    typer.Option(help="Share of calls that are sent twice.", min=0.0, max=1.0, metavar="SHARE"),
+]
+Interactive = Annotated[
+    bool, typer.Option("--interactive", help="Read commands from stdin, one per line.")
+]
+ProxyList = Annotated[bool, typer.Option("--list", help="List all faults and their parameters.")]
+
+
+def proxy(
+    *,
+    endpoints: Endpoints = None,
+    listen: Listen = None,
+    faults: ProxyFaults = None,
+    seed: ProxySeed = None,
+    duration: ProxyDuration = None,
+    lose_replies: Lost = 0.0,
+    repeat_requests: Repeated = 0.0,
+    interactive: Interactive = False,
+    show: ProxyList = False,
+    as_json: bool,
+) -> None:
+    """Put a proxy with faults between your application and a cluster.
+
+    Opens a local port for each node, through a Toxiproxy as in `chaos run`; needs no root and no
+    container. Faults are drawn from the seed, or given by hand. --lose-replies and
+    --repeat-requests affect single calls (not with TLS). kvraft clients cannot bypass the proxy:
+    they connect only to the endpoints you give them. `-o json` prints these on one line. Ctrl-C
+    heals everything and exits. Exit status: 0, or 3 if the proxy cannot start.
+    """
+    with told_as_no_verdict():
+        front = chaos_module("front")
+        if show:
+            _print_faults(front.FAULTS, as_json=as_json)
+            return
+        asked = front.FrontOptions(
+            endpoints=_parsed(endpoints),
+            first_port=listen or None,
+            faults=list(front.FAULTS) if faults is None else names_in(faults),
+            seed=random.randrange(1 << 32) if seed is None else seed,
+            calls=chaos_module("call_proxy").CallFaults(lose_replies, repeat_requests),
+            seconds=duration,
+            commands=sys.stdin.fileno() if interactive else None,
+        )
+        _play(front, asked, as_json=as_json)
+
+
+def _play(module: Any, asked: Any, *, as_json: bool) -> None:
+    """Run the proxy, and print its addresses and faults."""
+    out = console(to_stderr=as_json)
+
+    def opening(front: "Front") -> None:
+        for name in front.names:
+            out.print(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
+        out.print(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and ends")
+        out.print("set this for your application:")
+        out.print(f"export {ENDPOINTS_VARIABLE}={front.endpoints}")
+        out.file.flush()
+        if as_json:
+            print_json({"endpoints": front.endpoints, "seed": asked.seed})
+            sys.stdout.flush()
+
+    def say(line: str) -> None:
+        out.print(line)
+        out.file.flush()
+
+    with chaos_module("machine").signals_noted() as stop:
+        module.play(asked, stop, opening, say)
+    say("healed and stopped")
+
+
+def _parsed(endpoints: str | None) -> tuple[str, ...]:
+    from kvraft_client import InvalidRequest  # noqa: PLC0415 - `kvraft serve` must not load it
+    from kvraft_client.config import parse_endpoints  # noqa: PLC0415
+
+    try:
+        return parse_endpoints(endpoints_of(endpoints))
+    except (InvalidRequest, typer.BadParameter) as error:
+        raise chaos_module("run.directory").RunError(str(error)) from error
+
+
+def _print_faults(catalogue: dict[str, Any], *, as_json: bool) -> None:
+    if as_json:
+        rows = [(each.name, each.sentence, list(each.takes)) for each in catalogue.values()]
+        print_json(
+            [{"fault": name, "sentence": text, "takes": takes} for name, text, takes in rows]
+        )
+        return
+    width = max(map(len, catalogue))
+    for each in catalogue.values():
+        typer.echo(f"{each.name:<{width}}  {each.sentence} ({', '.join(each.takes)})")
+
+
+class ChaosGroup(Group):
+    """The exit status of its commands is a verdict, so a wrong option has a different status."""
+
+    error_status = NO_VERDICT
+
+
+app = Commands(
+    cls=ChaosGroup,
+    help="Test a private cluster under faults, and check what its clients saw.",
+    epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the one line on stderr).",
+)
+app.command("run", epilog=RUN_EXAMPLE)(reporting_command(run, may_reach=True))
+app.command("check", epilog="Example: kvraft chaos check runs/latest")(reporting_command(check))
+app.command("proxy", epilog=PROXY_EXAMPLE)(reporting_command(proxy))

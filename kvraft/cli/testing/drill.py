@@ -1,0 +1,98 @@
+"""drill NAME: show a failure on a private cluster, and how the store handles it."""
+
+import os
+import sys
+from contextlib import ExitStack
+from importlib import import_module
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.options import reporting_command
+from kvraft.cli.ui.output import print_json
+
+if TYPE_CHECKING:
+    from kvraft_chaos.drills.output import Drill
+
+INTERRUPTED = 130
+EXAMPLE = "Example: kvraft drill last-seat"
+
+Name = Annotated[str | None, typer.Argument(help="The drill; --list shows all.", metavar="NAME")]
+List = Annotated[bool, typer.Option("--list", help="List all drills.")]
+NoInput = Annotated[
+    bool, typer.Option("--no-input", help="Do not wait for a key press before each act.")
+]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the drills."""
+    app.command("drill", epilog=EXAMPLE)(reporting_command(drill))
+
+
+def drill(
+    name: Name = None,
+    *,
+    show: List = False,
+    no_input: NoInput = False,
+    as_json: bool,
+) -> None:
+    """Play a failure on a private cluster, against a naive program and against the store.
+
+    Starts three nodes in a temporary folder on free ports, with every link through a fault proxy,
+    and removes them afterwards. Other clusters are not affected. `-o json` prints one line to
+    stdout at the end, and everything else to stderr. Exit status: 0 if the naive
+    program failed as predicted and the store kept every guarantee, else 1.
+    """
+    drills = _drills()
+    if show:
+        _list(drills, as_json=as_json)
+        return
+    if name not in drills:
+        missing = "give NAME, or --list" if name is None else f"there is no drill {name!r}"
+        raise typer.BadParameter(f"{missing}: {', '.join(drills)}")
+    raise typer.Exit(_play(drills[name], wait=not no_input, as_json=as_json))
+
+
+def _drills() -> "dict[str, Drill]":
+    """Import the drills, which need an optional package."""
+    try:
+        found: dict[str, Drill] = import_module("kvraft_chaos.drills.run").DRILLS
+    except ModuleNotFoundError as error:
+        if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
+            raise
+        typer.echo(
+            f"kvraft: error: drills need {error.name}: pip install 'kvraft[chaos]'", err=True
+        )
+        raise typer.Exit(1) from error
+    return found
+
+
+def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
+    if as_json:
+        print_json([{"drill": each.name, "question": each.question} for each in drills.values()])
+        return
+    width = max(len(name) for name in drills)
+    for each in drills.values():
+        typer.echo(f"{each.name:<{width}}  {each.question}")
+
+
+def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
+    """Run a drill and print it; return the exit status."""
+    output, runs = (import_module(f"kvraft_chaos.drills.{each}") for each in ("output", "run"))
+    with ExitStack() as stack:
+        waiting: dict[str, Any] = {}
+        if wait and sys.stdin.isatty():
+            waiting["wait"] = stack.enter_context(output.keyboard())
+        out = output.Output(sys.stderr if as_json else sys.stdout, **waiting)
+        try:
+            report = runs.run(drill, out)
+        except runs.NO_CLUSTER as error:
+            typer.echo(f"kvraft: error: no cluster to play on: {error}", err=True)
+            return 1
+    if as_json:
+        print_json(report.as_json())
+    if report.interrupted:  # its threads may still be inside calls that never return
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(INTERRUPTED)
+    return 0 if report.passed else 1

@@ -1,0 +1,111 @@
+"""verify: check the history of your own program or of a chaos run."""
+
+import json
+import math
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from kvraft.cli.testing.chaos import NO_VERDICT, STATUS, chaos_module, told_as_no_verdict
+from kvraft.cli.ui.help_pages import Page
+from kvraft.cli.ui.options import reporting_command
+from kvraft.cli.ui.output import print_json
+
+EXAMPLE = "Example: kvraft verify history.jsonl --model register"
+
+STDIN = Path("/dev/stdin")
+
+
+class Model(StrEnum):
+    """The kind of object that the history is about."""
+
+    REGISTER = "register"
+    BANK = "bank"
+    LOCK = "lock"
+
+
+History = Annotated[
+    Path,
+    typer.Argument(
+        help="A file with one event per line, or one of Jepsen's; - reads stdin.",
+        metavar="HISTORY.jsonl",
+    ),
+]
+As = Annotated[
+    Model,
+    typer.Option(
+        "--model",
+        help="What the history is of.",
+        metavar="|".join(Model),
+        case_sensitive=False,
+    ),
+]
+Initial = Annotated[
+    str | None,
+    typer.Option(
+        "--initial",
+        help="The value of each register before the history: a number, a string, or nil.",
+        metavar="VALUE",
+    ),
+]
+
+
+class VerdictCommand(Page):
+    """Its exit status is a verdict, so a wrong option has a different status."""
+
+    error_status = NO_VERDICT
+
+
+def register(app: typer.Typer) -> None:
+    """Add the command."""
+    app.command("verify", cls=VerdictCommand, epilog=EXAMPLE)(reporting_command(verify))
+
+
+def verify(history: History, *, model: As, initial: Initial = None, as_json: bool) -> None:
+    """Check a history: does one order of its operations explain every answer?
+
+    See docs/testing-your-program.md for how to record one and for the models.
+    Exit status: 0 valid, 1 invalid, 2 unknown (out of time or memory, or something was not
+    compared), 3 no verdict: bad input.
+    """
+    with told_as_no_verdict():
+        state = None if initial is None else _initial_state(initial)
+        events = chaos_module("history").load(STDIN if history == Path("-") else history)
+        models = chaos_module("checkers.models")
+        findings = models.judge(events, model.value, initial=state)
+        findings += models.not_compared(events, model.value)
+        strange = models.not_judged(events, model.value)
+        verdicts = [each.verdict for each in findings]
+        if models.not_judged(events, model.value, on_judged_keys=True):
+            verdicts.append(chaos_module("checkers.verdict").Verdict.UNKNOWN)
+        worst = chaos_module("checkers.verdict").worst(verdicts)
+        unanswered = sum(1 if each.type == "invoke" else -1 for each in events)
+        if as_json:
+            told = [each.as_json() for each in findings]
+            verdict = {"verdict": worst.value, "model": model.value, "findings": told}
+            print_json({**verdict, "not_judged": strange, "unanswered": unanswered})
+        else:
+            typer.echo(worst.value)
+            for each in findings:
+                typer.echo(f"  {each.checker}: {each.sentence}")
+            if unanswered:
+                typer.echo(
+                    f"  no answer to the last call of {unanswered} processes: is it complete?"
+                )
+            for f, times in strange.items():
+                typer.echo(f"  not judged: {times} of {f!r}, which is no word of a {model.value}")
+    raise typer.Exit(STATUS[worst.value])
+
+
+def _initial_state(text: str) -> Any:
+    """Return the register that `--initial` describes, as JSON, a keyword, nil or a bare string."""
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        value = None if text == "nil" else text.removeprefix(":")
+    if isinstance(value, list | dict) or (isinstance(value, float) and math.isnan(value)):
+        problem = f"--initial is a number, a string or nil, not {text!r}"
+        raise chaos_module("history").HistoryError(problem)
+    return chaos_module("checkers.register").holding(value)

@@ -1,0 +1,280 @@
+"""Arguments and options used by several commands, and what reads their texts."""
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from math import isfinite, nan
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.options import INT64_MAX
+from kvraft_client.errors import InvalidRequest
+from kvraft_client.named_values import NamedValues
+
+if TYPE_CHECKING:
+    from kvraft_client.fences import Fence
+
+
+def _noted(key: str | None) -> str | None:
+    """Note invisible characters around a key, such as the line end of a file from Windows."""
+    if key and key != key.strip().strip("\ufeff"):
+        note(f"this key has blanks, a line end or a byte-order mark around it: {key!a}")
+    return key
+
+
+Key = Annotated[str, typer.Argument(help="The key.", metavar="KEY", callback=_noted)]
+Value = Annotated[str, typer.Argument(help="The value; - reads it from stdin.", metavar="VALUE")]
+OneKey = Annotated[
+    str | None,
+    typer.Argument(
+        help="A single key; use the options for several.", metavar="KEY", callback=_noted
+    ),
+]
+Prefix = Annotated[
+    str | None,
+    typer.Option("--prefix", help='All keys with this prefix; "" for all keys.', metavar="P"),
+]
+PrefixFirst = Annotated[
+    str | None, typer.Argument(help="The same as --prefix P.", metavar="PREFIX", hidden=True)
+]
+Start = Annotated[
+    str | None, typer.Option(help="From this key on (inclusive, in byte order).", metavar="K")
+]
+End = Annotated[str | None, typer.Option(help="Up to this key (exclusive).", metavar="K")]
+Limit = Annotated[
+    int | None, typer.Option(help="At most this many.", metavar="N", min=1, max=INT64_MAX)
+]
+Ttl = Annotated[
+    float | None,
+    typer.Option(help="Delete the key automatically after this many seconds.", metavar="S"),
+]
+Lease = Annotated[
+    int | None,
+    typer.Option(
+        help="Attach the key to this lease; it is deleted with it.",
+        metavar="ID",
+        min=1,
+        max=INT64_MAX,
+    ),
+]
+KeepLease = Annotated[bool, typer.Option("--keep-lease", help="Keep the key's current lease.")]
+If = Annotated[
+    list[str],
+    typer.Option(
+        "--if",
+        help="Apply only if this is true, such as 'value > 500'; exit status 2 if not. If given "
+        "more than once, all must be true.",
+        metavar="CONDITION",
+    ),
+]
+IdempotencyKey = Annotated[
+    str | None,
+    typer.Option(
+        help="Makes retries safe: within ten minutes, a command with the same key is applied once.",
+        metavar="K",
+    ),
+]
+AtRevision = Annotated[
+    int | None,
+    typer.Option("--revision", help="Read the state at this revision.", metavar="N", min=1),
+]
+Serializable = Annotated[
+    bool,
+    typer.Option(
+        "--serializable", help="Read one node's own state: may be stale, needs no quorum."
+    ),
+]
+MinRevision = Annotated[
+    int | None,
+    typer.Option(help="Require a state at least as new as this revision.", metavar="N", min=1),
+]
+MaxAge = Annotated[
+    float | None,
+    typer.Option(
+        help="With --serializable: accept a state at most this old (seconds).", metavar="S"
+    ),
+]
+Texts = Annotated[
+    list[str],
+    typer.Option(
+        "--text",
+        help="What :NAME stands for in conditions, actions and operations, such as a name that "
+        "somebody has typed: it is never read as a part of them. May be repeated.",
+        metavar="NAME=VALUE",
+    ),
+]
+Numbers = Annotated[
+    list[str], typer.Option("--number", help="The same for a number.", metavar="NAME=N")
+]
+Fences = Annotated[
+    list[str],
+    typer.Option(
+        "--fence",
+        help="Apply only while this lock is held with this token. May be repeated.",
+        metavar="NAME=TOKEN",
+    ),
+]
+
+
+def path_of(name: str) -> Path:
+    """Return a path; replaces `~`, which shells do not do in `--dir=~/kv`.
+
+    An empty name is refused: it comes from a misspelt variable, and would mean the current folder.
+    """
+    if not name:
+        raise typer.BadParameter("a file or a folder is expected, got none")
+    path = Path(name)
+    try:
+        return path if path.exists() else path.expanduser()
+    except RuntimeError as error:  # there is no such user, or no home
+        raise typer.BadParameter(f"{name}: {error}") from error
+
+
+def names_in(texts: Iterable[str]) -> list[str]:
+    """Return the nodes that an option names, also with commas between them."""
+    names = [name.strip() for text in texts for name in text.split(",")]
+    if "" in names:
+        raise typer.BadParameter("the name of a node is expected, got none")
+    return names
+
+
+def bytes_of(text: str) -> bytes:
+    """Return an argument's bytes as the client sends them, even if they are not UTF-8."""
+    return text.encode(errors="surrogateescape")
+
+
+def prefix_of(shown: str) -> str:
+    """Return the prefix without the `*` that lists show after it, as in `report/*`."""
+    return shown.removesuffix("*")
+
+
+def note_of_one_key(key: str, command: str) -> None:
+    """Say how to name all keys under a key that was probably meant as a prefix or pattern."""
+    prefix = prefix_of(key)
+    if prefix != key or key.endswith("/"):
+        note(f"that is one key; for all that begin so: kvraft {command} --prefix {quote(prefix)}")
+
+
+def note_of_all_keys(prefix: str | None) -> None:
+    """Say what an empty prefix stands for, because it may come from a variable that is not set."""
+    if prefix == "":
+        note("the prefix is empty, so this is for all keys")
+
+
+def one_prefix(first: str | None, option: str | None) -> str | None:
+    """Return the prefix, which may be an argument or an option; None: neither was given."""
+    if first is not None and option is not None:
+        raise typer.BadParameter("give one prefix: --prefix P")
+    return option if first is None else first
+
+
+def one_target(
+    key: str | None,
+    prefix: str | None,
+    bounds: tuple[str | None, str | None] = (None, None),
+    ways: str = "KEY or --prefix P",
+) -> None:
+    """Require exactly one of a key, a prefix and, if `ways` includes it, a range."""
+    if (key is not None) + (prefix is not None) + (bounds != (None, None)) != 1:
+        raise typer.BadParameter(f"give {ways}")
+    if key == "":
+        raise typer.BadParameter("the key is empty")
+
+
+# -- What `:NAME` stands for in a condition or an action
+
+
+@contextmanager
+def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
+    """Parse both options; refuse at the end what no text has named."""
+    found: dict[str, str | int | float] = {}
+    for option, given in [("--text", each) for each in texts] + [
+        ("--number", each) for each in numbers
+    ]:
+        name, sign, value = given.partition("=")
+        if not (sign and name.isidentifier()):
+            raise typer.BadParameter(f"{option}: {given!r} is not NAME=VALUE, such as who=alice")
+        if name in found:
+            raise typer.BadParameter(f"{option}: {name} is given twice")
+        found[name] = value if option == "--text" else _number(value)
+    named = NamedValues(found)
+    yield named
+    named.check_used()
+
+
+def _number(text: str) -> int | float:
+    try:
+        return int(text)
+    except ValueError:
+        pass
+    try:
+        number = float(text)
+    except ValueError:
+        number = nan
+    if not isfinite(number):
+        raise typer.BadParameter(f"--number: {text!r} is not a number")
+    return number
+
+
+# -- Fences: make a change only while a lock is held with this token
+
+
+_UNSET = (
+    "; KVRAFT_LOCK and KVRAFT_FENCE are set only for what `kvraft lock` runs, so let that read "
+    "them: sh -c '...'"
+)
+"""Advice where the shell that calls `kvraft lock` has replaced both variables by nothing."""
+
+
+def fences_in(texts: list[str]) -> "list[Fence] | None":
+    """Parse fences; a name may contain `=`, and the token follows the last one. None: no option."""
+    return [_fence(text) for text in texts] or None
+
+
+def _fence(text: str) -> "Fence":
+    from kvraft_client.fences import fence_of  # noqa: PLC0415 - loads gRPC
+
+    name, sign, token = text.rpartition("=")
+    if not (sign and name and token.isascii() and token.isdecimal()):
+        hint = _UNSET if text == "=" else ""
+        raise typer.BadParameter(f"--fence: {text!r} is not NAME=TOKEN{hint}")
+    try:
+        return fence_of(name, int(token))
+    except InvalidRequest as error:
+        raise typer.BadParameter(f"--fence: {error}") from error
+
+
+# -- `-` instead of a value
+
+
+class _Read:
+    """The value that was read already."""
+
+    stream: Any = None
+
+
+def value_of(given: str) -> str | bytes:
+    """Return the value; `-` reads it from standard input."""
+    if given != "-":
+        return given
+    from kvraft_client.config import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
+
+    if sys.stdin is None:
+        raise typer.BadParameter("- reads the value from standard input, which is closed")
+    if _Read.stream is sys.stdin:
+        raise typer.BadParameter("- stands for standard input, which only one value can have")
+    _Read.stream = sys.stdin
+    if sys.stdin.isatty():
+        note("type the value, then Ctrl-D")
+    value = sys.stdin.buffer.read(MESSAGE_MAX_BYTES + 1)
+    if len(value) > MESSAGE_MAX_BYTES:
+        raise typer.BadParameter(
+            f"standard input holds more than {MESSAGE_MAX_BYTES} bytes, which no request can have"
+        )
+    if not value:
+        note("standard input was empty, and so is the value: has the command before it failed?")
+    return value

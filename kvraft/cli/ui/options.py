@@ -1,0 +1,369 @@
+"""The options shared by all client commands, allowed before and after the command."""
+
+import functools
+import inspect
+import os
+import shlex
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, replace
+from difflib import get_close_matches
+from enum import StrEnum
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from kvraft.cli.ui.exit_status import interrupted, note, noting
+from kvraft.cli.ui.help_pages import EVERYWHERE
+from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414 - exported
+from kvraft.cli.ui.reachability import ENDPOINTS_VARIABLE as ENDPOINTS_VARIABLE  # noqa: PLC0414
+from kvraft.cli.ui.reachability import explain, look_for_nodes
+
+if TYPE_CHECKING:
+    from kvraft_client import AsyncClient, Client
+
+CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
+"""The same one tells a node its cluster."""
+AROUND = " \t\r\n\"'"
+"""What Docker's files of variables leave around a value."""
+TLS_VARIABLES = {"ca": "KVRAFT_TLS_CA", "cert": "KVRAFT_TLS_CERT", "key": "KVRAFT_TLS_KEY"}
+"""By option: the variable that is read if the option is not given."""
+NODES_CA = "KVRAFT_CLIENT_TLS_CA"
+"""A node's variable, which people also give to clients; it also stands in a node's container."""
+NEARLY = 0.9
+"""Similarity above which a name counts as misspelt."""
+
+INT64_MAX = (1 << 63) - 1
+"""IDs, revisions and versions are int64 in the wire format."""
+
+
+class Format(StrEnum):
+    """How results are shown."""
+
+    TABLE = "table"
+    JSON = "json"
+
+
+def _output(panel: str | None = None) -> Any:
+    """Return the option `-o`; the other way to ask for JSON is `AsJson`."""
+    return typer.Option(
+        "--output",
+        "-o",
+        help="Output for people, or for programs.",
+        metavar="table|json",
+        case_sensitive=False,
+        rich_help_panel=panel,
+    )
+
+
+AsJson = Annotated[bool, typer.Option("--json", help="The same as -o json.", hidden=True)]
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The values of the shared options; None: not given."""
+
+    endpoints: str | None = None
+    output: Format | None = None
+    timeout: float | None = None
+    ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    cluster: str | None = None
+    looks_first: bool | None = None
+    """Whether to fail at once if no node is running."""
+
+    @property
+    def as_json(self) -> bool:
+        """Whether the output is for a program."""
+        return self.output is Format.JSON
+
+    @property
+    def cluster_options(self) -> str:
+        """Return the options that select this cluster, for a shell with a different environment."""
+        endpoints = self._endpoints()
+        given = {
+            "endpoints": None if endpoints == DEFAULT_ENDPOINTS else endpoints,
+            "cluster": cluster_of(self.cluster),
+            **self._tls_files(),
+        }
+        return "".join(f" --{name} {shlex.quote(value)}" for name, value in given.items() if value)
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """Return the given options as environment variables, for a command that this one runs."""
+        given = {ENDPOINTS_VARIABLE: self.endpoints, CLUSTER_VARIABLE: self.cluster}
+        given |= {variable: getattr(self, name) for name, variable in TLS_VARIABLES.items()}
+        return {name: value for name, value in given.items() if value is not None}
+
+    def client(self) -> "AbstractContextManager[Client]":
+        """Create a client that is closed at the end of the block. NobodyListens: see
+        `_look_around`.
+        """
+        self._look_around()
+        # Not from the package itself, which would load all of it.
+        from kvraft_client._sync.client import Client  # noqa: PLC0415
+
+        # A command is a single mutation, and a session would need two more log entries.
+        return _closed_in_peace(Client(self._endpoints(), sessions=False, **self._reached()))
+
+    def async_client(self) -> "AsyncClient":
+        """Create a client for many concurrent calls; close it after use."""
+        self._look_around()
+        from kvraft_client import AsyncClient  # noqa: PLC0415
+
+        return AsyncClient(self._endpoints(), **self._reached())
+
+    def explain(self, error: BaseException) -> None:
+        """Add a plain explanation to an error if no node is running."""
+        explain(error, self._endpoints())
+
+    def _look_around(self) -> None:
+        """Raise NobodyListens at once if no node is running, unless the user has set a time
+        limit.
+        """
+        if self.timeout is None and self.looks_first:
+            look_for_nodes(self._endpoints())
+
+    def _endpoints(self) -> str:
+        return endpoints_of(self.endpoints)
+
+    def _reached(self) -> dict[str, Any]:
+        from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415
+
+        if os.environ.get(NODES_CA) and not any(self._tls_files().values()):
+            note(f"this command uses no TLS: {NODES_CA} is for nodes, a client's is KVRAFT_TLS_CA")
+        timeout = DEFAULT_TIMEOUT_S if self.timeout is None else self.timeout
+        return {"timeout": timeout, **self.access}
+
+    @property
+    def access(self) -> dict[str, str | None]:
+        """Return what lets a client into the cluster, as arguments of `Client`."""
+        return {"cluster": cluster_of(self.cluster), **self._tls_files()}
+
+    def _tls_files(self) -> dict[str, str | None]:
+        return {
+            name: os.environ.get(variable) if getattr(self, name) is None else getattr(self, name)
+            for name, variable in TLS_VARIABLES.items()
+        }
+
+
+@contextmanager
+def _closed_in_peace(client: "Client") -> Iterator["Client"]:
+    """Close a client. Ctrl-C is ignored then, because the answer has arrived and must be
+    printed.
+    """
+    try:
+        yield client
+    except BaseException:
+        client.close()
+        raise
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        client.close()
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def endpoints_of(given: str | None) -> str:
+    """Return the endpoints from the option, else the environment, else the local default.
+
+    An empty value is refused: it comes from a misspelt variable, and must not lead to another
+    cluster. A misspelt variable in the environment is refused for the same reason.
+    """
+    advice = "give HOST:PORT[,HOST:PORT...]"
+    text = _option_or_variable(given, "--endpoints", ENDPOINTS_VARIABLE, advice)
+    if text is not None and text.startswith("memory:"):
+        raise typer.BadParameter(
+            f"{text} is a store inside the program that made it, for its tests"
+        )
+    if text is not None:
+        return text
+    for name in os.environ:
+        if get_close_matches(name.upper(), [ENDPOINTS_VARIABLE], cutoff=NEARLY):
+            raise typer.BadParameter(f"{name} is set: is it {ENDPOINTS_VARIABLE}?")
+    return DEFAULT_ENDPOINTS
+
+
+def cluster_of(given: str | None) -> str | None:
+    """Return the cluster's name from the option, else the environment; None: any cluster is meant.
+
+    An empty value is refused, like an empty list of endpoints.
+    """
+    advice = "name the cluster, or leave it out"
+    return _option_or_variable(given, "--cluster", CLUSTER_VARIABLE, advice)
+
+
+def _option_or_variable(given: str | None, option: str, variable: str, advice: str) -> str | None:
+    """Return the option's text, else the variable's; BadParameter with `advice` if it is empty."""
+    for text, source in ((given, option), (os.environ.get(variable), f"${variable}")):
+        if text is not None:
+            plain = text.strip(AROUND)
+            if not plain:
+                raise typer.BadParameter(f"{source} is empty: {advice}")
+            return plain
+    return None
+
+
+def _pem_file(name: str, text: str) -> Any:
+    return typer.Option(name, help=text, metavar="FILE", rich_help_panel=EVERYWHERE)
+
+
+def shared(
+    *,
+    endpoints: Annotated[
+        str | None,
+        typer.Option(
+            help=f"Where the nodes are; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
+            metavar="HOST:PORT,...",
+            rich_help_panel=EVERYWHERE,
+        ),
+    ] = None,
+    cluster: Annotated[
+        str | None,
+        typer.Option(
+            help=f"The name of the cluster: no other one is talked to; else ${CLUSTER_VARIABLE}.",
+            metavar="NAME",
+            rich_help_panel=EVERYWHERE,
+        ),
+    ] = None,
+    output: Annotated[Format | None, _output(EVERYWHERE)] = None,
+    as_json: AsJson = False,
+    timeout: Annotated[
+        float | None,
+        typer.Option(
+            help="Time limit of a call in seconds, retries included; default 5.",
+            metavar="S",
+            min=0.001,
+            rich_help_panel=EVERYWHERE,
+        ),
+    ] = None,
+    ca: Annotated[
+        str | None,
+        _pem_file(
+            "--ca",
+            "PEM file with the CA of the servers' certificates; turns on TLS. Else $KVRAFT_TLS_CA.",
+        ),
+    ] = None,
+    cert: Annotated[
+        str | None,
+        _pem_file("--cert", "PEM file of this client's certificate; else $KVRAFT_TLS_CERT."),
+    ] = None,
+    tls_key: Annotated[
+        str | None,
+        _pem_file("--key", "PEM file of this client's private key; else $KVRAFT_TLS_KEY."),
+    ] = None,
+) -> Settings:
+    """Collect the shared options."""
+    form = Format.JSON if as_json else output
+    return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster)
+
+
+_SHARED = list(inspect.signature(shared).parameters.values())
+_REPORTING = [
+    inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=given)
+    for name, default, given in (
+        ("output", None, Annotated[Format | None, _output()]),
+        ("as_json", False, AsJson),
+    )
+]
+_ACCESS = [each for each in _SHARED if each.name in ("cluster", "ca", "cert", "tls_key")]
+_CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
+
+
+def client_command(run: Callable[..., None], *, asks_each: bool = False) -> Callable[..., None]:
+    """Add the shared options to a command, which gets them as its first parameter, `settings`.
+
+    A parameter of the command with the same name replaces a shared one. With `asks_each`, the
+    command asks every endpoint by itself, so it also runs if no node does.
+    """
+    _, *own = inspect.signature(run).parameters.values()
+    own = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in own]
+    names = {each.name for each in own}
+    added = [each for each in _SHARED if each.name not in names]
+
+    @functools.wraps(run)
+    def command(*, context: typer.Context, **given: Any) -> None:
+        behind = shared(**{each.name: given.pop(each.name) for each in added})
+        settings = replace(merged(context.obj, behind), looks_first=not asks_each)
+        try:
+            with noting():
+                run(settings, **given)
+        except (Exception, KeyboardInterrupt) as error:
+            settings.explain(error)
+            error.add_note(settings.cluster_options)  # for the command that asks for the outcome
+            if isinstance(error, KeyboardInterrupt):  # typer would replace it by another exception
+                raise typer.Exit(interrupted(error)) from error
+            raise
+
+    return _with_parameters(command, [_CONTEXT, *own, *added])
+
+
+def reporting_command(run: Callable[..., None], *, may_reach: bool = False) -> Callable[..., None]:
+    """Add `-o json` to a command that needs no cluster; it gets `as_json`.
+
+    With `may_reach`, the command can be given one, and gets the options for that as `settings`.
+    """
+    own = [
+        each.replace(kind=inspect.Parameter.KEYWORD_ONLY)
+        for each in inspect.signature(run).parameters.values()
+        if each.name not in ("as_json", "settings")
+    ]
+    access = _ACCESS if may_reach else []
+
+    @functools.wraps(run)
+    def command(*, context: typer.Context, **given: Any) -> None:
+        behind = shared(**{each.name: given.pop(each.name) for each in (*_REPORTING, *access)})
+        settings = merged(context.obj, behind)
+        reached = {"settings": settings} if may_reach else {}
+        run(**given, **reached, as_json=settings.as_json)
+
+    return _with_parameters(command, [_CONTEXT, *own, *access, *_REPORTING])
+
+
+def _with_parameters(
+    command: Callable[..., None], parameters: list[inspect.Parameter]
+) -> Callable[..., None]:
+    """Set the parameters that typer converts to options."""
+    command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    command.__annotations__ = {each.name: each.annotation for each in parameters}
+    return command
+
+
+def merged(before: Settings | None, behind: Settings) -> Settings:
+    """Combine options; those after the command take precedence."""
+    if before is None:
+        return behind
+    given = {
+        name: value for name in Settings.__slots__ if (value := getattr(behind, name)) is not None
+    }
+    return replace(before, **given)
+
+
+def _print_version(wanted: bool) -> None:  # noqa: FBT001 - typer's signature
+    if wanted:
+        from importlib.metadata import version  # noqa: PLC0415 - loads a parser of mails
+
+        typer.echo(f"kvraft {version('kvraft')}")
+        raise typer.Exit
+
+
+_VERSION = inspect.Parameter(
+    "_version",
+    inspect.Parameter.KEYWORD_ONLY,
+    default=False,
+    annotation=Annotated[
+        bool,
+        typer.Option("--version", help="Show the version.", is_eager=True, callback=_print_version),
+    ],
+)
+_BEFORE = [_CONTEXT, _VERSION, *_SHARED]
+
+
+def root_options(*, context: typer.Context, _version: bool, **given: Any) -> None:
+    """Store the options given before the command."""
+    context.obj = shared(**given)
+
+
+_with_parameters(root_options, _BEFORE)

@@ -1,0 +1,172 @@
+"""Output: JSON for programs, tables for people. Only tables load rich."""
+
+import base64
+import json
+import shutil
+import sys
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import typer
+
+from kvraft.cli.ui.exit_status import note, telling
+from kvraft.cli.ui.options import Settings
+from kvraft.cli.ui.table import lines_of
+from kvraft.formats.printable import printable as printable  # noqa: PLC0414 - others take it from here
+from kvraft_client.values import Entry, LeaseDescription, NodeStatus
+
+if TYPE_CHECKING:
+    from kvraft_client import Client
+
+WIDE = 100
+"""Width of a table if the output is not a terminal."""
+CELL_BYTES = 1_000
+"""Bytes of a value shown in a table; `-o json` and `get --raw` show all."""
+ECHO_BYTES = 40
+"""Longest value shown completely after a write, because the user knows it."""
+ECHO_SHOWN = 20
+"""Bytes shown of a longer one."""
+
+
+def print_json(data: Any) -> None:
+    """Print one line of JSON."""
+    typer.echo(json.dumps(data))
+
+
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
+    """Print a table, each row as it arrives."""
+    for line in lines_of(columns, rows, output_width()):
+        typer.echo(line)
+
+
+def output_width() -> int:
+    """Return how wide a table may be."""
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else WIDE
+
+
+def table_of(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Any:
+    """Create a table that can be redrawn; cells are text, never markup."""
+    from rich import box  # noqa: PLC0415
+    from rich.table import Table  # noqa: PLC0415
+    from rich.text import Text  # noqa: PLC0415
+
+    table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
+    for column in columns:
+        table.add_column(column, overflow="fold")
+    for row in rows:
+        table.add_row(*(Text("" if cell is None else str(cell)) for cell in row))
+    return table
+
+
+def print_done(settings: Settings, done: str, answer: dict[str, Any]) -> None:
+    """Print the result of a change in a few words, or as JSON."""
+    with telling(done):
+        if settings.as_json:
+            print_json(answer)
+        else:
+            typer.echo(printable(done))
+
+
+def print_removed(settings: Settings, what: str, *, existed: bool) -> None:
+    """Print that something, such as a guard, was removed or did not exist."""
+    done = (
+        f"{what.split(maxsplit=1)[0]} removed"
+        if existed
+        else f"there is no {what}: nothing was removed"
+    )
+    print_done(settings, done, {"done": "removed", "existed": existed})
+
+
+def count_of_keys(number: int) -> str:
+    """Say how many keys."""
+    return f"{number} {'key' if number == 1 else 'keys'}"
+
+
+def bytes_json(name: str, data: bytes) -> dict[str, str]:
+    """Return {name: text}, or {name_base64: ...} if it is not UTF-8."""
+    try:
+        return {name: data.decode()}
+    except UnicodeDecodeError:
+        return {f"{name}_base64": base64.b64encode(data).decode()}
+
+
+def entry_json(entry: Entry | None) -> dict[str, Any] | None:
+    """Return an entry as JSON."""
+    if entry is None:
+        return None
+    fields: dict[str, Any] = {
+        **bytes_json("key", entry.key),
+        **bytes_json("value", entry.value),
+        "version": entry.version,
+        "mod_revision": entry.mod_revision,
+        "create_revision": entry.create_revision,
+        "lease_id": entry.lease_id,
+    }
+    if entry.value_omitted:
+        fields["value_omitted"] = True
+    return fields
+
+
+def print_written(entry: Entry) -> None:
+    """Print an entry that was just written, with only the beginning of a long value."""
+    size = len(entry.value)
+    if size > ECHO_BYTES and not entry.value_omitted:
+        shown = f"{printable(entry.value[:ECHO_SHOWN])}... ({size} bytes)"
+        entry = replace(entry, value=shown.encode())
+    print_entries([entry])
+
+
+def print_entries(entries: Iterable[Entry]) -> None:
+    """Print entries as a table."""
+    print_table(
+        ("key", "value", "version", "mod_revision", "create_revision", "lease_id"),
+        (
+            (
+                printable(entry.key),
+                _cell(entry),
+                entry.version,
+                entry.mod_revision,
+                entry.create_revision,
+                entry.lease_id or None,
+            )
+            for entry in entries
+        ),
+    )
+
+
+def _cell(entry: Entry) -> str:
+    size = len(entry.value)
+    more = f"\n... ({size} bytes)" if size > CELL_BYTES else ""
+    return "(omitted)" if entry.value_omitted else printable(entry.value[:CELL_BYTES]) + more
+
+
+def lease_json(lease: LeaseDescription) -> dict[str, Any]:
+    """Return a lease with its keys as JSON."""
+    return {
+        "lease_id": lease.lease_id,
+        "ttl_ms": lease.ttl_ms,
+        "remaining_ms": lease.remaining_ms,
+        "keys": [bytes_json("key", key) for key in lease.keys],
+    }
+
+
+def tell_if_old(kv: "Client") -> None:
+    """Note which nodes that may have answered are cut off, and for how long."""
+    nodes = [node for node in kv.status() if node.error is None]
+    doubt = ", if this node answered" if any(node.quorum_reachable for node in nodes) else ""
+    for node in nodes:
+        if not node.quorum_reachable:
+            note(
+                f"{node.name} has reached no majority {_how_long(node)}: what was written since is "
+                f"missing{doubt}"
+            )
+
+
+def _how_long(node: "NodeStatus") -> str:
+    """Return since when a node has not heard a majority, itself included."""
+    ages_ms = sorted(peer.contact_age_ms for peer in node.peers if peer.contact_age_ms is not None)
+    needed = len(node.peers) // 2
+    if not needed or len(ages_ms) < needed:
+        return "since it started"
+    return f"for {ages_ms[needed - 1] / 1000:.0f} s"

@@ -1,0 +1,74 @@
+"""What commands and options are called in other tools, and what to write here instead."""
+
+from collections.abc import Collection
+
+from kvraft.cli.ui.reachability import is_operated
+
+_TABLE = {
+    # Commands; in a group, the first one that it has.
+    "set write create add new put": ("put", "set", "grant", "save", "add"),
+    "del rm remove unset delete": ("delete", "remove", "revoke"),
+    "ls keys scan range": ("list",),
+    "read cat exists": ("get",),
+    "incr decr edit": ("update",),
+    "subscribe": ("watch",),
+    "grant": ("set", "kvraft lease grant"),
+    "revoke": ("remove", "kvraft lease revoke"),
+    "keepalive renew refresh": ("keepalive", "kvraft lease keepalive"),
+    "server node": ("serve",),
+    "run": ("start", "serve"),
+    "start up": ("start", "run", "kvraft cluster start", "kvraft serve"),
+    "stop down kill": ("stop", "kvraft cluster stop"),
+    "health endpoint": ("status",),
+    "members list-peers": ("kvraft member list",),
+    "join": ("kvraft member add",),
+    "leave force-leave remove-peer": ("kvraft member remove",),
+    "show describe info timetolive": ("show", "status"),
+    "check verify status": ("status", "check"),
+    "load": ("import",),
+    "export": ("kvraft list -o json",),
+    "backup": ("save", "kvraft snapshot save"),
+    "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
+    "help": ("kvraft --help",),
+    "version": ("kvraft --version",),
+    # Options, also those of the Python client.
+    "--when --condition": ("--if CONDITION",),
+    "--host --port -p --server --url": ("--endpoints HOST:PORT",),
+    "-w --write-out --format": ("-o json",),
+    "--ex --expire": ("--ttl SECONDS",),
+    "--nx --if-absent": ("kvraft cas KEY VALUE --expect-absent",),
+    "--print-value-only --value-only": ("kvraft get KEY --raw",),
+    "--cacert --ca-file --certificate-authority": ("--ca FILE",),
+    "--cert-file --client-cert --client-certificate": ("--cert FILE",),
+    "--key-file --client-key --private-key": ("--key FILE",),
+    "-n --nonblock --nowait --no-wait": ("--wait 0",),
+    "-r -R --recurse --recursive": ("--prefix P",),
+    "--from --rev --after --since": ("--from-revision N",),
+    "--prev-kv": ("--previous",),
+    "--expect": ("--expect-value VALUE",),
+    "--prefix": ("kvraft list PREFIX",),
+    "--from-key": ("kvraft list --start KEY",),
+}
+NO_MEMBER_COMMANDS = {
+    "promote": "the leader makes a learner a voter by itself; 'kvraft member list' shows what it "
+    "waits for",
+    "update": "start the node at its new address, and the others find it; for a new machine "
+    "there is 'kvraft member replace'",
+}
+"""What etcd has below `member`, and why it is not needed here."""
+OF_ONE_MACHINE = "kvraft cluster "
+"""Begins commands that are for newcomers: one would make a second store beside an operator's."""
+_BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}
+
+
+def meaning(name: str, known: Collection[str]) -> str | None:
+    """Return what to write for a name, where `known` is valid; None: nothing is known for it.
+
+    What begins with `kvraft` is a whole command.
+    """
+    for here in _BY_NAME.get(name, ()):
+        if here.startswith(OF_ONE_MACHINE) and is_operated():
+            continue
+        if here.partition(" ")[0] in ("kvraft", *known):
+            return here
+    return None
