@@ -199,8 +199,8 @@ class Server:
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
     def _heed_signals(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.admin.serve`), as
-        loading can take long.
+        """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.admin.serve`),
+        as loading can take long.
         """
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if signal.getsignal(number) is not signal.SIG_IGN:  # as `nohup` does with SIGHUP

@@ -38,7 +38,7 @@ def raised_in(module: str, error: BaseException) -> BaseException:
         ("kvraft.storage.writer", KeyError("x"), True),
         ("kvraft.consensus.transport.tcp", ConnectionResetError("x"), False),
         ("kvraft.api.pipeline", ValueError("x"), False),
-        ("kvraft.driverless", ValueError("x"), False),
+        ("kvraft.node.driverless", ValueError("x"), False),
         ("grpc.aio._server", RuntimeError("x"), False),
         ("kvraft.replica.batcher", SystemExit(1), False),
     ],

@@ -196,7 +196,7 @@ WHOLE_SECONDS = 3.0
 WHOLE_CLIENT_SECONDS = 4.0
 """A longer fault of a client affects its links to all nodes."""
 STOP_SECONDS = (1.0, 2.0)
-"""As in `kvraft.node.server`: time limits for transferring leadership, and for finishing requests."""
+"""As in `kvraft.node.server`: time limits to transfer leadership, and to finish requests."""
 STOP_LOOK_SECONDS = 0.01
 AGAIN_SECONDS = 0.1
 """Seconds until a killed process is running again if it is restarted at once."""

@@ -102,9 +102,9 @@ class NodeNetwork(Protocol):
 
 # -- Connections: a TCP stream from the node that connected to the one that accepted
 #
-# Both ends use the real framing of `kvraft.consensus.transport.framing`. Bytes arrive in order and are
-# held while the link is cut. If the connection breaks, bytes in flight are lost, except for a
-# prefix.
+# Both ends use the real framing of `kvraft.consensus.transport.framing`. Bytes arrive in order
+# and are held while the link is cut. If the connection breaks, bytes in flight are lost, except for
+# a prefix.
 
 
 SOCKET_BYTES = 256 << 10

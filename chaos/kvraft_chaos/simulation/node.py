@@ -844,7 +844,7 @@ class SimulatedNode:
         return True
 
     def _open(self) -> Process:
-        """Make a process; as in `kvraft.node.server`, damaged data is set aside where that is safe."""
+        """Make a process; as in `kvraft.node.server`, damaged data is set aside if safe."""
         try:
             return Process(self, self.shared.settings)
         except (DamagedFile, JournalError) as error:
