@@ -2,13 +2,12 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 from weakref import WeakSet
 
-if TYPE_CHECKING:
-    from kvraft_client.config import ClientConfig
+from kvraft_client.config import ClientConfig
 
-Rule = Callable[["ClientConfig"], "ClientConfig"]
+Rule = Callable[[ClientConfig], ClientConfig]
 """Returns the configuration that a client must use: its argument, if the client is not affected."""
 
 
@@ -28,7 +27,7 @@ def register(client: Redirectable) -> None:
     _clients.add(client)
 
 
-def redirected(config: "ClientConfig") -> "ClientConfig":
+def redirected(config: ClientConfig) -> ClientConfig:
     """Return the configuration that applies now to a client that was created with `config`."""
     return _rules[-1](config) if _rules else config
 

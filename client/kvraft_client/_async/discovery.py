@@ -2,26 +2,56 @@
 
 import logging
 import weakref
+from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from kvraft.v1 import cluster_pb2
 from kvraft_client._backends import aio as backend
-from kvraft_client.config import is_endpoint
+from kvraft_client.config import ClientConfig, is_endpoint
 from kvraft_client.policy import discovery as policy
 from kvraft_client.policy.retry import Endpoints, Failure
-from kvraft_client.rpc import MEMBERS, STATUS
-
-if TYPE_CHECKING:
-    from kvraft_client._async.caller import Caller
+from kvraft_client.rpc import MEMBERS, STATUS, Method, Request, Response
 
 _LOG = logging.getLogger("kvraft_client")
+
+
+class Connections(Protocol):
+    """The part of `Caller` that discovery uses."""
+
+    config: ClientConfig
+    lock: Any
+    nesting: backend.Nesting
+    now: Callable[[], float]
+
+    @property
+    def uniform(self) -> Callable[[], float]:
+        """The source of random numbers in [0, 1)."""
+
+    @property
+    def cluster_id(self) -> int:
+        """The ID of the client's cluster; 0 while it is unknown."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client was closed."""
+
+    async def greet(self, address: str) -> None:
+        """Learn which node is at an endpoint."""
+
+    async def ask(
+        self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
+    ) -> Response | Failure:
+        """Send a request to one endpoint, once."""
+
+    async def close_all_but(self, kept: Collection[str]) -> None:
+        """Close the connections to all other addresses."""
 
 
 class Discovery:
     """Looks at the members every few seconds, and sooner after a failure."""
 
-    def __init__(self, caller: "Caller", endpoints: Endpoints) -> None:
+    def __init__(self, caller: Connections, endpoints: Endpoints) -> None:
         """Prepare it; nothing runs before `start`."""
         self._caller = weakref.ref(caller)  # a client that nobody refers to is still collected
         self.endpoints = endpoints
@@ -71,7 +101,7 @@ class Discovery:
             _LOG.debug("the members were not looked up: %s", failed)
         return not caller.is_closed
 
-    async def _look(self, caller: "Caller") -> None:
+    async def _look(self, caller: Connections) -> None:
         given, endpoints = caller.config.endpoints, self.endpoints
         for address in given:
             if not caller.cluster_id:
@@ -95,7 +125,7 @@ class Discovery:
         # Those that were given up just now stay until the next look, for the calls under way.
         await caller.close_all_but({*before, *now})
 
-    async def _hear(self, caller: "Caller", cluster_id: int) -> policy.Heard:
+    async def _hear(self, caller: Connections, cluster_id: int) -> policy.Heard:
         """Ask one endpoint after the other, until a majority has confirmed the list of one."""
         tried: list[str] = []
         hearsay: list[str] = []
@@ -124,7 +154,7 @@ def _advertised(answer: cluster_pb2.MembersResponse) -> dict[str, str]:
     }
 
 
-async def _name_at(caller: "Caller", address: str, cluster_id: int) -> str | None:
+async def _name_at(caller: Connections, address: str, cluster_id: int) -> str | None:
     """Return the name of the node at an address; None: none of this cluster answers there."""
     request = cluster_pb2.StatusRequest()
     answer = await caller.ask(address, STATUS, request, caller.config.retry.probe_s)

@@ -6,19 +6,23 @@ A coroutine that computes, or calls something that blocks, holds up its loop and
 import asyncio
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from kvraft.v1 import lease_pb2, lock_pb2
-from kvraft_client.policy.progress import ATTACH_S, RENEWALS_PER_TTL, Phase
+from kvraft_client.config import ClientConfig
+from kvraft_client.policy.progress import (
+    ATTACH_S,
+    RENEWALS_PER_TTL,
+    RENEWED_TOGETHER,
+    Acquisition,
+    Phase,
+)
 from kvraft_client.rpc import CONFIRM, KEEP_ALIVE
 
 if TYPE_CHECKING:
-    from kvraft_client._async.acquiring import Acquiring
-    from kvraft_client._async.caller import Caller
-    from kvraft_client._async.leases import AsyncLease
     from kvraft_client._backends.threads import Channel
     from kvraft_client._sync.caller import Caller as ThreadCaller
 
@@ -29,6 +33,59 @@ it is blocked: then half of the TTL is left, as a renewal is due after a third.
 """
 
 
+class Connections(Protocol):
+    """The part of the async `Caller` that another thread may use."""
+
+    config: ClientConfig
+    lock: Any
+    now: Callable[[], float]
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The endpoints in use."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client was closed."""
+
+
+class HeldLease(Protocol):
+    """The part of `AsyncLease` that a renewal needs."""
+
+    cluster_id: int
+
+    @property
+    def id(self) -> int:
+        """The lease's ID."""
+
+    @property
+    def ttl(self) -> float:
+        """The TTL in seconds."""
+
+    @property
+    def remaining_s(self) -> float:
+        """The seconds for which the lease is certain to last; 0 once it has ended."""
+
+    @property
+    def renewed_at(self) -> float | None:
+        """The time at which the last successful renewal was sent."""
+
+    @property
+    def next_renewal(self) -> float:
+        """The time at which the next renewal is due."""
+
+    def renewed(self, response: lease_pb2.KeepAliveResponse, sent_at: float, /) -> None:
+        """Record the response to a renewal."""
+
+
+class Grant(Protocol):
+    """The part of a granted lock request that its confirmation needs."""
+
+    policy: Acquisition
+    key: bytes
+    confirmed_at: float | None
+
+
 class Standby:
     """Watches the event loop of one client while that holds leases or locks.
 
@@ -36,14 +93,14 @@ class Standby:
     meanwhile to a waiting coroutine passes on, as that cannot use it.
     """
 
-    def __init__(self, caller: "Caller") -> None:
+    def __init__(self, caller: Connections) -> None:
         """Start with nothing to keep."""
         self._caller = caller
         config = caller.config
         # A network given by the program is of asyncio, and serves no thread.
         self._limit_s = config.max_block_s if config.network is None else 0.0
-        self._leases: set[AsyncLease] = set()
-        self._grants: set[Acquiring] = set()
+        self._leases: set[HeldLease] = set()
+        self._grants: set[Grant] = set()
         self._shortest_s = ATTACH_S
         """The shortest TTL; at most the time in which a grant must be confirmed."""
         self._loop: asyncio.AbstractEventLoop
@@ -51,13 +108,13 @@ class Standby:
         self._news = threading.Event()
         """Wakes the thread: a lease is shorter than all others, or the client was closed."""
 
-    def keep(self, lease: "AsyncLease") -> None:
+    def keep(self, lease: HeldLease) -> None:
         """Renew a lease while the loop is blocked, until the lease ends."""
         self._look_after(self._leases, lease)
         if lease.ttl < self._shortest_s:
             self._news.set()
 
-    def confirm(self, grant: "Acquiring") -> None:
+    def confirm(self, grant: Grant) -> None:
         """Confirm a grant that no renewal confirms."""
         self._look_after(self._grants, grant)
 
@@ -141,8 +198,6 @@ class Standby:
 
         What has ended in the store is left to the loop, which tells the program.
         """
-        from kvraft_client._sync.leases import RENEWED_TOGETHER  # noqa: PLC0415 - as above
-
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
         due = [
             each
@@ -157,7 +212,7 @@ class Standby:
                 grant.confirmed_at = confirmed.sent_at
             self._grants.discard(grant)
 
-    def _renew(self, own: "ThreadCaller", leases: "Sequence[AsyncLease]", limit_s: float) -> None:
+    def _renew(self, own: "ThreadCaller", leases: Sequence[HeldLease], limit_s: float) -> None:
         requests = [lease_pb2.KeepAliveRequest(lease_id=each.id) for each in leases]
 
         def send(channel: "Channel", left_s: float) -> Sequence[lease_pb2.KeepAliveResponse]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from kvraft_client import shared
 from kvraft_client.config import MEMORY, SEPARATOR, ClientConfig
 from kvraft_client.redirection import redirecting
-from kvraft_client.testing.memory import RETRY, MemoryStore, stand_ins
+from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 
 @contextmanager
@@ -25,6 +25,7 @@ def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
         return replace(
             config,
             redirect=store.endpoints,
+            memory=NETWORK,
             network=None,
             cluster="",
             clock=store.now,

@@ -19,12 +19,13 @@ import grpc.aio
 
 from kvraft_client._async.leases import AsyncLease
 from kvraft_client._sync.leases import Lease
-from kvraft_client.config import MEMORY, ClientConfig
+from kvraft_client.config import MEMORY, ClientConfig, MemoryNetwork
 from kvraft_client.environment import boot_time
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.fences import as_lock_name
 from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.policy.retry import RetrySettings
+from kvraft_client.redirection import redirected
 from kvraft_client.requests import Data
 from kvraft_client.rpc import CallFailed
 from kvraft_client.testing.calls import Line, Served, TaskChannel, ThreadChannel
@@ -198,7 +199,10 @@ RETRY = RetrySettings(rounds_free=0, rounds_per_s=0.0)
 
 
 def settings_for(config: ClientConfig) -> ClientConfig:
-    """Return the settings with the store's name, and its clock if none was given."""
+    """Return the configuration for a `memory:` endpoint: the store's address and its clock."""
+    config = replace(config, memory=NETWORK)
+    if redirected(config).redirect:
+        return config
     store = MemoryStore.at(config.endpoints[0])
     clock = store.now if config.clock is boot_time else config.clock
     return replace(config, endpoints=(store.endpoints,), clock=clock, retry=RETRY, discover=False)
@@ -212,3 +216,6 @@ def channel(address: str) -> grpc.Channel:
 def aio_channel(address: str) -> grpc.aio.Channel:
     """Return a channel for `AsyncClient`."""
     return cast("grpc.aio.Channel", TaskChannel(MemoryStore.at(address)))
+
+
+NETWORK = MemoryNetwork(channel, aio_channel)
