@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import Self
 
 from kvraft_client._async.caller import Caller
-from kvraft_client._async.keys import Comparing
+from kvraft_client._async.keys import KeyMethods
 from kvraft_client._async.leases import LOOK_S, AsyncLease, LeaseKeeper
 from kvraft_client._backends import aio as backend
 from kvraft_client._pickling import ProcessLocal
@@ -26,7 +26,7 @@ class AsyncAnnouncement(ProcessLocal):
 
     def __init__(
         self,
-        client: Comparing,
+        client: KeyMethods,
         caller: Caller,
         keeper: LeaseKeeper,
         *,
@@ -120,8 +120,8 @@ async def _end(lease: AsyncLease) -> None:
     await lease.__aexit__(None, None, None)
 
 
-class Announcing(Comparing):
-    """Keys of this program."""
+class AnnouncementMethods(KeyMethods):
+    """Keys that exist as long as this process runs."""
 
     _keeper: LeaseKeeper
 

@@ -6,7 +6,7 @@ from types import TracebackType
 from typing import Self
 
 from kvraft_client._sync.caller import Caller
-from kvraft_client._sync.keys import Comparing
+from kvraft_client._sync.keys import KeyMethods
 from kvraft_client._sync.leases import LOOK_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
 from kvraft_client._pickling import ProcessLocal
@@ -27,7 +27,7 @@ class Announcement(ProcessLocal):
 
     def __init__(
         self,
-        client: Comparing,
+        client: KeyMethods,
         caller: Caller,
         keeper: LeaseKeeper,
         *,
@@ -121,8 +121,8 @@ def _end(lease: Lease) -> None:
     lease.__exit__(None, None, None)
 
 
-class Announcing(Comparing):
-    """Keys of this program."""
+class AnnouncementMethods(KeyMethods):
+    """Keys that exist as long as this process runs."""
 
     _keeper: LeaseKeeper
 
