@@ -36,6 +36,9 @@ STREAM_ERROR_WAIT_S = 0.25
 Starlette's `BaseHTTPMiddleware` ends a stream that failed like a complete one, and then raises the
 error at once. The wait has a limit because background tasks run before the application returns.
 """
+STREAM_ERROR_STEPS = 25
+"""The wait is divided into this many steps, so that a blocked event loop cannot use it up: the
+error needs a few loop iterations to pass each middleware."""
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -209,9 +212,7 @@ class _Handler:
             )
         response = self._take_unsent()
         if response.announced_size is None and (self._is_stream or not self.size):
-            await asyncio.wait({task}, timeout=STREAM_ERROR_WAIT_S)
-            if task.done():
-                task.result()
+            await _raise_late_error(task)
         return response
 
     async def _receive(self) -> Message:
@@ -250,6 +251,15 @@ class _Handler:
             raise IncompleteResponse("the application sent a body without a status")
         parts, self._unsent = self._unsent, []
         return replace(self._head, body=b"".join(parts))
+
+
+async def _raise_late_error(task: asyncio.Future[None]) -> None:
+    """Raise the application's error if it occurs right after the end of its response."""
+    for _ in range(STREAM_ERROR_STEPS):
+        await asyncio.wait({task}, timeout=STREAM_ERROR_WAIT_S / STREAM_ERROR_STEPS)
+        if task.done():
+            task.result()
+            return
 
 
 def _without_response_extensions(scope: Scope) -> Scope:

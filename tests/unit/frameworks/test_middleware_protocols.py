@@ -176,9 +176,11 @@ def test_asgi_stream_that_fails_in_an_http_middleware_is_not_stored(wrap, kv, mo
         yield from sent
         raise ZeroDivisionError
 
-    monkeypatch.setattr(asgi, "STREAM_ERROR_WAIT_S", 30)  # for a busy machine
+    # As in a busy event loop, where a single iteration takes longer than the whole wait.
+    monkeypatch.setattr(asgi, "STREAM_ERROR_WAIT_S", 1e-9)
     app = FastAPI()
-    app.middleware("http")(lambda request, call_next: call_next(request))
+    for _ in range(8):
+        app.middleware("http")(lambda request, call_next: call_next(request))
     app.post("/pay")(lambda: StreamingResponse(lines()))
     web = wrap(app)
     with pytest.raises((ZeroDivisionError, ExceptionGroup)):
