@@ -6,6 +6,7 @@ It is written before the work begins and replaced when it has ended. `kv.once` a
 # ruff: noqa: N818 - public names say what happened
 
 import json
+from collections.abc import Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -59,6 +60,8 @@ class Mark:
     """Why there is no answer to repeat, though the work is done."""
     fingerprint: str = ""
     """See `Digests`. Release 0.3.0 neither writes nor reads this field and the following ones."""
+    final_fingerprint: str = ""
+    """The fingerprint at the end of the run, if the function changed an object in its key."""
     arguments: str = ""
     """See `Digests`."""
     answer_type: str = ""
@@ -115,10 +118,11 @@ class Digests(NamedTuple):
 
     def check(self, marker: bytes, recorded: Mark) -> None:
         """Raise KeyReused unless this call repeats the recorded one."""
-        if self.fingerprint and recorded.fingerprint not in ("", self.fingerprint):
+        accepted = "", recorded.fingerprint, recorded.final_fingerprint
+        if recorded.fingerprint and self.fingerprint not in accepted:
             raise KeyReused(
                 f"{marker!r}: the key was used with another object or secret that has the same "
-                "text. Use a key whose text is unique, such as the object's ID"
+                "text, or the object has changed since. Use the object's ID as the key"
             )
         has_equal_arguments = self.arguments and self.arguments == recorded.arguments
         if self.request != recorded.request and not has_equal_arguments:
@@ -282,6 +286,8 @@ class Plan:
     arguments: str = ""
     """See `Digests`."""
     results: JsonResults = field(default_factory=JsonResults)
+    final_fingerprint: Callable[[], str] = str
+    """Called when the function has ended; see `Mark.final_fingerprint`."""
 
 
 class Running(Fencing, Protocol):

@@ -22,12 +22,11 @@ from kvraft_client import shared
 from kvraft_client._async.runs import AsyncRuns
 from kvraft_client._sync.runs import Runs
 from kvraft_client.errors import InvalidRequest, KeyReused
-from kvraft_client.idempotency.fingerprints import digests_of
+from kvraft_client.idempotency.fingerprints import changed_fingerprint, digests_of
 from kvraft_client.idempotency.results import AnnotatedResults
 from kvraft_client.marks import (
     KEEP_S,
     AnswerNotKept,
-    Digests,
     Job,
     Plan,
     Running,
@@ -90,9 +89,11 @@ def idempotent(
 
         def plan(*given: Any, **named: Any) -> Plan:
             results.check()
-            found, (request, fingerprint, arguments) = read(*given, **named)
+            found, parts, others = read(*given, **named)
+            request, fingerprint, arguments = digests_of(parts, others)
             options = harmless, retry is True, wait_s, keep_s
-            return Plan(store, found, request, *options, fingerprint, arguments, results)
+            final = partial(changed_fingerprint, fingerprint, parts, others)
+            return Plan(store, found, request, *options, fingerprint, arguments, results, final)
 
         return cast("Callable[Arguments, Result]", _wrapped(function, plan, endpoints))
 
@@ -143,7 +144,7 @@ def this_run() -> Running:
 
 
 class _Reader:
-    """Reads the key of a call, and the digests by which a repeated call is recognized."""
+    """Reads the key of a call: its text, the values behind that text, and the other arguments."""
 
     def __init__(
         self,
@@ -168,7 +169,7 @@ class _Reader:
             if parameters[each].kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
                 raise TypeError(f"{each!r} is no single argument: give a function as key=")
 
-    def __call__(self, /, *given: Any, **named: Any) -> tuple[str, Digests]:
+    def __call__(self, /, *given: Any, **named: Any) -> tuple[str, list[Any], dict[str, Any]]:
         bound = self._signature.bind(*given, **named)
         bound.apply_defaults()
         if self._make is not None:
@@ -181,7 +182,7 @@ class _Reader:
         others = {
             name: value for name, value in bound.arguments.items() if name not in self._ignored
         }
-        return key, digests_of(values, others)
+        return key, values, others
 
 
 def _without_slash(part: str) -> str:

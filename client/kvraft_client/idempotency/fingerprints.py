@@ -41,7 +41,7 @@ def fingerprint_of(*parts: object) -> str:
 
     `parts` are the values whose text makes up the key. The result is empty if the text identifies
     all of them. A Django or SQLAlchemy model counts by its primary key, a secret by its value, and
-    any other object by its class and attributes.
+    any other object by its class and its `id`, or by all its attributes if it has no `id`.
 
     Raises InvalidRequest if the state of an object cannot be read.
     """
@@ -158,12 +158,12 @@ class _Content:
 
 
 class _KeyContent(_Content):
-    """The content of a key, in which a database row stays the same when its columns change."""
+    """The content of a key, in which an object with an ID stays the same when it is updated."""
 
     _is_attribute = False
 
     def _of_object(self, value: Any) -> Any:
-        row = _django_row(value) or _sqlalchemy_row(value)
+        row = _row_of(value)
         if row is not None:
             table, primary_key, columns = row
             if None in primary_key:
@@ -180,11 +180,23 @@ class _KeyContent(_Content):
             self._is_attribute = is_attribute
 
     def _state_of(self, value: Any) -> object:
+        if own_id := _id_of(value):
+            attributes = getattr(value, "__dict__", {}).values()
+            return [own_id, *(each for each in attributes if is_secret(each) or _row_of(each))]
         if is_model(value):
             return [fields_of(value), value.__pydantic_private__]
         if is_dataclass(value.__class__):
             return {each.name: getattr(value, each.name) for each in fields(value) if each.compare}
         return super()._state_of(value)
+
+
+def _id_of(value: object) -> str:
+    """Return the attribute `id` as text, or "" if it is missing or a placeholder such as 0."""
+    try:
+        found = value.id  # type: ignore[attr-defined]
+    except Exception:  # noqa: BLE001 - a property can raise anything
+        return ""
+    return str(found) if isinstance(found, int | str | UUID) and found else ""
 
 
 def _pickled_state(value: Any) -> object:
@@ -211,6 +223,10 @@ def _pickled_state(value: Any) -> object:
 
 _Row = tuple[str, tuple[object, ...], dict[str, object]]
 """The table, the primary key and, for a row that has none yet, the loaded columns."""
+
+
+def _row_of(value: Any) -> _Row | None:
+    return _django_row(value) or _sqlalchemy_row(value)
 
 
 def _django_row(value: Any) -> _Row | None:
@@ -250,6 +266,20 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
         objects = _digest([objects, *sorted(content.secrets)])
     can_print_differently = content.sets or content.has_decimals
     return Digests(request, objects, _digest(values) if can_print_differently else "")
+
+
+def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str, Any]) -> str:
+    """Return the fingerprint of a call that has ended, or "" if it is still the `initial` one.
+
+    A function may change an object in its key, and its caller may then repeat the call with it.
+    """
+    if not initial:
+        return ""
+    try:
+        final = digests_of(key, arguments).fingerprint
+    except Exception:  # noqa: BLE001 - an unreadable object must not fail a completed run
+        return ""
+    return "" if final == initial else final
 
 
 def fingerprint(arguments: dict[str, Any]) -> str:

@@ -190,6 +190,85 @@ def test_an_unsaved_django_model_counts_by_its_columns(charge, customer_model):
         charge(customer_model(visits=2))
 
 
+@dataclass
+class Order:
+    id: int | None
+    status: str = "new"
+    __repr__ = Named.__repr__
+
+
+class Invoice(BaseModel):
+    id: int
+    status: str = "new"
+    __str__ = Named.__repr__
+
+
+@pytest.mark.parametrize("kind", [Named, Order, Invoice])
+def test_an_object_with_an_id_may_change_between_calls(charge, kind):
+    assert [charge(kind(id=1, status="new")), charge(kind(id=1, status="sent"))] == [1, 1]
+    with pytest.raises(KeyReused):
+        charge(kind(id=2, status="new"))
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda number: Named(id=None, number=number),
+        lambda number: Named(id=0, number=number),
+        lambda number: Named(id=1, code=SecretStr(f"code {number}")),
+    ],
+    ids=["no ID yet", "a placeholder", "a secret"],
+)
+def test_an_id_does_not_hide_another_object(charge, make):
+    assert [charge(make(1)), charge(make(1))] == [1, 1]
+    with pytest.raises(KeyReused):
+        charge(make(2))
+
+
+def test_an_id_does_not_hide_another_model(charge, customer_model):
+    assert charge(Named(id=1, customer=customer_model(pk=1))) == 1
+    with pytest.raises(KeyReused):
+        charge(Named(id=1, customer=customer_model(pk=2)))
+
+
+def test_the_function_may_change_the_object_in_its_key(node):
+    @idempotent("pay", key="order", retry=True)
+    def pay(order):
+        order.attempts += 1
+        if order.attempts == 1:
+            raise ConnectionError
+        return order.attempts
+
+    order = Named(number=1, attempts=0)
+    with pytest.raises(ConnectionError):
+        pay(order)
+    assert [pay(order), pay(order), pay(Named(number=1, attempts=1))] == [2, 2, 2]
+    with pytest.raises(KeyReused):
+        pay(Named(number=2, attempts=2))
+
+
+def test_a_failed_call_that_changed_its_key_object_is_reported_as_failed(node):
+    @idempotent("pay", key="order")
+    def pay(order):
+        order.status = "declined"
+        raise ConnectionError
+
+    order = Named(number=1)
+    with pytest.raises(ConnectionError):
+        pay(order)
+    with pytest.raises(Unfinished):
+        pay(order)
+
+
+def test_a_key_object_that_becomes_unreadable_does_not_fail_the_call(node):
+    @idempotent("pay", key="order")
+    def pay(order):
+        order.pool = [Named() for _ in range(1_001)]
+        return "paid"
+
+    assert [pay(Named(number=1)), pay(Named(number=1))] == ["paid", "paid"]
+
+
 def test_caches_locks_and_cycles_do_not_change_a_fingerprint():
     def make():
         made = Named(number=1, lock=threading.Lock(), account=Account(1, visits=next(visits)))
