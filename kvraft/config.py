@@ -1,6 +1,6 @@
-"""The settings of one server: flags over environment over a TOML file over defaults.
+"""A node's settings: flags override environment variables, which override a TOML file.
 
-All are checked at once. Every error names the option, what is allowed, and what was given.
+`SETTINGS` defines each setting once. Every error names the flag, what is allowed, and the value.
 """
 
 import argparse
@@ -8,11 +8,11 @@ import difflib
 import os
 import re
 import tomllib
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
@@ -41,10 +41,6 @@ NAME_BYTES_OF_SEVEN = 32
 """Longest name in a cluster that begins with seven, as a HELLO names all members."""
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
-PATHS = ("data_dir", "restore", "config", *(
-    f"{plane}_tls_{part}" for plane in ("client", "peer") for part in ("ca", "cert", "key")
-))  # fmt: skip
-"""Options whose value is a path."""
 OTHER_VARIABLES = re.compile(
     # Variables of clients, of `kvraft lock`, of a node that restarts itself and of this project's
     # tests; then those that Kubernetes sets for a service named kvraft.
@@ -68,6 +64,8 @@ NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
 somewhere else."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
 """The content of a file, given instead of its path."""
+Values = Mapping[str, Any]
+"""Unvalidated values by the name of their setting."""
 
 
 class ConfigError(ValueError):
@@ -81,6 +79,193 @@ class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
         """End the process, without repeating a private key."""
         super().error(without_keys(message))
+
+
+# -- Types of values. A reader converts a value, or raises a ConfigError that names `option`.
+
+
+def parse_address(text: object, *, option: str) -> Address:
+    """Read HOST:PORT, with an IPv6 host in brackets."""
+    try:
+        return read_address(str(text))
+    except ValueError as error:
+        raise ConfigError(f"{option}: {error}") from None
+
+
+def _listener(value: object, *, option: str) -> Address:
+    """Read the address of a listener, whose host may be `*`."""
+    return parse_address(re.sub(r"^\*:", f"{EVERY_ADDRESS[0]}:", str(value)), option=option)
+
+
+def parse_peers(given: object, *, option: str) -> dict[str, Address]:
+    """Read NAME=HOST:PORT items: a comma-separated text, a list of such, or a TOML table."""
+    if isinstance(given, Mapping):
+        pairs = [(str(key).strip(), str(value)) for key, value in given.items()]
+    else:
+        texts = given if isinstance(given, list) else [str(given)]
+        items = [item.strip() for text in texts for item in str(text).split(",")]
+        pairs = []
+        for item in items:
+            name, equals, address = (part.strip() for part in item.partition("="))
+            if not equals or not name:
+                raise ConfigError(f"{option}: expected NAME=HOST:PORT, got {item!r}")
+            pairs.append((name, address))
+    result: dict[str, Address] = {}
+    for name, address in pairs:
+        parsed = parse_address(address, option=f"{option} {name}")
+        if name in result:
+            raise ConfigError(f"{option}: {name!r} is given twice")
+        if parsed in result.values():
+            raise ConfigError(f"{option}: {address} is given twice")
+        result[name] = parsed
+    return result
+
+
+def _boolean(value: object, *, option: str) -> bool:
+    word = value.lower() if isinstance(value, str) else value
+    if word in (False, "false", "0", "no", "off", ""):
+        return False
+    if word in (True, "true", "1", "yes", "on"):
+        return True
+    raise ConfigError(f"{option}: expected true or false, got {value!r}")
+
+
+def _node_name(value: object, *, option: str) -> str:
+    if not is_node_name(name := str(value)):
+        raise ConfigError(f"{option}: {NODE_NAME_RULE}, got {name!r}")
+    return name
+
+
+def _cluster_name(value: object, *, option: str) -> str:
+    if not (name := str(value)):
+        raise ConfigError(f"{option}: it is empty; name the cluster, or leave the setting out")
+    if not is_name(name):
+        raise ConfigError(f"{option}: {RULE}; got {name!r}")
+    return name
+
+
+def _host_names(value: object, *, option: str) -> list[str]:
+    names = [name for each in str(value).split(",") if (name := each.strip())]
+    for name in names:
+        if not HOST_NAME.fullmatch(name):
+            raise ConfigError(f"{option}: names without port or scheme are expected, got {name!r}")
+    return names
+
+
+def _mebibytes(value: object, *, option: str) -> int:
+    text = str(value)
+    if not (text.isascii() and text.isdigit()) or not 1 <= int(text) <= 1 << 20:
+        raise ConfigError(f"{option}: 1 to {1 << 20} MiB, got {text!r}")
+    return int(text)
+
+
+class ValueType(NamedTuple):
+    """How the values of a setting are written and validated."""
+
+    name: str
+    read: Callable[..., Any] | None
+    """None: a path, which `_path` validates as soon as it is found."""
+    argument: Mapping[str, Any]
+    """The options of `ArgumentParser.add_argument`."""
+    reads_empty: bool = False
+    """Whether an empty value reaches the reader; otherwise it counts as unset."""
+
+
+NODE_NAME = ValueType("name", _node_name, {"metavar": "NAME"})
+CLUSTER_NAME = ValueType("name", _cluster_name, {"metavar": "NAME"}, reads_empty=True)
+HOST_NAMES = ValueType("host names", _host_names, {"metavar": "NAME,..."})
+ADDRESS = ValueType("address", parse_address, {"metavar": "HOST:PORT"})
+LISTENER = ADDRESS._replace(read=_listener)
+MEMBERS = ValueType("addresses by name", parse_peers, {"metavar": "NAME=H:P,..."})
+ROUTES = MEMBERS._replace(argument={"metavar": "NAME=H:P", "action": "append"})
+DIRECTORY = ValueType("directory", None, {"metavar": "DIR"})
+FILE = ValueType("file", None, {"metavar": "FILE"})
+TOML_FILE = FILE._replace(argument={"metavar": "FILE.toml"})
+SWITCH = ValueType(
+    "boolean", _boolean, {"action": "store_const", "const": "true"}, reads_empty=True
+)
+BOOLEAN = SWITCH._replace(argument={"metavar": "true|false", "nargs": "?", "const": "true"})
+MEBIBYTES = ValueType("integer", _mebibytes, {"metavar": "N"}, reads_empty=True)
+
+
+# -- The table of settings
+
+
+class Setting(NamedTuple):
+    """One setting; `name` is its key in the TOML file."""
+
+    name: str
+    type: ValueType
+    description: str
+    default: str | None = None
+    fallback: str = ""
+    """Describes the effect of leaving out a setting that has no fixed `default`."""
+    required: bool = False
+    """Whether it is an error to read the setting while it is unset."""
+
+    @property
+    def flag(self) -> str:
+        """The command-line flag."""
+        return f"--{self.name.replace('_', '-')}"
+
+    @property
+    def variable(self) -> str:
+        """The environment variable."""
+        return PREFIX + self.name.upper()
+
+
+SETTINGS = {each.name: each for each in (
+    Setting("name", NODE_NAME, "this node's name in the cluster", required=True),
+    Setting("cluster", CLUSTER_NAME, "the cluster's name; nodes of another one are refused"),
+    Setting("data_dir", DIRECTORY, "directory for the log and the snapshots", required=True),
+    Setting("listen", LISTENER, "for clients", default=f"127.0.0.1:{CLIENT_PORT}"),
+    Setting("http_listen", LISTENER, "for curl, browsers and Prometheus", fallback="off"),
+    Setting("metrics_listen", LISTENER, "for Prometheus and probes only, without TLS",
+            fallback="off"),
+    Setting("http_host", HOST_NAMES,
+            "further host names by which HTTP clients reach this node, such as a proxy's"),
+    Setting("advertise", ADDRESS, "address at which clients reach this node",
+            fallback="--listen; for 0.0.0.0 the host in --peers"),
+    Setting("peers", MEMBERS, "the members that the cluster begins with, including this one: "
+            "3, 5 or 7", required=True),
+    Setting("single", BOOLEAN,
+            "a store of this node alone, in place of --peers: it is down or lost when the node is"),
+    Setting("join", ADDRESS,
+            "the peer port of any member, in place of --peers; then run `kvraft member add`"),
+    Setting("peer_listen", ADDRESS, "for peers", fallback="the address in --peers"),
+    Setting("peer_advertise", ADDRESS, "address at which peers reach this node",
+            fallback="that in --peers, or --peer-listen"),
+    Setting("dial", ROUTES, "connect to this peer at another address (a proxy), and at no other"),
+    Setting("config", TOML_FILE, "settings; flags and environment override them"),
+    Setting("rejoin", BOOLEAN,
+            "if the data directory is empty, return to the cluster that exists, or wait for "
+            "`kvraft begin`; with false, nodes with empty directories begin a store by themselves"),
+    Setting("restore", FILE,
+            "start a new cluster from a backup (same file on all nodes, empty data directories)"),
+    Setting("client_tls_ca", FILE, "CA that clients must be signed by"),
+    Setting("client_tls_cert", FILE, "certificate shown to clients"),
+    Setting("client_tls_key", FILE, "its key"),
+    Setting("peer_tls_ca", FILE, "CA that peers must be signed by"),
+    Setting("peer_tls_cert", FILE, "certificate shown to peers"),
+    Setting("peer_tls_key", FILE, "its key"),
+    Setting("peer_tls_optional", SWITCH,
+            "talk to peers without TLS too, while it is being switched on or off"),
+    Setting("state_mib", MEBIBYTES, "soft limit on keys and values, in MiB", default="512"),
+)}  # fmt: skip
+
+
+def _value(given: Values, name: str) -> Any:
+    """Return a setting's validated value or its default; None if it has neither."""
+    setting, value = SETTINGS[name], given.get(name)
+    if value is None or not (value or setting.type.reads_empty):
+        value = setting.default
+    if value is None and setting.required:
+        is_alone = name in ("name", "peers") and not {"peers", "single", "join"} & given.keys()
+        hint = " (a new member needs --join, a store of one node only --single)" if is_alone else ""
+        raise ConfigError(f"{setting.flag} is missing{hint}")
+    if value is None:
+        return None
+    return setting.type.read(value, option=setting.flag) if setting.type.read else Path(str(value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,24 +283,24 @@ class ServerConfig:
     """Address to dial for a peer instead of its own, such as a proxy's."""
     advertise: str
     """This node's address for clients."""
-    cluster: str = ""
+    cluster: str
     """The cluster's name; empty: none is set here."""
-    rejoin: bool | None = None
+    rejoin: bool | None
     """None: the settings do not say it, as those of older versions."""
-    restore: Path | None = None
-    client_tls: TlsFiles | None = None
-    peer_tls: TlsFiles | None = None
-    peer_tls_optional: bool = False
-    state_mib: int | None = None
-    """Soft limit on the size of keys and values; None: the default of core.limits."""
-    http_listen: Address | None = None
-    metrics_listen: Address | None = None
+    restore: Path | None
+    client_tls: TlsFiles | None
+    peer_tls: TlsFiles | None
+    peer_tls_optional: bool
+    state_mib: int
+    """Soft limit on the size of keys and values."""
+    http_listen: Address | None
+    metrics_listen: Address | None
     """For monitoring and probes only, which need no certificate there."""
-    http_hosts: frozenset[str] = frozenset()
+    http_hosts: frozenset[str]
     """Host names under which HTTP clients may reach this node."""
-    join: Address | None = None
+    join: Address | None
     """The peer port of a member of the cluster that this node joins."""
-    peer_advertise: Address | None = None
+    peer_advertise: Address | None
     """Where other nodes reach this one; None: unknown."""
 
     @property
@@ -134,6 +319,9 @@ class ServerConfig:
         )
 
 
+# -- Sources of settings: flags, environment variables and the TOML file
+
+
 def parser() -> argparse.ArgumentParser:
     """Return the parser of `kvraft serve`."""
     result = _Parser(
@@ -144,111 +332,37 @@ def parser() -> argparse.ArgumentParser:
         "--listen 127.0.0.1:4379 --peer-listen 127.0.0.1:4380 "
         "--peers n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400",
     )
-    _add_addresses(result)
-    _add_members(result)
-    add = result.add_argument
-    add("--config", metavar="FILE.toml", help="settings; flags and environment override them")
-    add(
-        "--rejoin",
-        nargs="?",
-        const="true",
-        metavar="true|false",
-        help="if the data directory is empty, return to the cluster that exists, or wait for "
-        "`kvraft begin`; with false, nodes with empty directories begin a store by themselves",
-    )
-    add(
-        "--restore",
-        metavar="FILE",
-        help="start a new cluster from a backup (same file on all nodes, empty data directories)",
-    )
-    for plane in ("client", "peer"):
-        add(f"--{plane}-tls-ca", metavar="FILE", help=f"CA that {plane}s must be signed by")
-        add(f"--{plane}-tls-cert", metavar="FILE", help=f"certificate shown to {plane}s")
-        add(f"--{plane}-tls-key", metavar="FILE", help="its key")
-    optional = "talk to peers without TLS too, while it is being switched on or off"
-    add("--peer-tls-optional", action="store_const", const="true", help=optional)
-    add("--state-mib", metavar="N", help="soft limit on keys and values, in MiB (default 512)")
+    for each in SETTINGS.values():
+        note = f" (default: {each.fallback})" if each.fallback else ""
+        note = f" (default {each.default})" if each.default else note
+        result.add_argument(each.flag, help=each.description + note, **each.type.argument)
     return result
 
 
-def _add_addresses(result: argparse.ArgumentParser) -> None:
-    """Add the options that say who and where this node is."""
-    add = result.add_argument
-    add("--name", help="this node's name in the cluster")
-    add("--cluster", metavar="NAME", help="the cluster's name; nodes of another one are refused")
-    add("--data-dir", metavar="DIR", help="directory for the log and the snapshots")
-    add("--listen", metavar="HOST:PORT", help="for clients (default 127.0.0.1:4379)")
-    add(
-        "--http-listen",
-        metavar="HOST:PORT",
-        help="for curl, browsers and Prometheus (default: off)",
-    )
-    add(
-        "--metrics-listen",
-        metavar="HOST:PORT",
-        help="for Prometheus and probes only, without TLS (default: off)",
-    )
-    add(
-        "--http-host",
-        metavar="NAME,...",
-        help="further host names by which HTTP clients reach this node, such as a proxy's",
-    )
-    add(
-        "--advertise",
-        metavar="HOST:PORT",
-        help="address at which clients reach this node (default: --listen; for 0.0.0.0 the host in "
-        "--peers)",
-    )
-
-
-def _add_members(result: argparse.ArgumentParser) -> None:
-    """Add the options that say who and where the other nodes are."""
-    add = result.add_argument
-    first = "the members that the cluster begins with, including this one: 3, 5 or 7"
-    add("--peers", metavar="NAME=H:P,...", help=first)
-    alone = "a store of this node alone, in place of --peers: it is down or lost when the node is"
-    add("--single", nargs="?", const="true", metavar="true|false", help=alone)
-    joins = "the peer port of any member, in place of --peers; then run `kvraft member add`"
-    add("--join", metavar="HOST:PORT", help=joins)
-    add("--peer-listen", metavar="HOST:PORT", help="for peers (default: the address in --peers)")
-    add(
-        "--peer-advertise",
-        metavar="HOST:PORT",
-        help="address at which peers reach this node (default: that in --peers, or --peer-listen)",
-    )
-    add(
-        "--dial",
-        metavar="NAME=H:P",
-        action="append",
-        help="connect to this peer at another address (a proxy), and at no other",
-    )
-
-
-def load(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> ServerConfig:
+def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> ServerConfig:
     """Return the settings of one server; `ConfigError` names what is wrong."""
-    environment = os.environ if environment is None else environment
     flags = _flags(arguments)
-    known = set(flags)
     _refuse_misspelt(environment, flags)
-    settings: dict[str, Any] = {}
-    path = flags.pop("config") or environment.get(f"{PREFIX}CONFIG")
-    if path:
-        settings.update(_read_toml(Path(_plain("config", path)), known))
-    for option in known - {"config"}:
-        value = environment.get(PREFIX + option.upper())
-        if value is not None:
-            settings[option] = value
-    if flags["restore"]:
-        settings.pop("rejoin", None)  # a restore overrides it, as --rejoin may be set permanently
-    settings.update({option: value for option, value in flags.items() if value is not None})
-    return _build({option: _plain(option, value) for option, value in settings.items()})
+    path = _toml_path(flags, environment)
+    given = _read_toml(path) if path else {}
+    for name, setting in SETTINGS.items():
+        if setting.variable in environment and name != "config":
+            given[name] = environment[setting.variable]
+    if "restore" in flags:
+        given.pop("rejoin", None)  # a restore overrides it, as --rejoin may be set permanently
+    given |= {name: value for name, value in flags.items() if name != "config"}
+    return _build({name: _plain(SETTINGS[name], value) for name, value in given.items()})
 
 
-def are_piped(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> bool:
+def are_piped(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> bool:
     """Return whether the settings come through a pipe, which can be read only once."""
-    environment = os.environ if environment is None else environment
-    path = _flags(arguments)["config"] or environment.get(f"{PREFIX}CONFIG")
-    return bool(path) and Path(_plain("config", path)).is_fifo()
+    path = _toml_path(_flags(arguments), environment)
+    return path is not None and path.is_fifo()
+
+
+def _toml_path(flags: Values, environment: Mapping[str, str]) -> Path | None:
+    path = flags.get("config") or environment.get(SETTINGS["config"].variable)
+    return Path(_plain(SETTINGS["config"], path)) if path else None
 
 
 def misspelt(environment: Mapping[str, str]) -> Iterator[str]:
@@ -270,7 +384,7 @@ def unused_tls(environment: Mapping[str, str], config: ServerConfig) -> Iterator
 
 def _strange_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, str | None]]:
     """Yield each such variable, and the option that was probably meant, in capitals."""
-    options = [option.upper() for option in vars(parser().parse_args([]))]
+    options = [name.upper() for name in SETTINGS]
     for name in sorted(environment):
         start, option = name[: len(PREFIX)], name[len(PREFIX) :]
         is_option = start == PREFIX and option in options
@@ -278,31 +392,29 @@ def _strange_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, st
             yield name, _closest(option.upper(), options)
 
 
-def _refuse_misspelt(environment: Mapping[str, str], flags: Mapping[str, Any]) -> None:
+def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
     """Refuse a misspelt variable if its option is not set otherwise."""
     for name, meant in _strange_variables(environment):
         if (
             meant is not None
             and _closest(name[len(PREFIX) :].upper(), [meant], SURELY)
-            and flags[meant.lower()] is None
+            and meant.lower() not in flags
             and PREFIX + meant not in environment
         ):
             raise ConfigError(f"{name} is no setting{_did_you_mean(meant, PREFIX)}")
 
 
 def _flags(arguments: Sequence[str]) -> dict[str, Any]:
-    """Read the command line; an unknown option ends the process."""
+    """Return the settings on the command line; an unknown flag ends the process."""
     reader = parser()
-    found, strange = reader.parse_known_args(arguments)
-    if strange:
-        options = [f"--{option.replace('_', '-')}" for option in vars(found)]
-        hint = _did_you_mean(_closest(strange[0].partition("=")[0], options))
-        reader.error(f"unrecognized arguments: {' '.join(strange)}{hint}")
-    for option, value in vars(found).items():
-        # For these, an empty value has an error of its own.
-        if value == "" and option not in ("name", "data_dir", "peers"):
-            raise ConfigError(f"--{option.replace('_', '-')}: a value is expected, got none")
-    return vars(found)
+    found, unknown = reader.parse_known_args(arguments)
+    if unknown:
+        meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
+        reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
+    for name, value in vars(found).items():
+        if value == "" and not SETTINGS[name].required:  # a required one is reported as missing
+            raise ConfigError(f"{SETTINGS[name].flag}: a value is expected, got none")
+    return {name: value for name, value in vars(found).items() if value is not None}
 
 
 def _closest(name: str, known: Iterable[str], likeness: float = 0.6) -> str | None:
@@ -313,22 +425,22 @@ def _did_you_mean(meant: str | None, prefix: str = "") -> str:
     return f" (did you mean {prefix}{meant}?)" if meant else ""
 
 
-def _plain(option: str, value: Any) -> Any:
+def _plain(setting: Setting, value: Any) -> Any:
     """Return a value without surrounding blanks or quotes; ConfigError if a quote is not closed."""
     if not isinstance(value, str):
         return value
-    text, flag = AROUND.sub("", value), f"--{option.replace('_', '-')}"
+    text, flag = AROUND.sub("", value), setting.flag
     while quoted := QUOTED.fullmatch(text):
         text = AROUND.sub("", quoted["text"])
     if any(text.count(mark) == 1 for mark in {text[:1], text[-1:]} & {"'", '"'}):
         raise ConfigError(f"{flag}: a quote is not closed in {value!r}")
-    if option not in PATHS or not text:
+    if setting.type.read is not None or not text:
         return text
     path = _path(text, flag)
     old = Path(value, "identity")  # where versions that kept quotes and `~` had their data
-    if option == "data_dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
+    if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
-            f"--data-dir: {value} means {path} now; until now this node had its data in "
+            f"{flag}: {value} means {path} now; until now this node had its data in "
             f"{Path(value).absolute()}: move it there first"
         )
     return path
@@ -379,7 +491,8 @@ def _is_there(path: Path, flag: str) -> bool:
     return True
 
 
-def _read_toml(path: Path, known: set[str]) -> dict[str, Any]:
+def _read_toml(path: Path) -> dict[str, Any]:
+    known = SETTINGS.keys()
     try:
         settings = tomllib.loads(text_of(path))
     except OSError as error:
@@ -395,7 +508,7 @@ def _read_toml(path: Path, known: set[str]) -> dict[str, Any]:
             if isinstance(value, dict) and known & set(value):
                 hint = f": leave out the line [{option}], and write its options above all tables"
             raise ConfigError(f"--config: {path} has an unknown option {option!r}{hint}")
-        if option not in ("peers", "dial"):
+        if SETTINGS[option].type.read is not parse_peers:
             if isinstance(value, dict | list):
                 raise ConfigError(f"--config: {path}: {option} is one value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
@@ -405,17 +518,18 @@ def _read_toml(path: Path, known: set[str]) -> dict[str, Any]:
     return settings
 
 
-def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
+# -- Rules that involve several settings
+
+
+def _members(settings: Values) -> tuple[str, dict[str, Address]]:
     """Return the name of this node, and the members in `--peers`."""
-    is_single = _boolean(settings.get("single"), option="--single")
-    name = _required({"name": SINGLE_NAME, **settings} if is_single else settings, "name")
-    if not is_node_name(name):
-        raise ConfigError(f"--name: {NODE_NAME_RULE}, got {name!r}")
+    is_single = _value(settings, "single")
+    name = _value({"name": SINGLE_NAME, **settings} if is_single else settings, "name")
     if is_single:
         _check_single(settings)
     if is_single or (settings.get("join") and not settings.get("peers")):
         return name, {}
-    peers = parse_peers(_required(settings, "peers"), option="--peers")
+    peers = _value(settings, "peers")
     if name not in peers:
         raise ConfigError(f"--name: {name!r} is not among --peers ({', '.join(sorted(peers))})")
     if len(peers) not in MEMBER_COUNTS[1:] and not settings.get("join"):
@@ -429,26 +543,24 @@ def _members(settings: Mapping[str, Any]) -> tuple[str, dict[str, Address]]:
     return name, peers
 
 
-def _check_single(settings: Mapping[str, Any]) -> None:
+def _check_single(settings: Values) -> None:
     for option in sorted(option for option, value in settings.items() if value):
-        flag = f"--{option.replace('_', '-')}"
+        flag = SETTINGS[option].flag
         if option in ("peers", "join"):
             raise ConfigError(f"--single and {flag}: a store of one node begins without peers")
         if (option.startswith("peer") or option == "dial") and not settings.get("peer_listen"):
             raise ConfigError(f"--single and {flag}: without --peer-listen, it has no peers")
 
 
-def _for_peers(
-    settings: Mapping[str, Any], listed: Address | None
-) -> tuple[Address | None, Address | None]:
+def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None, Address | None]:
     """Return where this node listens for peers, and where they reach it.
 
     `listed`: its address in `--peers`.
     """
-    listen = _optional_address(settings, "peer_listen") or listed
+    listen = _value(settings, "peer_listen") or listed
     if listen is None and settings.get("join"):
         raise ConfigError("--peer-listen is missing: where do the members reach this node?")
-    given = _optional_address(settings, "peer_advertise")
+    given = _value(settings, "peer_advertise")
     own = given or listed or listen
     if own is None or own.host not in EVERY_ADDRESS:
         if len(str(own).encode()) > MAX_ADDRESS_BYTES:
@@ -462,12 +574,9 @@ def _for_peers(
     return listen, None
 
 
-def _beginning(
-    settings: Mapping[str, Any], own: Address | None
-) -> tuple[bool | None, Address | None]:
+def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Address | None]:
     """Return `--rejoin`, which `--join` implies, and `--join`."""
-    rejoin = _boolean(settings["rejoin"], option="--rejoin") if "rejoin" in settings else None
-    join, restore = _optional_address(settings, "join"), settings.get("restore")
+    rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
         raise ConfigError(f"--join and {other}: a node joins a cluster or begins one")
@@ -481,82 +590,54 @@ def _beginning(
     return join is not None or rejoin, join
 
 
-def _dial(settings: Mapping[str, Any], name: str, peers: Collection[str]) -> dict[str, Address]:
-    dial = parse_peers(settings.get("dial") or {}, option="--dial")
+def _build(settings: Values) -> ServerConfig:
+    name, peers = _members(settings)
+    dial = _value(settings, "dial") or {}
     for peer in dial:
         if (peers and peer not in peers) or peer == name:
             raise ConfigError(f"--dial: {peer!r} is not another member of --peers")
-    return dial
-
-
-def _build(settings: Mapping[str, Any]) -> ServerConfig:
-    name, peers = _members(settings)
-    dial = _dial(settings, name, peers)
     peer_listen, own = _for_peers(settings, peers.get(name))
     host = own or peers.get(name) or peer_listen or Address("127.0.0.1", PEER_PORT)
     listen, advertise = _for_clients(settings, host.host)
-    http_listen = _optional_listen(settings, "http_listen")
-    metrics_listen = _optional_listen(settings, "metrics_listen")
-    _check_apart(
-        {
-            "--listen": listen,
-            "--peer-listen": peer_listen,
-            "--http-listen": http_listen,
-            "--metrics-listen": metrics_listen,
-        }
-    )
-    restore = settings.get("restore")
-    rejoin, join = _beginning(settings, own)
-    tls_optional = _boolean(settings.get("peer_tls_optional"), option="--peer-tls-optional")
+    listeners = {"listen": listen, "peer_listen": peer_listen}
+    listeners |= {each: _value(settings, each) for each in ("http_listen", "metrics_listen")}
+    _check_apart(listeners)
+    rejoin, join = _join_mode(settings, own)
+    tls_optional = bool(_value(settings, "peer_tls_optional"))
     if tls_optional and not settings.get("peer_tls_ca"):
         raise ConfigError("--peer-tls-optional: there is no TLS without --peer-tls-ca, -cert, -key")
     return ServerConfig(
         name=name,
-        data_dir=Path(_required(settings, "data_dir")),
+        data_dir=_value(settings, "data_dir"),
         listen=listen,
         peer_listen=peer_listen,
         peers=peers,
         dial=dial,
         advertise=str(advertise),
-        cluster=_cluster(settings.get("cluster")),
+        cluster=_value(settings, "cluster") or "",
         rejoin=rejoin,
-        restore=Path(str(restore)) if restore else None,
+        restore=_value(settings, "restore"),
         client_tls=_tls(settings, "client"),
         peer_tls=_tls(settings, "peer"),
         peer_tls_optional=tls_optional,
-        state_mib=_state_mib(settings.get("state_mib")),
-        http_listen=http_listen,
-        metrics_listen=metrics_listen,
-        http_hosts=_host_names(settings)
+        state_mib=_value(settings, "state_mib"),
+        http_listen=listeners["http_listen"],
+        metrics_listen=listeners["metrics_listen"],
+        http_hosts=frozenset(_value(settings, "http_host") or ())
         | {each.host for each in (listen, advertise, host, *peers.values())},
         join=join,
         peer_advertise=own,
     )
 
 
-def _cluster(given: object) -> str:
-    """Return the cluster's name. An empty one is refused: its variable was meant to hold one."""
-    if given is None:
-        return ""
-    name = str(given)
-    if not name:
-        raise ConfigError("--cluster: it is empty; name the cluster, or leave the setting out")
-    if not is_name(name):
-        raise ConfigError(f"--cluster: {RULE}; got {name!r}")
-    return name
-
-
-def _for_clients(settings: Mapping[str, Any], own_host: str) -> tuple[Address, Address]:
+def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
     """Return where this node listens for clients, and where they reach it.
 
     `own_host` is where peers reach it, which holds for clients too if it listens on all addresses.
     """
-    listen = _listen(str(settings.get("listen") or f"127.0.0.1:{CLIENT_PORT}"), option="--listen")
-    given = settings.get("advertise")
-    if given:
-        advertise = parse_address(str(given), option="--advertise")
-    else:
-        advertise = listen if listen.host not in EVERY_ADDRESS else Address(own_host, listen.port)
+    listen = _value(settings, "listen")
+    usual = listen if listen.host not in EVERY_ADDRESS else Address(own_host, listen.port)
+    advertise = _value(settings, "advertise") or usual
     if advertise.host in EVERY_ADDRESS:
         raise ConfigError(
             f"--advertise: {advertise} leads a client to its own machine; "
@@ -567,19 +648,9 @@ def _for_clients(settings: Mapping[str, Any], own_host: str) -> tuple[Address, A
     return listen, advertise
 
 
-def _optional_address(settings: Mapping[str, Any], name: str) -> Address | None:
-    given = settings.get(name)
-    return parse_address(str(given), option=f"--{name.replace('_', '-')}") if given else None
-
-
-def _optional_listen(settings: Mapping[str, Any], name: str) -> Address | None:
-    given = settings.get(name)
-    return _listen(str(given), option=f"--{name.replace('_', '-')}") if given else None
-
-
 def _check_apart(listeners: Mapping[str, Address | None]) -> None:
     """Refuse one port for two purposes; otherwise it would seem that another program has it."""
-    given = [(option, address) for option, address in listeners.items() if address is not None]
+    given = [(SETTINGS[name].flag, at) for name, at in listeners.items() if at is not None]
     for (option, one), (other, two) in combinations(given, 2):
         if one.port == two.port and _overlap(one.host, two.host):
             raise ConfigError(f"{other}: {two} is taken by {option}, {one}; give another port")
@@ -592,73 +663,7 @@ def _overlap(one: str, two: str) -> bool:
     return len(pair) == 1 or every_6 in pair or (every_4 in pair and ":" not in one + two)
 
 
-def _listen(text: str, *, option: str) -> Address:
-    """Read the address of a listener, whose host may be `*`."""
-    return parse_address(re.sub(r"^\*:", f"{EVERY_ADDRESS[0]}:", text), option=option)
-
-
-def _host_names(settings: Mapping[str, Any]) -> frozenset[str]:
-    """Return the further host names of this node."""
-    names = [name.strip() for name in str(settings.get("http_host") or "").split(",")]
-    for name in filter(None, names):
-        if not HOST_NAME.fullmatch(name):
-            raise ConfigError(
-                f"--http-host: names without port or scheme are expected, got {name!r}"
-            )
-    return frozenset(filter(None, names))
-
-
-def parse_address(text: str, *, option: str) -> Address:
-    """Read HOST:PORT (an IPv6 host in brackets); the error names `option`."""
-    try:
-        return read_address(text)
-    except ValueError as error:
-        raise ConfigError(f"{option}: {error}") from None
-
-
-def parse_peers(given: object, *, option: str) -> dict[str, Address]:
-    """Read NAME=HOST:PORT items: a comma-separated text, a list of such, or a TOML table."""
-    if isinstance(given, Mapping):
-        pairs = [(str(key).strip(), str(value)) for key, value in given.items()]
-    else:
-        texts = given if isinstance(given, list) else [str(given)]
-        items = [item.strip() for text in texts for item in str(text).split(",")]
-        pairs = []
-        for item in items:
-            name, equals, address = (part.strip() for part in item.partition("="))
-            if not equals or not name:
-                raise ConfigError(f"{option}: expected NAME=HOST:PORT, got {item!r}")
-            pairs.append((name, address))
-    result: dict[str, Address] = {}
-    for name, address in pairs:
-        parsed = parse_address(address, option=f"{option} {name}")
-        if name in result:
-            raise ConfigError(f"{option}: {name!r} is given twice")
-        if parsed in result.values():
-            raise ConfigError(f"{option}: {address} is given twice")
-        result[name] = parsed
-    return result
-
-
-def _required(settings: Mapping[str, Any], option: str) -> str:
-    value = settings.get(option)
-    if not value:
-        is_alone = option in ("name", "peers") and not {"peers", "single", "join"} & settings.keys()
-        hint = " (a new member needs --join, a store of one node only --single)" if is_alone else ""
-        raise ConfigError(f"--{option.replace('_', '-')} is missing{hint}")
-    return value if option == "peers" else str(value)
-
-
-def _boolean(value: object, *, option: str) -> bool:
-    word = value.lower() if isinstance(value, str) else value
-    if word in (None, False, "false", "0", "no", "off", ""):
-        return False
-    if word in (True, "true", "1", "yes", "on"):
-        return True
-    raise ConfigError(f"{option}: expected true or false, got {value!r}")
-
-
-def _tls(settings: Mapping[str, Any], plane: str) -> TlsFiles | None:
+def _tls(settings: Values, plane: str) -> TlsFiles | None:
     paths = {part: settings.get(f"{plane}_tls_{part}") for part in ("ca", "cert", "key")}
     if not any(paths.values()):
         return None
@@ -668,12 +673,3 @@ def _tls(settings: Mapping[str, Any], plane: str) -> TlsFiles | None:
         if not Path(str(path)).is_file():
             raise ConfigError(f"--{plane}-tls-{part}: there is no file {path}")
     return TlsFiles(ca=str(paths["ca"]), cert=str(paths["cert"]), key=str(paths["key"]))
-
-
-def _state_mib(value: object) -> int | None:
-    if value is None:
-        return None
-    text = str(value)
-    if not (text.isascii() and text.isdigit()) or not 1 <= int(text) <= 1 << 20:
-        raise ConfigError(f"--state-mib: 1 to {1 << 20} MiB, got {text!r}")
-    return int(text)

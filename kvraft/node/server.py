@@ -132,11 +132,7 @@ class Server:
             self._peer_tls = Certificates(config.peer_tls)
         self._renewal = Renewal({"client": self._client_tls, "peer": self._peer_tls})
         self._timing = Timing()
-        self._limits = (
-            RequestLimits()
-            if config.state_mib is None
-            else RequestLimits(state_bytes=config.state_mib << 20)
-        )
+        self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
     async def run(self) -> None:
         """Serve until stopped; BindError, PeerListenError or TlsError if it cannot start."""

@@ -8,10 +8,12 @@ from tempfile import gettempdir
 import pytest
 import trustme
 
-from kvraft.config import PATHS, ConfigError, load, misspelt, parser, unused_tls
+from kvraft.config import SETTINGS, ConfigError, load, misspelt, unused_tls
+from kvraft.core.limits import RequestLimits
 
 PEERS = "n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400"
 GOOD = ["--name", "n1", "--data-dir", "d", "--peers", PEERS]
+PATH_FLAGS = [each.flag for each in SETTINGS.values() if each.type.name in ("file", "directory")]
 
 
 def test_defaults():
@@ -21,6 +23,20 @@ def test_defaults():
     assert config.peer_listen == config.peers["n1"]
     assert config.advertise == "127.0.0.1:4379"
     assert (config.rejoin, config.restore, config.client_tls) == (None, None, None)
+    assert config.state_mib << 20 == RequestLimits().state_bytes
+
+
+@pytest.mark.parametrize("setting", SETTINGS.values(), ids=SETTINGS)
+def test_every_setting_is_validated_in_the_environment_and_in_the_file(setting, tmp_path):
+    """A row of the table that nothing reads would accept any value."""
+    invalid = "<no such\tvalue>"
+    others = {"KVRAFT_NAME": "n1", "KVRAFT_DATA_DIR": "d", "KVRAFT_PEERS": PEERS}
+    others.pop(setting.variable, None)
+    file = tmp_path / "kvraft.toml"
+    file.write_text(f"{setting.name} = {json.dumps(invalid)}\n")
+    for source in ({setting.variable: invalid}, {"KVRAFT_CONFIG": str(file)}):
+        with pytest.raises(ConfigError, match=f"^{setting.flag}: .*no such"):
+            load([], others | source)
 
 
 def test_flags_over_environment_over_file(tmp_path):
@@ -134,7 +150,7 @@ def test_a_key_in_the_place_of_its_path_is_not_logged(between):
         assert "SECRET" not in str(refused.value)
 
 
-@pytest.mark.parametrize("option", sorted(vars(parser().parse_args([]))))
+@pytest.mark.parametrize("option", SETTINGS)
 def test_a_key_in_the_place_of_any_other_value_is_not_logged(option, tmp_path, capsys):
     """A line of a file of variables was moved, or a key was pasted where its option was not."""
     pem = trustme.CA().issue_cert("n1").private_key_pem.bytes().decode()
@@ -190,8 +206,7 @@ def test_a_path_that_the_user_may_not_enter_is_named(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)  # the checkout may be closed to others
     os.seteuid(12345)
     try:
-        for option in sorted(PATHS):
-            flag = f"--{option.replace('_', '-')}"
+        for flag in PATH_FLAGS:
             with pytest.raises(ConfigError, match=f"{flag}: .* 12345, who may not enter {closed}:"):
                 load([*GOOD, flag, str(closed / "file")], {})
     finally:
