@@ -3,51 +3,59 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator
+from functools import partial
+from typing import Any
 
-from kvraft.api.calls import Calls, Context
+from kvraft.api.calls import Calls, Send, future_of, granted
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.health import READ_S
-from kvraft.api.requests import Demands, is_serializable
+from kvraft.api.requests import ReadOptions, is_serializable
+from kvraft.api.traffic import Traffic
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.port import BackupReader
+from kvraft.replica.port import BackupReader, Node
 from kvraft.v1 import cluster_pb2
 
 
 class Backups:
     """The backups that a node is sending."""
 
-    def __init__(self, calls: Calls) -> None:
-        self._calls = calls
+    def __init__(self, calls: Calls, node: Node, traffic: Traffic) -> None:
+        self._calls, self._node, self._traffic = calls, node, traffic
         self._open = 0
 
-    async def send(self, request: cluster_pb2.SnapshotRequest, context: Context) -> None:
+    async def send(
+        self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
+    ) -> None:
         """Take a snapshot now and stream its file; CallError if that fails."""
         self._open += 1
         try:
-            await self._stream(request, context)
+            await self._stream(request, context, send)
         finally:
             self._open -= 1
 
-    async def _stream(self, request: cluster_pb2.SnapshotRequest, context: Context) -> None:
+    async def _stream(
+        self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
+    ) -> None:
         """Stream the file; unlike other calls, only the client's deadline bounds this one."""
-        calls = self._calls
+        calls, node = self._calls, self._node
         limit = calls.limits.backups
         if self._open > limit:
             text = f"{limit} backups are being taken"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
-        demands = Demands(is_serializable(request.consistency))
-        cut_off_ms = await self._cut_off_ms() if demands.serializable else None
-        await calls.read(lambda _machine: None, context, demands)  # a follower may be behind
-        left = context.time_remaining()
+        options = ReadOptions(is_serializable(request.consistency))
+        cut_off_ms = await self._cut_off_ms() if options.serializable else None
+        await calls.gateway.view(context, lambda _: None, options)  # a follower may be behind
+        left = context.remaining(node.now())
         allowed = calls.limits.backup_ms / 1000 if left is None else left
-        await calls.take_snapshot(calls.node.now() + allowed)
-        backup = _Backup(calls.node.open_backup(), calls.limits.backup_chunk_bytes, cut_off_ms)
+        await granted(partial(node.take_snapshot, node.now() + allowed))
+        backup = _Backup(node.open_backup(), calls.limits.backup_chunk_bytes, cut_off_ms)
         try:
             async for response in backup.parts():
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
-                    await context.write(response)
+                    await send(response)
             if cut_off_ms is None:  # otherwise it is no backup of the cluster
-                calls.traffic.last_backup_s = time.time()
+                self._traffic.last_backup_s = time.time()
         except TimeoutError:
             text = f"the client has read nothing for {calls.limits.backup_stall_ms} ms"
             raise CallError(Reason.DEADLINE, Outcome.NOT_APPLIED, text) from None
@@ -56,8 +64,9 @@ class Backups:
 
     async def _cut_off_ms(self) -> int | None:
         """Return how long ago this node reached a majority; None: it does, and has all there is."""
-        node = self._calls.node
-        if node.quorum_reachable() and await self._calls.is_confirmed(node.now() + READ_S):
+        node = self._node
+        barrier = partial(node.read_barrier, node.now() + READ_S)
+        if node.quorum_reachable() and await future_of(barrier) is None:
             return None
         return node.cut_off_ms()
 

@@ -8,11 +8,13 @@ from functools import partial
 from typing import Final
 
 from kvraft.api.backups import Backups
-from kvraft.api.calls import Calls, Context, expect_result, unary
-from kvraft.api.errors import CallError, abort, invalid
+from kvraft.api.calls import Calls, expect_reply, expect_result, granted
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
 from kvraft.api.members import peer_addresses, reconfigure
 from kvraft.api.requests import identified, page_limit
+from kvraft.api.traffic import Traffic
 from kvraft.consensus.port import Role
 from kvraft.core.commands import (
     EMPTY_SLOT,
@@ -33,7 +35,8 @@ from kvraft.problems import Problem
 from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
-from kvraft.v1 import cluster_pb2, cluster_pb2_grpc
+from kvraft.replica.port import Node, StateHash
+from kvraft.v1 import cluster_pb2
 
 # -- Invariants and guards
 
@@ -154,21 +157,22 @@ class HostStatus:
         return min(self.certificate_ends().values(), default=None)
 
 
-class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
-    """The servicer of `kvraft.v1.ClusterService`."""
+class ClusterService:
+    """The handlers of `kvraft.v1.ClusterService`."""
 
-    def __init__(self, calls: Calls, host_status: HostStatus) -> None:
-        self.calls = calls
+    def __init__(self, calls: Calls, node: Node, traffic: Traffic, host_status: HostStatus) -> None:
+        self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
-        self._backups = Backups(calls)
+        self._node = node
+        """For status and operation; stored data is read and written through the gateway."""
+        self.Snapshot = Backups(calls, node, traffic).send
 
-    @unary
     async def Status(
-        self, request: cluster_pb2.StatusRequest, context: Context
+        self, request: cluster_pb2.StatusRequest, context: RequestContext
     ) -> cluster_pb2.StatusResponse:
         """Return this node's status; needs no quorum."""
         del request, context
-        node = self.calls.node
+        node = self._node
         status = node.status()
         seen = status.consensus
         response = cluster_pb2.StatusResponse(
@@ -198,7 +202,7 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             learners=seen.learners,
         )
         self._fill_host_status(response)
-        self.calls.fill_header(response.header, status.revision)
+        self._gateway.fill_header(response.header, status.revision)
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))
             response.peers.add(
@@ -218,20 +222,19 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         if end is not None:
             response.certificate_end_s = int(end.timestamp())
 
-    @unary
     async def Members(
-        self, request: cluster_pb2.MembersRequest, context: Context
+        self, request: cluster_pb2.MembersRequest, context: RequestContext
     ) -> cluster_pb2.MembersResponse:
         """Return the member table as this node has it, if asked after a read barrier."""
         if request.linearizable:
-            return await self.calls.read(self._members, context)
-        return self._members(self.calls.node.machine)
+            return await self._gateway.view(context, self._members)
+        return self._members(self._node.machine)
 
     def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
-        node = self.calls.node
+        node = self._node
         endpoints, waits = node.endpoints(), node.status().learners_wait_for
         response = cluster_pb2.MembersResponse()
-        self.calls.fill_header(response.header, machine.revision)
+        self._gateway.fill_header(response.header, machine.revision)
         for peer in machine.configuration.peers:
             member = machine.members[peer.name]
             response.members.add(
@@ -245,35 +248,32 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
             )
         return response
 
-    @unary
     async def AddMembers(
-        self, request: cluster_pb2.AddMembersRequest, context: Context
+        self, request: cluster_pb2.AddMembersRequest, context: RequestContext
     ) -> cluster_pb2.AddMembersResponse:
         """Add learners."""
-        node = self.calls.node
+        node = self._node
         addresses = peer_addresses(request.peer_addresses, node.endpoints())
         await reconfigure(self.calls, lambda present: with_learners(present, addresses), context)
         response = cluster_pb2.AddMembersResponse()
-        self.calls.fill_header(response.header, node.machine.revision)
+        self._gateway.fill_header(response.header, node.machine.revision)
         return response
 
-    @unary
     async def RemoveMember(
-        self, request: cluster_pb2.RemoveMemberRequest, context: Context
+        self, request: cluster_pb2.RemoveMemberRequest, context: RequestContext
     ) -> cluster_pb2.RemoveMemberResponse:
         """Remove a voter or a learner."""
         change = partial(without, name=request.name, allow_single=request.allow_single)
         await reconfigure(self.calls, change, context)
         response = cluster_pb2.RemoveMemberResponse()
-        self.calls.fill_header(response.header, self.calls.node.machine.revision)
+        self._gateway.fill_header(response.header, self._node.machine.revision)
         return response
 
-    @unary
     async def TransferLeadership(
-        self, request: cluster_pb2.TransferLeadershipRequest, context: Context
+        self, request: cluster_pb2.TransferLeadershipRequest, context: RequestContext
     ) -> cluster_pb2.TransferLeadershipResponse:
         """Hand leadership over."""
-        node = self.calls.node
+        node = self._node
         to = request.to if request.HasField("to") else None
         members = node.machine.members
         if to is not None and not members:
@@ -282,106 +282,101 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
         if to is not None and to not in members:
             text = f"to: a member ({', '.join(sorted(members))}), got {shown(to.encode())}"
             raise CallError(Reason.MEMBER_UNKNOWN, Outcome.NOT_APPLIED, text)
-        await self.calls.transfer_leadership(to, context)
+        await granted(partial(node.transfer_leadership, to, context.deadline(self.calls.limits)))
         response = cluster_pb2.TransferLeadershipResponse(leader=node.leader)
-        self.calls.fill_header(response.header, node.machine.revision)
+        self._gateway.fill_header(response.header, node.machine.revision)
         return response
 
-    @unary
     async def Begin(
-        self, request: cluster_pb2.BeginRequest, context: Context
+        self, request: cluster_pb2.BeginRequest, context: RequestContext
     ) -> cluster_pb2.BeginResponse:
         """Begin a cluster without the members that are missing."""
         del context
-        node = self.calls.node
+        node = self._node
         refusal = node.begin(request.without)
         if refusal is not None:
             raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, f"cannot begin: {refusal}")
         response = cluster_pb2.BeginResponse()
-        self.calls.fill_header(response.header, node.machine.revision)
+        self._gateway.fill_header(response.header, node.machine.revision)
         return response
 
-    @unary
     async def Limits(
-        self, request: cluster_pb2.LimitsRequest, context: Context
+        self, request: cluster_pb2.LimitsRequest, context: RequestContext
     ) -> cluster_pb2.LimitsResponse:
         """Return the limits of the store (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.LimitsResponse:
             response = cluster_pb2.LimitsResponse(limits=self._shown(machine.limits))
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             return response
 
-        return await self.calls.read(view, context)
+        return await self._gateway.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
-        return limits_shown(limits, self.calls.node.status().state_limit_bytes)
+        return limits_shown(limits, self._node.status().state_limit_bytes)
 
-    @unary
     async def SetLimits(
-        self, request: cluster_pb2.SetLimitsRequest, context: Context
+        self, request: cluster_pb2.SetLimitsRequest, context: RequestContext
     ) -> cluster_pb2.SetLimitsResponse:
         """Change some of the limits, for all nodes at once."""
         limits = tuple(Limit(*each) for each in sorted(request.limits.items()))
-        answer = await self.calls.begin(SetLimits(limits), self.calls.deadline(context))
+        answer = await self.calls.submit(context, SetLimits(limits))
         result, revision = expect_result(answer, LimitsResult)
         # The leader's answer has only the limits of all versions.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         limits_now = replace(result.limits, **newer)
         response = cluster_pb2.SetLimitsResponse(limits=self._shown(limits_now))
-        self.calls.fill_header(response.header, revision)
+        self._gateway.fill_header(response.header, revision)
         return response
 
-    @unary
     async def HoldUpgrade(
-        self, request: cluster_pb2.HoldUpgradeRequest, context: Context
+        self, request: cluster_pb2.HoldUpgradeRequest, context: RequestContext
     ) -> cluster_pb2.HoldUpgradeResponse:
         """Keep the cluster from using a newer version, or let it."""
-        await self.calls.hold_upgrade(context, hold=request.hold)
+        deadline = context.deadline(self.calls.limits)
+        await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
         response = cluster_pb2.HoldUpgradeResponse()
-        self.calls.fill_header(response.header, self.calls.node.machine.revision)
+        self._gateway.fill_header(response.header, self._node.machine.revision)
         return response
 
-    @unary
     async def StateHash(
-        self, request: cluster_pb2.StateHashRequest, context: Context
+        self, request: cluster_pb2.StateHashRequest, context: RequestContext
     ) -> cluster_pb2.StateHashResponse:
         """Hash the whole state at one index on every node that answers."""
         del request
-        hashes = await self.calls.state_hash(context)
-        machine = self.calls.node.machine
+        deadline = context.deadline(self.calls.limits)
+        hashes: list[StateHash] = await granted(partial(self._node.state_hash, deadline))
+        machine = self._node.machine
         reported = {found.node for found in hashes}
         response = cluster_pb2.StateHashResponse(missing=sorted(machine.members.keys() - reported))
-        self.calls.fill_header(response.header, machine.revision)
+        self._gateway.fill_header(response.header, machine.revision)
         for found in hashes:
             response.hashes.add(
                 node=found.node, index=found.index, revision=found.revision, digest=found.digest
             )
         return response
 
-    @unary
     async def SetInvariant(
-        self, request: cluster_pb2.SetInvariantRequest, context: Context
+        self, request: cluster_pb2.SetInvariantRequest, context: RequestContext
     ) -> cluster_pb2.SetInvariantResponse:
         """Set a condition for all later values of a key, or of all keys under a prefix."""
         limits = self.calls.requests
         command = identified(invariant_command(request.invariant), request, limits)
-        reply = await self.calls.apply(command, InvariantResult, context)
+        reply = expect_reply(await self.calls.submit(context, command), InvariantResult)
         response = cluster_pb2.SetInvariantResponse()
         self.calls.fill_reply_header(response.header, reply)
         return response
 
-    @unary
     async def ListInvariants(
-        self, request: cluster_pb2.ListInvariantsRequest, context: Context
+        self, request: cluster_pb2.ListInvariantsRequest, context: RequestContext
     ) -> cluster_pb2.ListInvariantsResponse:
         """Return all invariants (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListInvariantsResponse:
             response = cluster_pb2.ListInvariantsResponse()
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             for each in machine.invariants():
                 response.invariants.add(
                     key=each.key,
@@ -392,57 +387,47 @@ class ClusterService(cluster_pb2_grpc.ClusterServiceServicer):
                 )
             return response
 
-        return await self.calls.read(view, context)
+        return await self._gateway.view(context, view)
 
-    @unary
     async def GuardPrefix(
-        self, request: cluster_pb2.GuardPrefixRequest, context: Context
+        self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
     ) -> cluster_pb2.GuardPrefixResponse:
         """Refuse mutations under a prefix without the fence of a lock's exclusive holder."""
         if not request.HasField("guard"):  # an empty one removes the guard of all keys
             raise invalid("guard: must be set, got none")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)
-        reply = await self.calls.apply(command, GuardResult, context)
+        reply = expect_reply(await self.calls.submit(context, command), GuardResult)
         response = cluster_pb2.GuardPrefixResponse()
         self.calls.fill_reply_header(response.header, reply)
         return response
 
-    @unary
     async def ListGuards(
-        self, request: cluster_pb2.ListGuardsRequest, context: Context
+        self, request: cluster_pb2.ListGuardsRequest, context: RequestContext
     ) -> cluster_pb2.ListGuardsResponse:
         """Return all guards (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListGuardsResponse:
             response = cluster_pb2.ListGuardsResponse()
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             for each in machine.guards():
                 fill_guard(response.guards.add(), each)
             return response
 
-        return await self.calls.read(view, context)
+        return await self._gateway.view(context, view)
 
-    @unary
     async def Contention(
-        self, request: cluster_pb2.ContentionRequest, context: Context
+        self, request: cluster_pb2.ContentionRequest, context: RequestContext
     ) -> cluster_pb2.ContentionResponse:
         """Return which keys and locks callers compete for, as this node saw it; needs no quorum."""
         del context
-        node, limits = self.calls.node, self.calls.limits
+        node, limits = self._node, self.calls.limits
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
         response = cluster_pb2.ContentionResponse()
-        self.calls.fill_header(response.header, node.machine.revision)
+        self._gateway.fill_header(response.header, node.machine.revision)
         fill_contention(response, node.contention, node.machine, limit)
         return response
-
-    async def Snapshot(self, request: cluster_pb2.SnapshotRequest, context: Context) -> None:
-        """Take a snapshot now and stream its file: a backup."""
-        try:
-            await self._backups.send(request, context)
-        except CallError as error:
-            await abort(context, error, self.calls.node.endpoints())
 
 
 def hex_id(disk_id: int) -> str:

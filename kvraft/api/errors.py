@@ -1,14 +1,13 @@
-"""Errors as gRPC sends them: a status, and exactly one ErrorInfo that tells the outcome.
+"""Errors of calls: a status code, and exactly one ErrorInfo that tells the outcome.
 
 The table below is the one in docs/guarantees.md. A refusal of the state machine is NOT_APPLIED; for
 a lost call, the outcome is the one that the node reports.
 """
 
 from collections.abc import Mapping
-from typing import Any, Final, Never
+from enum import IntEnum
+from typing import Final
 
-import grpc
-import grpc.aio
 from google.protobuf.any_pb2 import Any as AnyMessage
 
 from kvraft.core.commands import Outcome, Reason
@@ -17,49 +16,63 @@ from kvraft.replica.outcomes import Denied
 from kvraft.v1 import error_pb2
 
 DOMAIN: Final = "kvraft"
-DETAILS_KEY: Final = "grpc-status-details-bin"
 ERROR_INFO_URL: Final = "type.googleapis.com/google.rpc.ErrorInfo"
 
-_Code = grpc.StatusCode
-STATUS: Final[Mapping[Reason, grpc.StatusCode]] = {
-    Reason.INVALID: _Code.INVALID_ARGUMENT,
-    Reason.TOO_LARGE: _Code.INVALID_ARGUMENT,
-    Reason.TTL_OUT_OF_RANGE: _Code.INVALID_ARGUMENT,
-    Reason.TOO_MANY_ENTRIES: _Code.INVALID_ARGUMENT,
-    Reason.KEY_REUSED: _Code.INVALID_ARGUMENT,
-    Reason.INVARIANT: _Code.FAILED_PRECONDITION,
-    Reason.WRONG_TYPE: _Code.FAILED_PRECONDITION,
-    Reason.STALE_FENCE: _Code.FAILED_PRECONDITION,
-    Reason.FENCE_REQUIRED: _Code.FAILED_PRECONDITION,
-    Reason.ALREADY_HELD: _Code.FAILED_PRECONDITION,
-    Reason.LOCK_MODE: _Code.FAILED_PRECONDITION,
-    Reason.UPGRADE_PENDING: _Code.FAILED_PRECONDITION,
-    Reason.OTHER_CLUSTER: _Code.FAILED_PRECONDITION,
-    Reason.SESSION_EXPIRED: _Code.FAILED_PRECONDITION,
-    Reason.ABANDONED: _Code.FAILED_PRECONDITION,
-    Reason.LEASE_NOT_FOUND: _Code.NOT_FOUND,
-    Reason.MEMBER_UNKNOWN: _Code.NOT_FOUND,
-    Reason.LOCK_NOT_FOUND: _Code.NOT_FOUND,
-    Reason.DEADLOCK: _Code.ABORTED,
-    Reason.LEASE_EXISTS: _Code.ALREADY_EXISTS,
-    Reason.LEASE_FULL: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_LEASES: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_INVARIANTS: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_WAITERS: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_LOCKS: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_GUARDS: _Code.RESOURCE_EXHAUSTED,
-    Reason.TOO_MANY_SESSIONS: _Code.RESOURCE_EXHAUSTED,
-    Reason.NO_SPACE: _Code.RESOURCE_EXHAUSTED,
-    Reason.OVERLOAD: _Code.RESOURCE_EXHAUSTED,
-    Reason.NO_QUORUM: _Code.UNAVAILABLE,
-    Reason.NOT_LEADER: _Code.UNAVAILABLE,
-    Reason.MEMBER_SILENT: _Code.UNAVAILABLE,
-    Reason.SHUTTING_DOWN: _Code.UNAVAILABLE,
-    Reason.UNKNOWN_RESULT: _Code.UNAVAILABLE,
-    Reason.DEADLINE: _Code.DEADLINE_EXCEEDED,
-    Reason.COMPACTED: _Code.OUT_OF_RANGE,
-    Reason.FUTURE: _Code.OUT_OF_RANGE,
-    Reason.CORRUPT: _Code.DATA_LOSS,
+
+class StatusCode(IntEnum):
+    """The values of `google.rpc.Code` that errors use."""
+
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+
+
+STATUS: Final[Mapping[Reason, StatusCode]] = {
+    Reason.INVALID: StatusCode.INVALID_ARGUMENT,
+    Reason.TOO_LARGE: StatusCode.INVALID_ARGUMENT,
+    Reason.TTL_OUT_OF_RANGE: StatusCode.INVALID_ARGUMENT,
+    Reason.TOO_MANY_ENTRIES: StatusCode.INVALID_ARGUMENT,
+    Reason.KEY_REUSED: StatusCode.INVALID_ARGUMENT,
+    Reason.INVARIANT: StatusCode.FAILED_PRECONDITION,
+    Reason.WRONG_TYPE: StatusCode.FAILED_PRECONDITION,
+    Reason.STALE_FENCE: StatusCode.FAILED_PRECONDITION,
+    Reason.FENCE_REQUIRED: StatusCode.FAILED_PRECONDITION,
+    Reason.ALREADY_HELD: StatusCode.FAILED_PRECONDITION,
+    Reason.LOCK_MODE: StatusCode.FAILED_PRECONDITION,
+    Reason.UPGRADE_PENDING: StatusCode.FAILED_PRECONDITION,
+    Reason.OTHER_CLUSTER: StatusCode.FAILED_PRECONDITION,
+    Reason.SESSION_EXPIRED: StatusCode.FAILED_PRECONDITION,
+    Reason.ABANDONED: StatusCode.FAILED_PRECONDITION,
+    Reason.LEASE_NOT_FOUND: StatusCode.NOT_FOUND,
+    Reason.MEMBER_UNKNOWN: StatusCode.NOT_FOUND,
+    Reason.LOCK_NOT_FOUND: StatusCode.NOT_FOUND,
+    Reason.DEADLOCK: StatusCode.ABORTED,
+    Reason.LEASE_EXISTS: StatusCode.ALREADY_EXISTS,
+    Reason.LEASE_FULL: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_LEASES: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_INVARIANTS: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_WAITERS: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_LOCKS: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_GUARDS: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.TOO_MANY_SESSIONS: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.NO_SPACE: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.OVERLOAD: StatusCode.RESOURCE_EXHAUSTED,
+    Reason.NO_QUORUM: StatusCode.UNAVAILABLE,
+    Reason.NOT_LEADER: StatusCode.UNAVAILABLE,
+    Reason.MEMBER_SILENT: StatusCode.UNAVAILABLE,
+    Reason.SHUTTING_DOWN: StatusCode.UNAVAILABLE,
+    Reason.UNKNOWN_RESULT: StatusCode.UNAVAILABLE,
+    Reason.DEADLINE: StatusCode.DEADLINE_EXCEEDED,
+    Reason.COMPACTED: StatusCode.OUT_OF_RANGE,
+    Reason.FUTURE: StatusCode.OUT_OF_RANGE,
+    Reason.CORRUPT: StatusCode.DATA_LOSS,
 }
 MESSAGE_CHARACTERS: Final = 1_000
 """Longest message of an error, in characters. It is sent twice in the trailer, which gRPC limits to
@@ -147,8 +160,8 @@ def require(refused: Refused | None) -> None:
         raise refused_error(refused)
 
 
-def status_of(error: CallError, endpoints: Mapping[str, str]) -> error_pb2.ErrorStatus:
-    """Return the content of the trailer: the status code and one ErrorInfo."""
+def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, dict[str, str]]:
+    """Return the reason and the metadata that a client gets, in any protocol."""
     reason = error.reason
     if reason is Reason.DEADLINE and error.outcome is Outcome.UNKNOWN:
         # The deadline passed after proposing, which the status code still tells.
@@ -168,21 +181,12 @@ def status_of(error: CallError, endpoints: Mapping[str, str]) -> error_pb2.Error
     ):
         if number is not None:
             metadata[name] = str(number)
+    return reason, metadata
+
+
+def status_of(error: CallError, endpoints: Mapping[str, str]) -> error_pb2.ErrorStatus:
+    """Return an error as a message, for a pipeline's reply or a gRPC trailer."""
+    reason, metadata = details_of(error, endpoints)
     info = error_pb2.ErrorInfo(reason=reason.value, domain=DOMAIN, metadata=metadata)
     packed = AnyMessage(type_url=ERROR_INFO_URL, value=info.SerializeToString())
-    code: int = STATUS[error.reason].value[0]
-    return error_pb2.ErrorStatus(code=code, message=error.message, details=[packed])
-
-
-async def abort(
-    context: grpc.aio.ServicerContext[Any, Any], error: CallError, endpoints: Mapping[str, str]
-) -> Never:
-    """End the call with the error's status; always raises."""
-    details = status_of(error, endpoints).SerializeToString()
-    await context.abort(STATUS[error.reason], error.message, ((DETAILS_KEY, details),))
-
-
-def shutting_down(name: str, leader: str | None) -> CallError:
-    """Return the error that ends a stopping node's streams, and names the leader to use."""
-    text = f"{name} is shutting down"
-    return CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=leader)
+    return error_pb2.ErrorStatus(code=STATUS[error.reason], message=error.message, details=[packed])

@@ -1,6 +1,6 @@
 """KVService: reads, writes and transactions of keys."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import count, islice
 from typing import Final, NamedTuple
 
@@ -9,7 +9,6 @@ from google.protobuf.message import Message
 from kvraft.api.calls import (
     Calls,
     CommandCall,
-    Context,
     ReadCall,
     SlicedRead,
     UnaryCall,
@@ -20,7 +19,7 @@ from kvraft.api.errors import CallError, invalid, require
 from kvraft.api.requests import (
     LINEARIZABLE,
     ConditionReader,
-    Demands,
+    ReadOptions,
     conditional,
     identified,
     is_serializable,
@@ -61,7 +60,7 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import at, name_refusal, not_within, range_refusal, too_large, too_many
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.v1 import kv_pb2, kv_pb2_grpc, watch_pb2
+from kvraft.v1 import kv_pb2, watch_pb2
 
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut
 _Update = kv_pb2.UpdateRequest | kv_pb2.OperationUpdate
@@ -110,12 +109,12 @@ def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
     return Span(max(span.start, request.after + b"\0"), span.end)
 
 
-def demands_of(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> Demands:
-    """Return what a read demands; CallError for a contradiction."""
+def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions:
+    """Return the options of a read; CallError for a contradiction."""
     has = request.HasField
     if not (request.consistency or request.min_revision or has("revision") or has("max_age_ms")):
         return LINEARIZABLE  # the hot path
-    return Demands(
+    return ReadOptions(
         is_serializable(request.consistency),
         least("min_revision", request.min_revision, 0),
         least("revision", request.revision, 1) if has("revision") else None,
@@ -378,74 +377,66 @@ def _fill_operation(
 # -- The service: what begins each call, for unary ones and for pipelines
 
 
-Stream = Callable[[AsyncIterator[kv_pb2.PipelineRequest], Context], Awaitable[None]]
+class KeyValueService:
+    """The handlers of `kvraft.v1.KVService`."""
 
-
-class KeyValueService(kv_pb2_grpc.KVServiceServicer):
-    """The servicer of `kvraft.v1.KVService`."""
-
-    def __init__(self, calls: Calls, pipeline: Stream) -> None:
-        self.calls = calls
+    def __init__(self, calls: Calls, pipeline: Callable[..., Awaitable[None]]) -> None:
+        self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
         self._reply_bytes = calls.limits.reply_bytes
-        self._pipeline = pipeline
-
-    async def Pipeline(
-        self, requests: AsyncIterator[kv_pb2.PipelineRequest], context: Context
-    ) -> None:
-        """Serve calls of all services on one stream (pipeline.py)."""
-        await self._pipeline(requests, context)
+        self.Pipeline = pipeline
+        """Serves calls of all services on one stream (pipeline.py)."""
 
     def get(self, request: kv_pb2.GetRequest) -> UnaryCall[kv_pb2.GetResponse]:
         """Read one key."""
-        key, demands = request.key, demands_of(request)
+        key, options = request.key, read_options(request)
         require(name_refusal("key", key, self._limits.key_bytes))
 
         def write(response: kv_pb2.GetResponse, machine: StateMachine) -> None:
-            self.calls.fill_read_header(response.header, machine, demands)
+            self._gateway.fill_read_header(response.header, machine, options)
             found = machine.get(key)
             if found is not None:
                 fill_entry(response.entry, found)
 
-        if demands.revision is None:
-            return ReadCall(write, demands)
-        past = PastPage(key, key + b"\0", demands.revision, limit=1, max_bytes=1)
+        if options.revision is None:
+            return ReadCall(write, options)
+        past = PastPage(key, key + b"\0", options.revision, limit=1, max_bytes=1)
 
         def go_on(response: kv_pb2.GetResponse, machine: StateMachine) -> bool:
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             is_complete = machine.read_past(past)
             for found in past.entries:
                 fill_entry(response.entry, found)
             return is_complete
 
-        return SlicedRead(go_on, demands)
+        return SlicedRead(go_on, options)
 
     def list(self, request: kv_pb2.ListRequest) -> UnaryCall[kv_pb2.ListResponse]:
         """Read one page of a prefix or a range."""
         limits = self._limits
-        span, demands = page_span(request, limits), demands_of(request)
+        span, options = page_span(request, limits), read_options(request)
         limit = page_limit(request.limit, limits.page_entries)
         keys_only, size = request.keys_only, limits.page_bytes
 
         def write(response: kv_pb2.ListResponse, machine: StateMachine) -> None:
-            self.calls.fill_read_header(response.header, machine, demands)
+            self._gateway.fill_read_header(response.header, machine, options)
             page = machine.page(*span, limit=limit, max_bytes=size, keys_only=keys_only)
             _add_entries(response, page.entries)
             response.more = page.more
 
-        at = demands.revision
+        at = options.revision
         if at is None:
-            return ReadCall(write, demands)
+            return ReadCall(write, options)
         past = PastPage(*span, at, limit=limit, max_bytes=size, keys_only=keys_only)
 
         def go_on(response: kv_pb2.ListResponse, machine: StateMachine) -> bool:
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             is_complete = machine.read_past(past)
             _add_entries(response, islice(past.entries, len(response.entries), None))
             response.more = past.more
             return is_complete
 
-        return SlicedRead(go_on, demands)
+        return SlicedRead(go_on, options)
 
     def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
         """Write one key."""

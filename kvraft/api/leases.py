@@ -3,26 +3,26 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import accumulate, takewhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from kvraft.api.calls import (
     Calls,
     CommandCall,
-    Context,
     ReadCall,
-    answer_by,
+    Send,
     answering,
     expect_reply,
     expect_result,
 )
-from kvraft.api.errors import CallError, abort, require, shutting_down
-from kvraft.api.requests import identified, least, page_limit, require_readable
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, require
+from kvraft.api.requests import Unreadable, identified, least, page_limit
 from kvraft.core.commands import LeaseGrant, LeaseKeepAlive, LeaseRevoke, Outcome, Reason
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import LeaseResult, Refused, Result, RevokeResult
 from kvraft.core.validation import lease_id_refusal
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.v1 import lease_pb2, lease_pb2_grpc
+from kvraft.v1 import lease_pb2
 
 # -- One KeepAlive stream: requests are submitted as they arrive, and answered in order
 
@@ -38,10 +38,12 @@ Begin = Callable[[lease_pb2.KeepAliveRequest], CommandCall[lease_pb2.KeepAliveRe
 class KeepAliveStream:
     """Reads at most `keepalives_in_flight` requests ahead of the answers."""
 
-    def __init__(self, calls: Calls, begin: Begin, context: Context) -> None:
+    def __init__(
+        self, calls: Calls, begin: Begin, context: RequestContext, send: Send[Any]
+    ) -> None:
         self._calls = calls
         self._begin = begin
-        self._context = context
+        self._context, self._send = context, send
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
         # Bounded by the slots, except for at most three items that tell how it ended.
         self._asked: asyncio.Queue[_Asked | CallError | None] = asyncio.Queue()
@@ -56,7 +58,7 @@ class KeepAliveStream:
                     raise item
                 response = lease_pb2.KeepAliveResponse()
                 item.work.write(response, await item.answer)
-                await self._context.write(response)
+                await self._send(response)
                 self._slots.release()
             await reader  # raises if a request could not be parsed
         finally:
@@ -71,7 +73,8 @@ class KeepAliveStream:
     async def _read(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
         try:
             async for request in requests:
-                require_readable(request)
+                if isinstance(request, Unreadable):
+                    raise request.error()
                 await self._slots.acquire()
                 self._asked.put_nowait(self._ask(request))
         except CallError as error:
@@ -81,21 +84,22 @@ class KeepAliveStream:
 
     def _ask(self, request: lease_pb2.KeepAliveRequest) -> _Asked:
         """Submit one request, with a deadline of its own: the stream may last for ever."""
-        calls = self._calls
-        work = self._begin(request)
-        limits, left = calls.limits, self._context.time_remaining()
-        deadline = answer_by(calls.node.now(), left, limits, longest_ms=limits.deadline_ms)
-        return _Asked(work, calls.begin(work.command, deadline))
+        calls, stream = self._calls, self._context
+        work, left = self._begin(request), stream.remaining(calls.gateway.now())
+        if left is not None and left > calls.limits.deadline_ms / 1000:
+            left = None
+        context = calls.gateway.context(stream.caller, stream.cluster, left)
+        return _Asked(work, calls.submit(context, work.command))
 
 
 # -- The service
 
 
-class LeaseService(lease_pb2_grpc.LeaseServiceServicer):
-    """The servicer of `kvraft.v1.LeaseService`."""
+class LeaseService:
+    """The handlers of `kvraft.v1.LeaseService`."""
 
     def __init__(self, calls: Calls) -> None:
-        self.calls = calls
+        self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
         self._streams: set[KeepAliveStream] = set()
         self._stopping: CallError | None = None
@@ -119,7 +123,7 @@ class LeaseService(lease_pb2_grpc.LeaseServiceServicer):
                 result, revision = expect_result(answer, LeaseResult)
                 response.ttl_ms = result.ttl_ms
             response.lease_id = lease_id
-            self.calls.fill_header(response.header, revision)
+            self._gateway.fill_header(response.header, revision)
 
         return CommandCall(LeaseKeepAlive(lease_id), write)
 
@@ -138,7 +142,7 @@ class LeaseService(lease_pb2_grpc.LeaseServiceServicer):
             if lease is None:
                 text = f"there is no lease {lease_id}: it expired, was revoked, or never was"
                 raise CallError(Reason.LEASE_NOT_FOUND, Outcome.NOT_APPLIED, text)
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             response.lease_id = lease.lease_id
             response.ttl_ms = lease.ttl_ms
             response.remaining_ms = lease.remaining_ms
@@ -156,7 +160,7 @@ class LeaseService(lease_pb2_grpc.LeaseServiceServicer):
 
         def write(response: lease_pb2.LeaseServiceListResponse, machine: StateMachine) -> None:
             leases, response.more = machine.list_leases(after, limit)
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             for lease in leases:
                 response.leases.add(
                     lease_id=lease.lease_id,
@@ -185,24 +189,24 @@ class LeaseService(lease_pb2_grpc.LeaseServiceServicer):
     List = answering(list, lease_pb2.LeaseServiceListResponse)  # noqa: A003 - the method above
 
     async def KeepAlive(
-        self, requests: AsyncIterator[lease_pb2.KeepAliveRequest], context: Context
+        self,
+        requests: AsyncIterator[lease_pb2.KeepAliveRequest],
+        context: RequestContext,
+        send: Send[Any],
     ) -> None:
         """Answer each request in order, until the client ends the stream or the quorum is lost."""
-        stream = KeepAliveStream(self.calls, self.keep_alive, context)
+        stream = KeepAliveStream(self.calls, self.keep_alive, context, send)
         self._streams.add(stream)
         try:
             if self._stopping is not None:
                 raise self._stopping
             await stream.run(requests)
-        except CallError as error:
-            await abort(context, error, self.calls.node.endpoints())
         finally:
             self._streams.discard(stream)
 
-    def stop(self) -> None:
-        """End the open streams; their clients are told where to go."""
-        node = self.calls.node
-        self._stopping = reason = shutting_down(node.name, node.leader)
+    def stop(self, reason: CallError) -> None:
+        """End the open streams with an error, and refuse new ones."""
+        self._stopping = reason
         for stream in self._streams:
             stream.stop(reason)
 

@@ -83,7 +83,7 @@ class ServiceLimits:
     calls: int = 20_000
     """Most concurrent calls of a node, as many as its queue holds. Unary calls are counted twice:
     from when they are accepted (`server.Acceptors`), and from when their request has arrived
-    (`calls.unary`)."""
+    (`Services.unary_calls`)."""
     accepts: int = 16
     """Unary calls of one method accepted in one turn of the loop. With 8 to 64 of them, an entry
     holds about 18 commands of 64 callers (measured), with 1 two or three."""

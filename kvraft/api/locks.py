@@ -1,24 +1,24 @@
 """LockService: locks, their holders and queues."""
 
 import asyncio
-from typing import Final
+from typing import Any, Final
 
 from kvraft.api.calls import (
     AcquireCall,
     Calls,
     CommandCall,
-    Context,
     ReadCall,
+    Send,
     answering,
     expect_reply,
     expect_result,
 )
-from kvraft.api.errors import CallError, abort, denied_error, require, shutting_down
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import require
 from kvraft.api.requests import (
     identified,
     no_choice,
     page_limit,
-    require_readable,
     require_understood,
 )
 from kvraft.core.commands import Acquire, Confirm, Fence, LockMode, Release
@@ -35,7 +35,7 @@ from kvraft.core.results import (
 from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.v1 import lock_pb2, lock_pb2_grpc
+from kvraft.v1 import lock_pb2
 
 # -- Requests as commands, and results in responses
 
@@ -130,11 +130,11 @@ def fill_place(into: lock_pb2.Place, place: PlaceDescription, now_ms: int) -> No
 # -- The service
 
 
-class LockService(lock_pb2_grpc.LockServiceServicer):
-    """The servicer of `kvraft.v1.LockService`."""
+class LockService:
+    """The handlers of `kvraft.v1.LockService`."""
 
     def __init__(self, calls: Calls) -> None:
-        self.calls = calls
+        self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
 
     def acquire(self, request: lock_pb2.AcquireRequest) -> AcquireCall[lock_pb2.AcquireResponse]:
@@ -158,7 +158,7 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
         require(fence_refusal("fence", fence, self._limits))
 
         def write(response: lock_pb2.CheckFenceResponse, machine: StateMachine) -> None:
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             response.held = machine.holds(fence.lock, fence.token)
 
         return ReadCall(write)
@@ -171,7 +171,7 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
         require(name_refusal("name", name, self._limits.lock_name_bytes))
 
         def write(response: lock_pb2.LockServiceDescribeResponse, machine: StateMachine) -> None:
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             found = machine.describe_lock(name, self.calls.limits.lock_places)
             if found is not None:
                 fill_lock(response.lock, found, machine.cluster_time_ms)
@@ -190,7 +190,7 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
         limit = page_limit(request.limit, self.calls.limits.lock_page)
 
         def write(response: lock_pb2.LockServiceListResponse, machine: StateMachine) -> None:
-            self.calls.fill_header(response.header, machine.revision)
+            self._gateway.fill_header(response.header, machine.revision)
             found, response.more = machine.list_locks(after, prefix, limit)
             for each in found:
                 fill_lock(response.locks.add(), each, machine.cluster_time_ms)
@@ -202,9 +202,9 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
             expect_result(waiter.ended, AcquireResult)  # raises, as the answer is a refusal
         standing = waiter.take()
         assert standing is not None, "it is written when there is news"
-        machine = self.calls.node.machine
-        self.calls.fill_header(response.header, max(waiter.revision, machine.revision))
-        fill_acquisition(response, standing, machine.limits.attach_ms)
+        gateway = self._gateway
+        gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
+        fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
         is_last = standing.standing is not Standing.QUEUED
         if is_last:
             waiter.finish()  # before sending: even if that fails, the answer may arrive
@@ -212,7 +212,7 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
 
     def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
         result, revision = expect_result(answer, AcquireResult)
-        self.calls.fill_header(response.header, revision)
+        self._gateway.fill_header(response.header, revision)
         response.held = result.standing is Standing.GRANTED
 
     def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
@@ -227,20 +227,12 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
     Describe = answering(describe, lock_pb2.LockServiceDescribeResponse)
     List = answering(list, lock_pb2.LockServiceListResponse)  # noqa: A003 - the method above
 
-    async def Acquire(self, request: lock_pb2.AcquireRequest, context: Context) -> None:
-        """Queue for the locks, and report the place until it is granted or has ended."""
-        try:
-            require_readable(request)
-            await self._follow(request, context)
-        except CallError as error:
-            await abort(context, error, self.calls.node.endpoints())
-
-    async def _follow(self, request: lock_pb2.AcquireRequest, context: Context) -> None:
-        calls, news = self.calls, asyncio.Event()
-        work = self.acquire(request)
-        waiter = calls.node.locks.acquire(work.command, calls.deadline(context), news.set)
-        if isinstance(waiter, Denied):
-            raise denied_error(waiter)
+    async def Acquire(
+        self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
+    ) -> None:
+        """Queue for the locks, and report the request's state until it is granted or has ended."""
+        work, news = self.acquire(request), asyncio.Event()
+        waiter = self._gateway.acquire(context, work.command, news.set)
         try:
             while not waiter.is_finished:
                 await news.wait()
@@ -248,11 +240,6 @@ class LockService(lock_pb2_grpc.LockServiceServicer):
                 if waiter.has_news:
                     response = lock_pb2.AcquireResponse()
                     work.write(response, waiter)
-                    await context.write(response)
+                    await send(response)
         finally:
             waiter.close()
-
-    def stop(self) -> None:
-        """End the open streams; the places are kept until their clients ask another node."""
-        node = self.calls.node
-        node.locks.stop(shutting_down(node.name, node.leader).message, node.leader)

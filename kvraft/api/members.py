@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kvraft.api.calls import Calls, Context, expect_result
+from kvraft.api.calls import Calls, expect_result
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import invalid, refused_error
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
@@ -49,25 +50,25 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
 
 
 async def reconfigure(
-    calls: Calls, change: Callable[[Configure], Configure | Refused], context: Context
+    calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
     """Replace the present members by what `change` makes of them; CallError if that fails."""
 
     def present(machine: StateMachine) -> Configure:
         return machine.configuration
 
-    deadline = calls.deadline(context)
-    last_at = min(calls.node.now() + PATIENCE_S, deadline - 2 * PAUSE_S)
+    gateway = calls.gateway
+    last_at = min(gateway.now() + PATIENCE_S, context.deadline(calls.limits) - 2 * PAUSE_S)
     while True:
-        before = await calls.read(present, context)
+        before = await gateway.view(context, present)
         wanted = change(before)
         if isinstance(wanted, Refused):
             raise refused_error(wanted)
         if wanted == before:
             return
-        answer = await calls.begin(wanted, deadline)
+        answer = await calls.submit(context, wanted)
         may_pass = isinstance(answer, Denied) and answer.reason in PASSING
-        if not may_pass or calls.node.now() >= last_at:
+        if not may_pass or gateway.now() >= last_at:
             expect_result(answer, MemberResult)
             return
         await asyncio.sleep(PAUSE_S)

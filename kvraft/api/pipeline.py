@@ -17,23 +17,22 @@ from kvraft.api.calls import (
     AcquireCall,
     Calls,
     CommandCall,
-    Context,
     ReadCall,
+    Send,
     SlicedRead,
     UnaryCall,
-    answer_by,
 )
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import (
     CallError,
-    abort,
     denied_error,
     invalid,
     require,
-    shutting_down,
     status_of,
 )
-from kvraft.api.requests import Demands, require_readable
-from kvraft.api.traffic import OK, PIPELINE_SAMPLE, SLOW_S, end_of, log_index
+from kvraft.api.gateway import GetState
+from kvraft.api.requests import ReadOptions, Unreadable
+from kvraft.api.traffic import OK, PIPELINE_SAMPLE, SLOW_S, Traffic, end_of, log_index
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.validation import not_within
 from kvraft.replica.locks import Waiter
@@ -47,8 +46,8 @@ KINDS = [field.name for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
 """Calls that an overloaded node refuses by their name alone, without building the command: if a
 refusal cost half a write, no time would be left for writes."""
-_Reads = dict[tuple[Demands, float], "list[_Call]"]
-"""Read calls that can share a barrier: those with the same demands and deadline."""
+_Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
+"""Read calls that can share a barrier: those with the same options and deadline."""
 
 
 def operations(*services: object) -> dict[str, Begin]:
@@ -62,11 +61,11 @@ def operations(*services: object) -> dict[str, Begin]:
 class Pipelines:
     """All pipeline streams of one node."""
 
-    def __init__(self, calls: Calls) -> None:
-        self._calls = calls
-        self._begin: dict[str, Begin] = {}
+    def __init__(self, calls: Calls, traffic: Traffic) -> None:
+        self.calls, self.traffic = calls, traffic
+        self.begin: dict[str, Begin] = {}
         self._streams: set[PipelineStream] = set()
-        self._turns = asyncio.Lock()
+        self.turns = asyncio.Lock()
         """Held by the stream that begins a long message, so that only one does so in each turn of
         the loop."""
         self._stopping: CallError | None = None
@@ -76,29 +75,27 @@ class Pipelines:
 
     def connect(self, *services: object) -> None:
         """Set the services whose calls can be made here."""
-        self._begin = operations(*services)
+        self.begin = operations(*services)
 
     async def serve(
-        self, requests: AsyncIterator[kv_pb2.PipelineRequest], context: Context
+        self,
+        requests: AsyncIterator[kv_pb2.PipelineRequest],
+        context: RequestContext,
+        send: Send[Any],
     ) -> None:
         """Serve one stream until it ends."""
-        stream = PipelineStream(self._calls, self._begin, context, self._turns)
+        stream = PipelineStream(self, context, send)
         self._streams.add(stream)
         try:
             if self._stopping is not None:
                 raise self._stopping
             await stream.run(requests)
-        except CallError as error:
-            # Now, as `abort` may take long if the client does not read.
-            self._streams.discard(stream)
-            await abort(context, error, self._calls.node.endpoints())
         finally:
             self._streams.discard(stream)
 
-    def stop(self) -> None:
-        """End the open streams, and tell their clients which node to use."""
-        node = self._calls.node
-        self._stopping = reason = shutting_down(node.name, node.leader)
+    def stop(self, reason: CallError) -> None:
+        """End the open streams with an error, and refuse new ones."""
+        self._stopping = reason
         for stream in self._streams:
             stream.stop(reason)
 
@@ -124,14 +121,14 @@ class _Call:
         self.began = began
         self.kind = ""
         self.work: UnaryCall[Any] | AcquireCall[Any] | None = None
-        self.outcome: Answer | Denied | CallError | None = None
+        self.outcome: Answer | Denied | GetState | CallError | None = None
         self.partial: kv_pb2.PipelineReply | None = None
         """The reply so far, if it is written over several turns."""
         self.waiter: Waiter | None = None
         """Follows the place of an Acquire."""
         self._stream = stream
 
-    def finish(self, outcome: Answer | Denied | CallError | None) -> None:
+    def finish(self, outcome: Answer | Denied | GetState | CallError | None) -> None:
         """Note the node's answer, or that there is something to write."""
         self.outcome = outcome
         stream = self._stream
@@ -140,7 +137,7 @@ class _Call:
         stream.finished.append(self)
 
 
-def _finish(group: list[_Call], outcome: Denied | CallError | None) -> None:
+def _finish(group: list[_Call], outcome: GetState | CallError) -> None:
     for call in group:
         call.finish(outcome)
 
@@ -148,14 +145,10 @@ def _finish(group: list[_Call], outcome: Denied | CallError | None) -> None:
 class PipelineStream:
     """One stream; reads a limited number of calls ahead of the replies."""
 
-    def __init__(
-        self, calls: Calls, begin: dict[str, Begin], context: Context, turns: asyncio.Lock
-    ) -> None:
-        self._calls = calls
-        self._begin = begin
-        self._context = context
-        self._turns = turns
-        self._traffic = calls.traffic
+    def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
+        self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
+        self._begin, self._turns, self._traffic = shared.begin, shared.turns, shared.traffic
+        self._context, self._send = context, send
         self._open: set[int] = set()
         """Ids of the calls that have no reply yet."""
         self._open_bytes = 0
@@ -232,10 +225,11 @@ class PipelineStream:
             self._reader.cancel()
 
     async def _read(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
-        limits = self._calls.limits
+        limits = self._limits
         try:
             async for message in requests:
-                require_readable(message)
+                if isinstance(message, Unreadable):
+                    raise message.error()
                 await self._begin_all(message)
                 while (
                     len(self._open) + len(self._refused) >= limits.pipeline_calls
@@ -248,8 +242,8 @@ class PipelineStream:
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
         """Begin the calls of one message in order; large ones over several turns of the loop."""
-        limits, clock = self._calls.limits, self._calls.node.now
-        refused, crowded = self._refused, self._crowded()
+        limits, clock = self._limits, self._gateway.now
+        refused, overload = self._refused, self._gateway.overload
         piped = self._traffic.piped
         count = len(message.calls)
         if not 0 < count <= limits.pipeline_batch:
@@ -262,16 +256,18 @@ class PipelineStream:
                 call_id = given.id
                 if call_id in self._open or call_id in self._followed:
                     raise invalid(f"calls: two with the id {call_id}, the first one is unanswered")
-                if crowded is not None and (kind := given.WhichOneof("request")) in NEW_WORK:
+                if overload is not None and (kind := given.WhichOneof("request")) in NEW_WORK:
+                    if overload is not self._refusal:
+                        self._encode_refusal(overload)
                     refused.append(call_id)
-                    piped[kind].ends[crowded.reason.value] += 1
+                    piped[kind].ends[overload.reason.value] += 1
                     continue
                 if (clock() - begun_at) * 1000 >= limits.pipeline_slice_ms:
                     self._begin_reads(reads)
                     reads.clear()
                     async with self._turns:
                         await asyncio.sleep(0)
-                    begun_at, crowded = clock(), self._crowded()
+                    begun_at, overload = clock(), self._gateway.overload
                 self._open.add(call_id)
                 self._open_bytes += size
                 call = _Call(call_id, size, self, now)
@@ -282,7 +278,7 @@ class PipelineStream:
                 waiter = call.waiter
                 if call.outcome is not None or (waiter is not None and waiter.ended is not None):
                     # The call ended at once: check again whether new work is refused.
-                    crowded = self._crowded()
+                    overload = self._gateway.overload
         finally:
             self._begin_reads(reads)
             if refused:
@@ -295,32 +291,30 @@ class PipelineStream:
         if kind is None:
             known = ", ".join(self._begin)
             raise invalid(f"request: one of {known} must be set, got none that is known here")
-        calls, call.kind = self._calls, kind
-        left = given.timeout_ms / 1000 if given.timeout_ms else None
-        deadline = answer_by(now, left, calls.limits)
+        gateway, call.kind = self._gateway, kind
+        timeout = given.timeout_ms / 1000 if given.timeout_ms else None
+        context = RequestContext(self._context.caller, self._context.cluster, now, timeout)
         call.work = work = self._begin[kind](getattr(given, kind))
         if isinstance(work, CommandCall):
-            calls.node.submit(work.command, deadline, call.finish)
+            gateway.submit(context, work.command, call.finish)
         elif isinstance(work, AcquireCall):
-            waiter = calls.node.locks.acquire(work.command, deadline, partial(call.finish, None))
-            if isinstance(waiter, Denied):
-                raise denied_error(waiter)
+            waiter = gateway.acquire(context, work.command, partial(call.finish, None))
             call.waiter = self._followed[call.call_id] = waiter
         else:
-            reads.setdefault((work.demands, deadline), []).append(call)
+            reads.setdefault((work.options, context), []).append(call)
 
     def _begin_reads(self, reads: _Reads) -> None:
-        """Begin reads together that have the same demands, so that they share a barrier."""
-        for (demands, deadline), group in reads.items():
+        """Begin reads together that have the same options, so that they share a barrier."""
+        for (options, context), group in reads.items():
             try:
-                self._calls.begin_read(demands, deadline, partial(_finish, group), len(group))
+                self._gateway.read(context, options, partial(_finish, group), len(group))
             except CallError as error:
                 _finish(group, error)
 
     def _replies(self) -> kv_pb2.PipelineResponse:
         """Write the finished calls, as many as fit into one message."""
         response = kv_pb2.PipelineResponse()
-        left, now = self._calls.limits.pipeline_reply_bytes, self._calls.node.now()
+        left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
         while self.finished and left > 0:
             call = self.finished.popleft()
             if call.waiter is not None and not call.waiter.has_news:
@@ -335,7 +329,7 @@ class PipelineStream:
                     break
             except CallError as error:
                 end = end_of(error)
-                reply.error.CopyFrom(status_of(error, self._calls.node.endpoints()))
+                reply.error.CopyFrom(status_of(error, self._gateway.endpoints()))
             self._count(call, reply, end, now)
             if call.partial is not None:
                 response.replies.append(call.partial)
@@ -368,15 +362,10 @@ class PipelineStream:
             index = None if is_read else log_index(call.outcome)
             self._traffic.slow.add(method.name, call.began, now, index)
 
-    def _crowded(self) -> Denied | None:
-        """Return the refusal that all new work gets now, or None unless the node is overloaded."""
-        node = self._calls.node
-        crowded = node.crowded
-        if crowded is not None and crowded is not self._refusal:
-            error = status_of(denied_error(crowded), node.endpoints())
-            one = kv_pb2.PipelineResponse(replies=[kv_pb2.PipelineReply(error=error)])
-            self._refusal, self._refusal_message = crowded, one.SerializeToString()
-        return crowded
+    def _encode_refusal(self, refusal: Denied) -> None:
+        error = status_of(denied_error(refusal), self._gateway.endpoints())
+        one = kv_pb2.PipelineResponse(replies=[kv_pb2.PipelineReply(error=error)])
+        self._refusal, self._refusal_message = refusal, one.SerializeToString()
 
     def _write_refused(self, response: kv_pb2.PipelineResponse, left: int) -> None:
         """Write the replies of refused calls, up to `left` bytes."""
@@ -400,21 +389,21 @@ class PipelineStream:
             reply.more = not work.write(into, call.waiter)
             return True
         if isinstance(work, CommandCall):
-            assert outcome is not None, "a command has an answer"
+            assert isinstance(outcome, (Answer, Denied)), "a command has an answer"
             work.write(into, outcome)
             return True
-        assert not isinstance(outcome, Answer), "a read has no answer of its own"
+        assert callable(outcome), "a read gets access to the state"
         # The barrier was confirmed in an earlier turn; the state can only be newer now.
-        return work.write(into, self._calls.state_for(work.demands, outcome)) is not False
+        return work.write(into, outcome()) is not False
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
-        stall_ms = self._calls.limits.pipeline_stall_ms
+        stall_ms = self._limits.pipeline_stall_ms
         self._writer = writer = asyncio.current_task()
         self._waits_since = self._loop.time()
         if self._patience is None:
             self._patience = self._loop.call_later(stall_ms / 1000, self._look_at_writer)
         try:
-            await self._context.write(response)
+            await self._send(response)
         except asyncio.CancelledError:
             if not self._is_stalled or writer is None or writer.uncancel():
                 raise
@@ -428,7 +417,7 @@ class PipelineStream:
         self._patience = None
         if self._writer is None:
             return
-        stall_s = self._calls.limits.pipeline_stall_ms / 1000
+        stall_s = self._limits.pipeline_stall_ms / 1000
         left = self._waits_since + stall_s - self._loop.time()
         if left > 0:
             self._patience = self._loop.call_later(left, self._look_at_writer)

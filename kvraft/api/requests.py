@@ -1,10 +1,9 @@
-"""What requests say: their conditions, identities, fences, and what a read demands of the state."""
+"""What requests have in common: conditions, request IDs, fences, and read options."""
 
-from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal, NamedTuple, Protocol
+from collections.abc import Sequence
+from typing import Final, Literal, NamedTuple, Protocol
 
 from google.protobuf.descriptor import EnumDescriptor
-from google.protobuf.message import DecodeError
 
 from kvraft.api.errors import CallError, invalid, require
 from kvraft.core.commands import Fence, Identity, KeyIdentity, Mutation, Request, SessionIdentity
@@ -27,36 +26,17 @@ class Unreadable:
     def __init__(self, data: bytes) -> None:
         self._size = len(data)
 
-    def refuse(self) -> None:
-        """Raise the CallError."""
+    def error(self) -> CallError:
+        """Return the error that refuses the request."""
         text = f"request: its {self._size} bytes cannot be read: damaged, or nested too deep"
-        raise invalid(text)
+        return invalid(text)
 
 
-def require_readable(request: object) -> None:
-    """Raise a CallError if the request could not be read."""
-    if isinstance(request, Unreadable):
-        request.refuse()
+# -- Read options
 
 
-def reading(deserialize: Callable[[bytes], Any] | None) -> Callable[[bytes], Any]:
-    """Return a deserializer that never raises; `require_readable` does so later."""
-    assert deserialize is not None, "requests are messages"
-
-    def read(data: bytes) -> Any:
-        try:
-            return deserialize(data)
-        except DecodeError:
-            return Unreadable(data)
-
-    return read
-
-
-# -- What a read demands of the state
-
-
-class Demands(NamedTuple):
-    """What a read demands of the state; by default it is linearizable, at the newest revision."""
+class ReadOptions(NamedTuple):
+    """Which state a read accepts; by default it is linearizable, at the newest revision."""
 
     serializable: bool = False
     min_revision: int = 0
@@ -66,7 +46,7 @@ class Demands(NamedTuple):
     """Greatest age of the state, in a serializable read."""
 
 
-LINEARIZABLE = Demands()
+LINEARIZABLE = ReadOptions()
 
 
 def is_serializable(consistency: int) -> bool:

@@ -23,14 +23,14 @@ from kvraft.core.results import (
     UpdateResult,
 )
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.v1 import session_pb2, session_pb2_grpc
+from kvraft.v1 import session_pb2
 
 
-class SessionService(session_pb2_grpc.SessionServiceServicer):
-    """The servicer of `kvraft.v1.SessionService`."""
+class SessionService:
+    """The handlers of `kvraft.v1.SessionService`."""
 
     def __init__(self, calls: Calls) -> None:
-        self.calls = calls
+        self.calls, self._gateway = calls, calls.gateway
 
     def open(self, request: session_pb2.OpenRequest) -> CommandCall[session_pb2.OpenResponse]:
         """Open a session."""
@@ -51,21 +51,21 @@ class SessionService(session_pb2_grpc.SessionServiceServicer):
 
     def _write_open(self, response: session_pb2.OpenResponse, answer: Answer | Denied) -> None:
         result, revision = expect_result(answer, SessionResult)
-        limits = self.calls.node.machine.limits
+        limits = self._gateway.apply_limits
         response.session_id = result.session_id
         response.idle_ms = limits.session_idle_ms
         response.window = limits.session_window
-        self.calls.fill_header(response.header, revision)
+        self._gateway.fill_header(response.header, revision)
 
     def _write_close(self, response: session_pb2.CloseResponse, answer: Answer | Denied) -> None:
         _, revision = expect_result(answer, SessionResult)
-        self.calls.fill_header(response.header, revision)
+        self._gateway.fill_header(response.header, revision)
 
     def _write_resolve(
         self, response: session_pb2.ResolveResponse, answer: Answer | Denied
     ) -> None:
         resolved, revision = expect_result(answer, Resolved)
-        self.calls.fill_header(response.header, revision)
+        self._gateway.fill_header(response.header, revision)
         if resolved.result is not None:
             response.answered = True
             response.revision = resolved.revision

@@ -14,6 +14,10 @@ _RETRY_S = 0.1
 """Pause after running out of file descriptors or memory."""
 
 
+class BindError(OSError):
+    """A listener for clients cannot be opened; the text names the address."""
+
+
 async def open_sockets(
     host: str, port: int, segment_bytes: int | None = None
 ) -> list[socket.socket]:

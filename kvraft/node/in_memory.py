@@ -12,9 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from math import inf
 from typing import Any, Final, cast
 
-from kvraft.api.calls import Calls
-from kvraft.api.cluster import HostStatus
-from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import Services
 from kvraft.consensus.port import (
     Applied,
     BarrierDone,
@@ -47,10 +45,9 @@ from kvraft.core.commands import (
     Upgrade,
     encode_entry,
 )
-from kvraft.core.limits import ApplyLimits, RequestLimits
+from kvraft.core.limits import ApplyLimits
 from kvraft.core.versions import NEWEST_VERSION
-from kvraft.frontends.grpc.direct import DirectCall, Handlers
-from kvraft.frontends.grpc.server import Services
+from kvraft.frontends.in_process import InProcessCall
 from kvraft.node.turn import Turn
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied, Done
@@ -257,15 +254,12 @@ class MemoryNode(Replica):
             log.propose(encode_entry(Entry(None, commands)), lambda _: None)
         log.tick()
         self.on_leading(log.term)
-        self.handlers = Handlers()
-        server: Any = self.handlers
-        calls = Calls(self, RequestLimits(), ServiceLimits())
-        self.services = Services(server, calls, HostStatus())
+        self.services = Services(self)
         turns.start()
 
-    def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> DirectCall:
+    def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
         """Return the node's end of a call of a method."""
-        return DirectCall(self.handlers.find(path), answer, **more)
+        return InProcessCall(self.services, path, answer, **more)
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
         """Apply a command; its answer may be lost."""

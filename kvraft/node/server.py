@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft.api.cluster import HostStatus
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import Services
 from kvraft.config import ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log.journal import JournalError, NodeDisk
@@ -34,8 +35,9 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
 from kvraft.datadir.quarantine import give_up, standing_of
-from kvraft.frontends.grpc.server import BindError, ClientServer, build_server
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.net.cert_reload import Renewal
+from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError
 from kvraft.node.address_monitor import ServedAddresses
 from kvraft.node.config_monitor import SettingsWatch
@@ -145,16 +147,15 @@ class Server:
             listeners += require_free(without_ipv6(where), "HTTP")
         self._served = ServedAddresses((listen, *for_http), self._move)
         self._compose(loop)
-        service = build_server(
+        services = Services(
             self._replica,
-            str(listen),
-            tls=self._client_tls,
             requests=self._limits,
             limits=ServiceLimits(connections=connections_allowed(listeners)),
             host_status=HostStatus(
                 lambda: self._replica.admission.free_disk_bytes, self._renewal.ends
             ),
         )
+        service = GrpcServer(services, str(listen), self._client_tls)
         self._replica.host_problems = self._problems
         self._engine.start()
         self._on_loaded()
@@ -169,7 +170,7 @@ class Server:
             self._warn(Code.REJOIN_UNSET.of())
         self._driver.start()
         await service.start()
-        http = await self._serve_http(service)
+        http = await self._serve_http(services)
         logger.info("serving clients on %s, %s", service.address, peers)
         if is_slow(grpc_version := version("grpcio")):
             logger.info(SLOW_GRPC, grpc_version)
@@ -229,14 +230,14 @@ class Server:
             why = "; ".join(map(str, unreached)) or "it follows no leader"
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
-    async def _serve_http(self, service: ClientServer) -> "HttpServer | None":
+    async def _serve_http(self, services: Services) -> "HttpServer | None":
         """Open the ports for HTTP, if there are any."""
         config = self._config
         if config.http_listen is None and config.metrics_listen is None:
             return None
         from kvraft.frontends.http.server import HttpServer  # noqa: PLC0415 - not all nodes need it
 
-        http = HttpServer(service, config.http_hosts)
+        http = HttpServer(services, config.http_hosts)
         if config.http_listen is not None:
             address = await http.start(*without_ipv6(config.http_listen), self._client_tls)
             logger.info("serving HTTP on %s", address)
@@ -331,7 +332,7 @@ class Server:
         if ends_the_node(error):
             self._driver.fatal(f"{type(error).__name__}: {error}")
 
-    async def _shut_down(self, service: ClientServer, http: "HttpServer | None") -> None:
+    async def _shut_down(self, service: GrpcServer, http: "HttpServer | None") -> None:
         """Refuse new work, hand leadership over, finish what is in flight, close."""
         logger.info("stopping: draining")
         if http is not None:

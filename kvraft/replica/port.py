@@ -1,4 +1,4 @@
-"""The interface between the gRPC service and the replica."""
+"""The interface between the API and the replica."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -73,7 +73,7 @@ class BackupReader(Protocol):
 
 
 class Node(Protocol):
-    """One node, as the service sees it.
+    """One node, as the API sees it.
 
     Runs on the loop's thread. Each callback is called on it, exactly once and at the latest when
     its `deadline` has passed; possibly before the method returns.

@@ -14,8 +14,9 @@ from google.protobuf.message import Message
 from service_node import ScriptedNode
 from service_wire import Wire
 
+from kvraft.api.services import Services
 from kvraft.core.commands import Outcome
-from kvraft.frontends.grpc.server import build_server
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.v1 import cluster_pb2, error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -35,7 +36,7 @@ METHODS = [
 async def wire() -> AsyncIterator[Wire]:
     node = ScriptedNode()
     node.form()
-    server = build_server(node, "127.0.0.1:0")
+    server = GrpcServer(Services(node), "127.0.0.1:0")
     await server.start()
     # A node stops on what nobody caught, so no stranger may bring that about.
     uncaught: list[str] = []

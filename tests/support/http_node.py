@@ -9,7 +9,8 @@ import h11
 from service_node import LIGHT, ScriptedNode
 from steady_loop import steady
 
-from kvraft.frontends.grpc.server import build_server
+from kvraft.api.services import Services
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.frontends.http.server import HttpServer
 
@@ -99,9 +100,9 @@ async def serving(
     if node is None:
         node = ScriptedNode()
         node.form()
-    grpc = build_server(node, "127.0.0.1:0", limits=LIGHT)
+    grpc = GrpcServer(Services(node, limits=LIGHT), "127.0.0.1:0")
     await grpc.start()
-    http = HttpServer(grpc, names, limits)
+    http = HttpServer(grpc.services, names, limits)
     address = await http.start("127.0.0.1", 0, tls)
     try:
         yield HttpNode(node, grpc, http, address)

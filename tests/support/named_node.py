@@ -6,7 +6,8 @@ from contextlib import closing, suppress
 
 from service_node import LIGHT, ScriptedNode
 
-from kvraft.frontends.grpc.server import build_server
+from kvraft.api.services import Services
+from kvraft.frontends.grpc.server import GrpcServer
 
 
 class NamedNodes:
@@ -29,7 +30,7 @@ class NamedNodes:
         node = ScriptedNode()
         node.form()
         node.machine.cluster_id, node.cluster_name = cluster_id, cluster_name
-        server = build_server(node, "127.0.0.1:0", limits=LIGHT)
+        server = GrpcServer(Services(node, limits=LIGHT), "127.0.0.1:0")
         await server.start()
         self._servers.append(server)
         node.endpoint = server.address

@@ -128,9 +128,7 @@ class ScriptedNode:
         self._when_released(None, lambda: done(None))
 
     def _when_released(self, command: Command | None, finish: Callable[[], None]) -> None:
-        if not self.watches:
-            # Nobody ticks it now, but a watch that opens later must know that there is a leader.
-            self.tick()
+        self.tick()  # no timer does it, and a watch only opens if a leader was known recently
         if self.hold:
             self.held.append((command, finish))
             self._arrived.set()

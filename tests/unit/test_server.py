@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.config import load
 from kvraft.consensus.transport.framing import Address
-from kvraft.frontends.grpc.server import BindError
+from kvraft.net.listener import BindError
 from kvraft.node.server import is_loopback_by_name, owner_advice, serves_only_here, without_ipv6
 from kvraft.storage.errors import DiskFailed
 

@@ -11,12 +11,8 @@ from typing import Any
 
 import grpc
 
-from kvraft.api.calls import Calls
-from kvraft.api.cluster import HostStatus
-from kvraft.api.limits import ServiceLimits
-from kvraft.core.limits import RequestLimits
-from kvraft.frontends.grpc.direct import DirectCall, Handlers
-from kvraft.frontends.grpc.server import Services
+from kvraft.api.services import Services
+from kvraft.frontends.in_process import InProcessCall
 from kvraft_chaos.simulation.client_process import (
     GIVE_UP,
     RESEND,
@@ -68,10 +64,7 @@ class ServedNode:
             lambda seconds, action: node.after(process, seconds / node.clock.rate, action),
             lambda text: node.shared.invariants.report("exception", f"{node.name}: {text}"),
         )
-        self.handlers = Handlers()
-        calls = Calls(application(node), RequestLimits(), ServiceLimits())
-        server: Any = self.handlers
-        self.loop.run(lambda: Services(server, calls, HostStatus()))
+        self.services = self.loop.run(lambda: Services(application(node)))
 
 
 class _Lane:
@@ -211,8 +204,10 @@ class _Served:
         self, server: ServedNode, call: SimulatedCall, path: str, timeout_s: float | None
     ) -> None:
         self._call = call
-        handler, loop = server.handlers.find(path), server.loop
-        self._served = loop.run(lambda: DirectCall(handler, call.answer, timeout_s=timeout_s))
+        services, loop = server.services, server.loop
+        self._served = loop.run(
+            lambda: InProcessCall(services, path, call.answer, timeout_s=timeout_s)
+        )
         self.came = self._served.came
         """Handles a message from the client; None: there are no more."""
         self._task = loop.run(lambda: loop.create_task(self._run()))

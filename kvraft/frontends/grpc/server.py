@@ -3,42 +3,20 @@
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Never
 
 import grpc
 import grpc.aio
 from grpc._cython import cygrpc  # type: ignore[attr-defined]
 
-from kvraft.api.calls import Calls, Handler
-from kvraft.api.cluster import ClusterService, HostStatus
-from kvraft.api.cluster_name import NameCheck
-from kvraft.api.health import SERVICE_NAME as HEALTH_NAME
-from kvraft.api.health import HealthService, serve_reflection
-from kvraft.api.keys import KeyValueService
-from kvraft.api.leases import LeaseService
 from kvraft.api.limits import ServiceLimits
-from kvraft.api.locks import LockService
-from kvraft.api.pipeline import Pipelines
-from kvraft.api.requests import reading
-from kvraft.api.sessions import SessionService
-from kvraft.api.watches import SERVICE_NAME as WATCH_NAME
-from kvraft.api.watches import WatchService
-from kvraft.core.limits import RequestLimits
+from kvraft.api.services import SERVICES, Services
+from kvraft.frontends.grpc.handlers import Handler, Rpc, abort, handler_of
+from kvraft.frontends.grpc.standard import SERVICE_NAME as HEALTH_NAME
+from kvraft.frontends.grpc.standard import HealthService, serve_reflection
+from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsPem
-from kvraft.replica.port import Node
-from kvraft.v1 import (
-    cluster_pb2,
-    cluster_pb2_grpc,
-    kv_pb2,
-    kv_pb2_grpc,
-    lease_pb2,
-    lease_pb2_grpc,
-    lock_pb2,
-    lock_pb2_grpc,
-    session_pb2,
-    session_pb2_grpc,
-)
 
 # -- Accepting unary calls, many at a time
 #
@@ -88,14 +66,14 @@ class Acceptors:
     """Accepts many calls of each unary method at a time, beside gRPC's own single one."""
 
     def __init__(
-        self, server: grpc.aio.Server, methods: Mapping[str, Handler], calls: Calls
+        self, server: grpc.aio.Server, methods: Mapping[str, Handler], services: Services
     ) -> None:
         """`methods`: the registered handlers, by full name."""
         self._core: Any = server._server  # type: ignore[attr-defined]  # noqa: SLF001 - see above
         self._methods = methods
-        self._limits = calls.limits
+        self._services, self._limits = services, services.limits
         # A handler for streams does not wait for the request.
-        self._refusing: Handler = grpc.stream_unary_rpc_method_handler(calls.refuse)
+        self._refusing: Handler = grpc.stream_unary_rpc_method_handler(self._refuse)
         self._answering: set[asyncio.Task[None]] = set()
         self._others: set[asyncio.Task[None]] = set()
         """Tasks that accept or refuse calls. They do not count towards the limit, or clients that
@@ -109,6 +87,11 @@ class Acceptors:
             if not handler.request_streaming and not handler.response_streaming:
                 for _ in range(self._limits.accepts):
                     self._begin(self._accept(name, handler), self._others)
+
+    async def _refuse(self, _request: object, rpc: Rpc) -> Never:
+        error = self._services.too_many_calls()
+        self._services.traffic.refused(error)
+        await abort(self._services, rpc, error)
 
     def _begin(self, work: Any, tasks: set[asyncio.Task[None]]) -> None:
         task = asyncio.create_task(work)
@@ -140,51 +123,6 @@ class Acceptors:
 # -- The server
 
 
-SERVICES: Final = (
-    kv_pb2.DESCRIPTOR.services_by_name["KVService"].full_name,
-    lease_pb2.DESCRIPTOR.services_by_name["LeaseService"].full_name,
-    lock_pb2.DESCRIPTOR.services_by_name["LockService"].full_name,
-    cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].full_name,
-    session_pb2.DESCRIPTOR.services_by_name["SessionService"].full_name,
-    WATCH_NAME,
-)
-
-
-class Registrar:
-    """Takes the server's place where generated code registers a servicer."""
-
-    def __init__(self, server: grpc.aio.Server, check: Callable[[Handler], Handler]) -> None:
-        """`check` puts what every call must pass before a handler."""
-        self._server = server
-        self._check = check
-        self.methods: dict[str, Handler] = {}
-        """The handlers, by full method name."""
-        self.checked: dict[str, Handler] = {}
-        """The same as they are registered."""
-
-    def add_generic_rpc_handlers(self, handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Do nothing: the same handlers are given to the next method."""
-
-    def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Handler]) -> None:
-        """Register the methods of one service."""
-        tolerant: dict[str, Handler] = {
-            name: handler._replace(  # type: ignore[attr-defined]  # a named tuple
-                request_deserializer=reading(handler.request_deserializer)
-            )
-            for name, handler in handlers.items()
-        }
-        checked = {name: self._check(handler) for name, handler in tolerant.items()}
-        generic = grpc.method_handlers_generic_handler(service, checked)
-        self._server.add_generic_rpc_handlers((generic,))
-        self._server.add_registered_method_handlers(service, checked)
-        self.methods |= {f"/{service}/{name}": handler for name, handler in tolerant.items()}
-        self.checked |= {f"/{service}/{name}": handler for name, handler in checked.items()}
-
-
-class BindError(OSError):
-    """The port for clients cannot be opened; the text names the address."""
-
-
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
     """Return gRPC's settings for the port; `ServiceLimits` has the reasons."""
     return (
@@ -208,88 +146,34 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
     )
 
 
-class Services:
-    """The services of one node, on a gRPC server or on what a test uses in its place."""
+class GrpcServer:
+    """The gRPC frontend of a node; `address` has the port that was opened."""
 
-    def __init__(self, server: grpc.aio.Server, calls: Calls, host_status: HostStatus) -> None:
-        """Register them with a server that has not started yet."""
-        check = NameCheck(calls.node, calls.traffic.refused).before
-        ours = Registrar(server, check)
-        self.methods, self.checked = ours.methods, ours.checked
-        """The handlers, by full method name: by themselves, and as gRPC calls them."""
-        self.calls, self.host_status = calls, host_status
-        self.pipelines = Pipelines(calls)
-        keys = KeyValueService(calls, self.pipelines.serve)
-        self.leases, self.locks = LeaseService(calls), LockService(calls)
-        self.watches = WatchService(calls)
-        self.health = HealthService(calls, SERVICES)
-        cluster, sessions = ClusterService(calls, host_status), SessionService(calls)
-        self.pipelines.connect(keys, self.leases, self.locks, sessions)
-        kv_pb2_grpc.add_KVServiceServicer_to_server(keys, ours)
-        lease_pb2_grpc.add_LeaseServiceServicer_to_server(self.leases, ours)
-        lock_pb2_grpc.add_LockServiceServicer_to_server(self.locks, ours)
-        cluster_pb2_grpc.add_ClusterServiceServicer_to_server(cluster, ours)
-        session_pb2_grpc.add_SessionServiceServicer_to_server(sessions, ours)
-        self.watches.add_to(server, check)
-        self.health.add_to(server)
-
-    def stop(self) -> None:
-        """Report NOT_SERVING, and end the streams, telling clients which node to use."""
-        for each in (self.health, self.pipelines, self.leases, self.locks, self.watches):
-            each.stop()
-
-
-class ClientServer:
-    """The running server; `address` has the port that was opened."""
-
-    def __init__(
-        self, server: grpc.aio.Server, address: str, services: Services, acceptors: Acceptors
-    ) -> None:
-        self._server = server
-        self.services = services
-        self._acceptors = acceptors
-        self.address = address
+    def __init__(self, services: Services, address: str, tls: Certificates | None = None) -> None:
+        """Open HOST:PORT (port 0: any free one) without serving yet; BindError if that fails."""
+        self.services, limits = services, services.limits
+        self._server = server = grpc.aio.server(
+            options=server_options(limits), maximum_concurrent_rpcs=limits.calls
+        )
+        handlers = {path: handler_of(services, each) for path, each in services.methods.items()}
+        for name, service in SERVICES.items():
+            own = {method.name: handlers[f"/{name}/{method.name}"] for method in service.methods}
+            server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(name, own),))
+            server.add_registered_method_handlers(name, own)
+        HealthService(services).add_to(server)
+        serve_reflection(server, (*SERVICES, HEALTH_NAME))
+        self.address = _bind(server, address, tls)
+        self._acceptors = Acceptors(server, handlers, services)
 
     async def start(self) -> None:
         """Start to serve."""
         await self._server.start()
         self._acceptors.start()
 
-    @property
-    def pipelines(self) -> int:
-        """Number of open pipelines."""
-        return len(self.services.pipelines)
-
-    def refresh_health(self) -> None:
-        """Update health watches now, not only after `health_ms`."""
-        self.services.health.refresh()
-
     async def stop(self, grace_s: float) -> None:
         """End the streams, finish calls for `grace_s`, then close."""
         self.services.stop()
         await self._server.stop(grace_s)
-
-
-def build_server(
-    node: Node,
-    address: str,
-    *,
-    tls: Certificates | None = None,
-    requests: RequestLimits | None = None,
-    limits: ServiceLimits | None = None,
-    host_status: HostStatus | None = None,
-) -> ClientServer:
-    """Open HOST:PORT (port 0: any free one) and return the server, not started yet.
-
-    BindError if the port cannot be opened.
-    """
-    limits = limits or ServiceLimits()
-    calls = Calls(node, requests or RequestLimits(), limits)
-    server = grpc.aio.server(options=server_options(limits), maximum_concurrent_rpcs=limits.calls)
-    services = Services(server, calls, host_status or HostStatus())
-    serve_reflection(server, (*SERVICES, HEALTH_NAME))
-    bound = _bind(server, address, tls)
-    return ClientServer(server, bound, services, Acceptors(server, services.checked, calls))
 
 
 def _credentials(tls: Certificates) -> grpc.ServerCredentials:

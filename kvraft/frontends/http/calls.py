@@ -5,23 +5,23 @@ import difflib
 import json
 import re
 from base64 import b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from http import HTTPStatus
 from math import ceil
-from typing import Any, Final, Never, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import unquote_to_bytes
 
-from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf import json_format
 from google.protobuf.message import Message
 
-from kvraft.api.calls import Context, Handler
-from kvraft.api.cluster_name import require_name
-from kvraft.api.errors import DETAILS_KEY, CallError
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import STATUS as CODES
+from kvraft.api.errors import CallError, StatusCode, details_of
+from kvraft.api.services import Method, Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.core.machine import StateMachine
 from kvraft.frontends.http.connection import Headers, Request, Response
-from kvraft.replica.port import Node
-from kvraft.v1 import error_pb2, kv_pb2
+from kvraft.v1 import kv_pb2
 
 JSON_TYPE: Final = "application/json"
 T = TypeVar("T")
@@ -44,26 +44,26 @@ FOR_DATA: Final[Headers] = (
 # -- Problems: errors as RFC 9457 has them
 
 
-STATUS: Final[Mapping[str, int]] = {
-    Reason.TOO_LARGE.value: 413,
-    Reason.KEY_REUSED.value: 422,
-    Reason.COMPACTED.value: 410,
-    Reason.NO_SPACE.value: 507,
+STATUS: Final[Mapping[Reason, int]] = {
+    Reason.TOO_LARGE: 413,
+    Reason.KEY_REUSED: 422,
+    Reason.COMPACTED: 410,
+    Reason.OTHER_CLUSTER: 421,
+    Reason.NO_SPACE: 507,
 }
-"""Reasons whose status differs from that of their gRPC code."""
-STATUS_OF_CODE: Final[Mapping[int, int]] = {
-    3: 400,  # INVALID_ARGUMENT
-    4: 504,  # DEADLINE_EXCEEDED
-    5: 404,  # NOT_FOUND
-    6: 409,  # ALREADY_EXISTS
-    8: 429,  # RESOURCE_EXHAUSTED
-    9: 409,  # FAILED_PRECONDITION
-    10: 409,  # ABORTED
-    11: 400,  # OUT_OF_RANGE
-    14: 503,  # UNAVAILABLE
+"""Reasons whose status differs from that of their status code."""
+STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
+    StatusCode.INVALID_ARGUMENT: 400,
+    StatusCode.DEADLINE_EXCEEDED: 504,
+    StatusCode.NOT_FOUND: 404,
+    StatusCode.ALREADY_EXISTS: 409,
+    StatusCode.RESOURCE_EXHAUSTED: 429,
+    StatusCode.FAILED_PRECONDITION: 409,
+    StatusCode.ABORTED: 409,
+    StatusCode.OUT_OF_RANGE: 400,
+    StatusCode.UNAVAILABLE: 503,
+    StatusCode.DATA_LOSS: 500,
 }
-OTHER_CLUSTER: Final = 421
-"""Status of a request that reached a node of another cluster."""
 UNKNOWN_STATUS: Final = 504
 """Status of every error whose outcome is unknown, whatever caused it."""
 
@@ -123,18 +123,20 @@ def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
             raise invalid(f"{name.title()}: {why}")
 
 
-def _problem(status: error_pb2.ErrorStatus) -> ProblemError:
-    """Return the error that a gRPC client would get."""
-    info = error_pb2.ErrorInfo.FromString(status.details[0].value)
-    more: dict[str, Any] = {
+def problem_of(error: CallError | ProblemError, services: Services) -> ProblemError:
+    """Return an error as an HTTP client gets it."""
+    if isinstance(error, ProblemError):
+        return error
+    reason, metadata = details_of(error, services.gateway.endpoints())
+    outcome = metadata.pop("outcome")
+    more = {
         name: int(text) if text.isascii() and text.isdigit() else text
-        for name, text in info.metadata.items()
+        for name, text in metadata.items()
     }
-    outcome = more.pop("outcome")
-    code = STATUS.get(info.reason) or STATUS_OF_CODE.get(status.code, 500)
-    if outcome == Outcome.UNKNOWN.value:
-        code = UNKNOWN_STATUS
-    return ProblemError(code, info.reason, status.message, outcome=outcome, more=more)
+    status = STATUS.get(reason) or STATUS_OF_CODE[CODES[reason]]
+    if error.outcome is Outcome.UNKNOWN:
+        status = UNKNOWN_STATUS
+    return ProblemError(status, reason.value, error.message, outcome=outcome, more=more)
 
 
 # -- Which cluster it is: one that was set up anew begins at revision 1 again
@@ -145,31 +147,20 @@ NAME_HEADER: Final = "Kvraft-Cluster"
 """Names the cluster for which a request is meant, as programs do by gRPC."""
 
 
-def of_cluster(machine: StateMachine) -> Headers:
+def of_cluster(cluster_id: int) -> Headers:
     """Return the header that names the node's cluster by its random id."""
-    return ((CLUSTER_HEADER, f"{machine.cluster_id:016x}"),) if machine.cluster_id else ()
+    return ((CLUSTER_HEADER, f"{cluster_id:016x}"),) if cluster_id else ()
 
 
-def require_cluster(node: Node, headers: Mapping[str, str]) -> None:
-    """Refuse a request whose headers name another cluster."""
-    require_id(node.machine, headers.get(CLUSTER_HEADER.lower()))
-    name = headers.get(NAME_HEADER.lower())
-    if name is not None:
-        try:
-            require_name(node, name)
-        except CallError as error:
-            raise ProblemError(OTHER_CLUSTER, error.reason.value, error.message) from None
-
-
-def require_id(machine: StateMachine, given: str | None) -> None:
+def require_id(cluster_id: int, given: str | None) -> None:
     """Refuse what was meant for another cluster, whose numbers mean nothing here."""
-    known = f"{machine.cluster_id:016x}"
-    if given is not None and machine.cluster_id and given.strip().lower() != known:
+    known = f"{cluster_id:016x}"
+    if given is not None and cluster_id and given.strip().lower() != known:
         text = (
             f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}; read everything again: "
             "revisions, tokens and leases of another cluster mean nothing here"
         )
-        raise ProblemError(OTHER_CLUSTER, Reason.OTHER_CLUSTER.value, text)
+        raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text)
 
 
 # -- JSON of our own: what is not UTF-8 is in base64, and 64-bit ids are strings
@@ -205,33 +196,7 @@ def entry_json(entry: kv_pb2.Entry, *, with_value: bool = True) -> dict[str, Any
     return found
 
 
-# -- Handlers of gRPC
-
-
-class RpcContext:
-    """Takes the place of gRPC's context in a handler."""
-
-    def __init__(
-        self, seconds: float | None, write: Callable[[Any], Awaitable[None]] | None = None
-    ) -> None:
-        """`seconds`: what the client leaves for the call; None: the server's default."""
-        self._seconds = seconds
-        self._write = write
-
-    def time_remaining(self) -> float | None:
-        """Return the time left for the call, which handlers ask for as they begin."""
-        return self._seconds
-
-    async def write(self, message: Any) -> None:
-        """Take a message of a stream."""
-        assert self._write is not None, "the call is a stream"
-        await self._write(message)
-
-    async def abort(
-        self, _code: object, _text: str, trailer: tuple[tuple[str, bytes], ...]
-    ) -> Never:
-        """End the call with an error."""
-        raise _problem(error_pb2.ErrorStatus.FromString(dict(trailer)[DETAILS_KEY]))
+# -- Methods of the API
 
 
 IN_JSON: Final = {
@@ -270,65 +235,66 @@ async def _alone(request: Message) -> AsyncIterator[Message]:
 
 
 class Rpcs:
-    """The handlers of a node, by full method name."""
+    """Calls the methods of the API on behalf of HTTP requests."""
 
-    def __init__(self, methods: Mapping[str, Handler]) -> None:
-        self._methods = methods
+    def __init__(self, services: Services) -> None:
+        self._gateway, self._methods = services.gateway, services.methods
 
-    async def call(self, name: str, request: Message, seconds: float | None = None) -> Any:
-        """Return a method's response; ProblemError if it ends in an error."""
-        handle: Any = self._methods[name].unary_unary
-        return await handle(request, RpcContext(seconds))
+    def context(self, request: Request, seconds: float | None = None) -> RequestContext:
+        """Return the context of a call that starts now; CallError if it names another cluster."""
+        cluster = request.headers.get(NAME_HEADER.lower())
+        return self._gateway.context(request.connection.peer, cluster, seconds)
+
+    async def call(
+        self, request: Request, name: str, message: Message, seconds: float | None = None
+    ) -> Any:
+        """Return the response of a unary method; CallError if it fails."""
+        return await self._methods[name].handler(message, self.context(request, seconds))
 
     async def call_json(self, request: Request, query: "Query") -> Response:
         """Answer a POST whose path names a method, with messages in protobuf's JSON form."""
         name = request.path
-        handler = self._methods.get(name)
+        method = self._methods.get(name)
         seconds = query.seconds("timeout")
         query.end()
-        if handler is None:
+        if method is None:
             meant = difflib.get_close_matches(name, self._methods, n=1)
             hint = f"; did you mean {meant[0]}?" if meant else ""
             raise ProblemError(404, "METHOD_NOT_FOUND", f"there is no method {name}{hint}")
         refuse_headers(request, IN_JSON)
-        is_stream = handler.request_streaming or handler.response_streaming
-        if is_stream and name not in ENDING:
+        if method.streams_responses and name not in ENDING:
             raise invalid(f"{name} is a stream, which only gRPC serves; for watches: GET /v1/watch")
         try:
             body = request.body or b"{}"
-            given = await converted(len(body), lambda: _parsed(_request_of(name), body))
+            given = await converted(len(body), lambda: _parsed(method.request(), body))
         except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
             raise invalid(f"the body is no JSON form of this request: {error}") from None
         _identify(request, given)
-        response = await (self._follow if is_stream else self.call)(name, given, seconds)
+        handle = partial(_last_response, method) if method.streams_responses else method.handler
+        response = await handle(given, self.context(request, seconds))
         text = await converted(
             response.ByteSize(),
             lambda: json_format.MessageToJson(response, indent=None, ensure_ascii=False),
         )
         return Response(200, [("Content-Type", JSON_TYPE)], f"{text}\n".encode())
 
-    async def _follow(self, name: str, request: Message, seconds: float | None) -> Any:
-        """Return the last message of a stream."""
-        last: Any = None
 
-        async def see(response: Any) -> None:
-            nonlocal last
-            last = response
+async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
+    """Return the last response of a stream."""
+    last: Any = None
 
-        handler: Any = self._methods[name]
-        context = RpcContext(seconds, see)
-        try:
-            async with asyncio.timeout(seconds):
-                if handler.request_streaming:
-                    await handler.stream_stream(_alone(request), context)
-                else:
-                    await handler.unary_stream(request, context)
-        except TimeoutError:
-            text = "no answer in time; ask again with the same request"
-            raise ProblemError(
-                UNKNOWN_STATUS, Reason.UNKNOWN_RESULT.value, text, outcome=Outcome.UNKNOWN.value
-            ) from None
-        return last
+    async def see(response: Any) -> None:
+        nonlocal last
+        last = response
+
+    given = _alone(request) if method.streams_requests else request
+    try:
+        async with asyncio.timeout(context.timeout):
+            await method.handler(given, context, see)
+    except TimeoutError:
+        text = "no answer in time; ask again with the same request"
+        raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text) from None
+    return last
 
 
 LARGE_BYTES: Final = 64 << 10
@@ -376,19 +342,6 @@ def _require_base64(kind: Any, content: object) -> None:
             elif field.type == field.TYPE_BYTES and not BASE64.fullmatch(str(each)):
                 meant = b64encode(str(each).encode()).decode()
                 raise ValueError(f"{name}: base64 is expected, {meant:.99} for {each!r:.99}")
-
-
-def _request_of(name: str) -> Message:
-    """Return a new request message of a method."""
-    _, service, method = name.split("/")
-    found = descriptor_pool.Default().FindServiceByName(service).methods_by_name[method]
-    return message_factory.GetMessageClass(found.input_type)()
-
-
-def stream_context(write: Callable[[bytes], Awaitable[None]]) -> Context:
-    """Return the context for a handler that sends a stream."""
-    context: Context = RpcContext(None, write)  # type: ignore[assignment]  # what is used of it
-    return context
 
 
 # -- Parameters

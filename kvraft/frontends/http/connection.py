@@ -126,6 +126,7 @@ class Connection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin to read, if there is room for another connection."""
         self._transport = cast("asyncio.Transport", transport)
+        self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
         self._is_secure = transport.get_extra_info("sslcontext") is not None
         if len(self._others) >= self._limits.connections:
             self._transport.abort()

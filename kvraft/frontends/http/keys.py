@@ -202,16 +202,16 @@ class Keys:
         if after is not None:
             if wait is None:
                 raise invalid("after: only with wait")
-            through = await self._watches.changed(key, after, wait)
+            through = await self._watches.changed(request, key, after, wait)
             if through is not None:
                 return Response(304, [("Kvraft-Revision", str(through))])
-        found: kv_pb2.GetResponse = await self._rpcs.call(f"{SERVICE}/Get", given, seconds)
+        found: kv_pb2.GetResponse = await self._rpcs.call(request, f"{SERVICE}/Get", given, seconds)
         is_known = _is_named(request, "If-None-Match", found)
         if after is None and wait is not None and is_known:
-            through = await self._watches.changed(key, found.header.revision, wait)
+            through = await self._watches.changed(request, key, found.header.revision, wait)
             if through is not None:
                 return Response(304, [("Kvraft-Revision", str(through)), _tag(_revision(found))])
-            found = await self._rpcs.call(f"{SERVICE}/Get", given, seconds)
+            found = await self._rpcs.call(request, f"{SERVICE}/Get", given, seconds)
             is_known = _is_named(request, "If-None-Match", found)
         if not found.HasField("entry"):
             raise _no_such_key(key, found.header)
@@ -244,7 +244,7 @@ class Keys:
         if lease_id is not None:
             given.lease_id = lease_id
         _identify(request, given)
-        done: kv_pb2.PutResponse = await self._rpcs.call(f"{SERVICE}/Put", given, seconds)
+        done: kv_pb2.PutResponse = await self._rpcs.call(request, f"{SERVICE}/Put", given, seconds)
         if done.HasField("unmet"):
             raise _refused(done.unmet, done.header)
         headers = [*_at(done.header), _tag(done.entry.mod_revision)]
@@ -257,7 +257,9 @@ class Keys:
         seconds = query.seconds("timeout")
         query.end()
         _identify(request, given)
-        done: kv_pb2.DeleteResponse = await self._rpcs.call(f"{SERVICE}/Delete", given, seconds)
+        done: kv_pb2.DeleteResponse = await self._rpcs.call(
+            request, f"{SERVICE}/Delete", given, seconds
+        )
         if done.HasField("unmet"):
             raise _refused(done.unmet, done.header)
         if not done.deleted:
@@ -268,7 +270,7 @@ class Keys:
         """Answer with a page of names, and a link to the next one, at the same revision."""
         page = _Page(query, request.headers.get("x-forwarded-prefix", "").rstrip("/"))
         while not page.is_complete:
-            page.add(await self._rpcs.call(f"{SERVICE}/List", page.request, page.seconds))
+            page.add(await self._rpcs.call(request, f"{SERVICE}/List", page.request, page.seconds))
             await asyncio.sleep(0)  # each folder is a read, and other tasks run between two of them
         text = await converted(page.bytes, lambda: to_json(page.content()))
         return Response(200, [("Content-Type", JSON_TYPE)], text + b"\n")

@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from kvraft.frontends.grpc.server import BindError
 from kvraft.frontends.http.connection import Answer, Connection, HttpLimits, Refusal
-from kvraft.net.listener import Listener, open_sockets
+from kvraft.net.listener import BindError, Listener, open_sockets
 from kvraft.net.tls import Certificates
 
 logger = logging.getLogger("kvraft")

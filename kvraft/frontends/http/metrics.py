@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvraft.api.services import Services
 from kvraft.api.traffic import OK
 from kvraft.consensus.port import PeerStatus, Role
 from kvraft.core.commands import Reason
-from kvraft.frontends.grpc.server import Services
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
 from kvraft.replica.contention import Histogram
@@ -58,11 +58,8 @@ class Look:
 
     def __init__(self, services: Services, http: Sized) -> None:
         """`http`: the open HTTP connections."""
-        self.calls = services.calls
-        self.node = services.calls.node
-        self.machine = self.node.machine
-        self.amounts = self.machine.amounts()
-        self.status = self.node.status()
+        self.traffic, self.node = services.traffic, services.figures()
+        self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
         self.host = services.host_status
         self.connections: Values = {("grpc",): len(services.pipelines), ("http",): len(http)}
@@ -88,7 +85,7 @@ class Look:
     def info(self) -> Values:
         """Return who the node is."""
         cluster = f"{self.status.cluster_id:016x}" if self.status.cluster_id else ""
-        return {(self.node.name, self.status.version, cluster): 1}
+        return {(self.consensus.name, self.status.version, cluster): 1}
 
     def lag(self) -> Values:
         """Return how far each follower is behind; only the leader knows."""
@@ -99,14 +96,14 @@ class Look:
         """Return how requests ended, by method."""
         return {
             (method.name, end): count
-            for method in self.calls.traffic.methods
+            for method in self.traffic.methods
             for end, count in method.ends.items()
             if count or end == OK or end in ALERTING
         }
 
     def request_seconds(self) -> Values:
         """Return how long requests took, by method."""
-        return {(each.name,): buckets(each.seconds) for each in self.calls.traffic.methods}
+        return {(each.name,): buckets(each.seconds) for each in self.traffic.methods}
 
     def certificates(self) -> Values:
         """Return when each certificate ends."""
@@ -158,7 +155,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "quorum_reachable",
             GAUGE,
             "Whether the node can serve what needs a majority.",
-            lambda look: look.node.quorum_reachable(),
+            lambda look: look.node.quorum_reachable,
             alerts=True,
         ),
         Metric(
@@ -186,7 +183,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "is_learner",
             GAUGE,
             "Whether the node is a learner.",
-            lambda look: look.node.name in look.consensus.learners,
+            lambda look: look.consensus.name in look.consensus.learners,
             alerts=True,
         ),
         Metric("term", GAUGE, "The current Raft term.", lambda look: look.consensus.term),
@@ -406,7 +403,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "last_backup_timestamp_seconds",
             GAUGE,
             "When the node last sent a whole backup; 0: not since it started.",
-            lambda look: look.calls.traffic.last_backup_s,
+            lambda look: look.traffic.last_backup_s,
             alerts=True,
         ),
         Metric(
@@ -452,28 +449,28 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "leases",
             GAUGE,
             "Granted leases, without those that a write with a TTL makes.",
-            lambda look: look.machine.lease_count,
+            lambda look: look.status.leases,
             alerts=True,
         ),
         Metric(
             "leases_limit",
             GAUGE,
             "Most granted leases.",
-            lambda look: look.machine.limits.leases,
+            lambda look: look.node.limits.leases,
             alerts=True,
         ),
         Metric(
             "sessions",
             GAUGE,
             "Open sessions.",
-            lambda look: look.machine.session_count,
+            lambda look: look.node.sessions,
             alerts=True,
         ),
         Metric(
             "sessions_limit",
             GAUGE,
             "Most open sessions.",
-            lambda look: look.machine.limits.sessions,
+            lambda look: look.node.limits.sessions,
             alerts=True,
         ),
         Metric(
@@ -487,7 +484,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "stored_outcomes_limit_bytes",
             GAUGE,
             "Most memory of these results.",
-            lambda look: look.machine.limits.outcome_bytes,
+            lambda look: look.node.limits.outcome_bytes,
             alerts=True,
         ),
     ),
@@ -496,7 +493,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "locks_held",
             GAUGE,
             "Acquisitions that hold their locks.",
-            lambda look: look.machine.place_count - look.node.contention.waiting,
+            lambda look: look.node.lock_requests - look.node.contention.waiting,
         ),
         Metric(
             "lock_waiters",
@@ -520,21 +517,21 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "locks_too_long",
             GAUGE,
             "Acquisitions that hold their locks for longer than their `max_hold`.",
-            lambda look: look.node.contention.held_too_long(look.machine.cluster_time_ms),
+            lambda look: look.node.contention.held_too_long(look.status.cluster_time_ms),
             alerts=True,
         ),
-        Metric("watches", GAUGE, "Open watches.", lambda look: len(look.node.watches)),
+        Metric("watches", GAUGE, "Open watches.", lambda look: look.node.watches),
         Metric(
             "watch_lag_revisions",
             GAUGE,
             "Revisions that the slowest watch has still to look through.",
-            lambda look: look.node.watches.lag(),
+            lambda look: look.node.watch_lag,
         ),
         Metric(
             "watches_ended_total",
             COUNTER,
             "Watches that ended, by reason; CLOSED: by their client.",
-            lambda look: {(why,): count for why, count in look.node.watches.ends.items()},
+            lambda look: {(why,): count for why, count in look.node.watch_ends.items()},
             ("reason",),
         ),
     ),
@@ -659,7 +656,7 @@ class Metrics:
 
     async def render(self, accept: str) -> tuple[str, bytes]:
         """Return the type of content and the text of all metrics."""
-        now, seen = self._services.calls.node.now(), self._seen
+        now, seen = self._services.gateway.now(), self._seen
         if seen is None or now - seen.at >= FRESH_S:
             seen = self._seen = _Seen(now, self._look(), {})
         loop = asyncio.get_running_loop()
@@ -685,6 +682,6 @@ class Metrics:
         found = [
             {"at": each.at.isoformat(), "seconds": each.seconds, "method": each.method}
             | {"parts": each.parts}
-            for each in reversed(self._services.calls.traffic.slow.last)
+            for each in reversed(self._services.traffic.slow.last)
         ]
         return Response(200, [("Content-Type", JSON_TYPE)], to_json(found))

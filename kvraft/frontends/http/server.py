@@ -11,10 +11,12 @@ from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
 
+from kvraft.api.errors import CallError
+from kvraft.api.services import Services
 from kvraft.consensus.port import ConsensusStatus
 from kvraft.core.commands import Reason
-from kvraft.frontends.grpc.server import ClientServer
 from kvraft.frontends.http.calls import (
+    CLUSTER_HEADER,
     FOR_DATA,
     JSON_TYPE,
     SAFE,
@@ -23,7 +25,8 @@ from kvraft.frontends.http.calls import (
     Rpcs,
     invalid,
     of_cluster,
-    require_cluster,
+    problem_of,
+    require_id,
     require_method,
 )
 from kvraft.frontends.http.connection import (
@@ -137,23 +140,21 @@ Route = Callable[[Request, Query], Awaitable[Response | None]]
 
 
 class HttpServer:
-    """Serves a node's ports for HTTP, with the handlers of its gRPC server."""
+    """The HTTP frontend of a node."""
 
     def __init__(
-        self, grpc: ClientServer, names: Collection[str], limits: HttpLimits | None = None
+        self, services: Services, names: Collection[str], limits: HttpLimits | None = None
     ) -> None:
         """`names`: the host names under which clients may reach this node."""
-        services = grpc.services
-        self._health = services.health
-        self._node = services.calls.node
+        self._services, self._gateway = services, services.gateway
         self._names = frozenset(name.lower() for name in names)
-        self._limits = limits or HttpLimits(connections=services.calls.limits.connections)
+        self._limits = limits or HttpLimits(connections=services.limits.connections)
         self._connections: set[Connection] = set()
         self._ports: list[Port] = []
         self._is_stopping = False
         metrics = Metrics(services, self._connections)
-        rpcs = Rpcs(services.methods)
-        watches = Watches(services.watches, rpcs)
+        rpcs = Rpcs(services)
+        watches = Watches(services, rpcs)
         self._rpcs, self._keys = rpcs, Keys(rpcs, watches)
         self._routes: dict[str, Route] = {
             "/v1/watch": watches.stream,
@@ -192,8 +193,8 @@ class HttpServer:
         """Return the answer, or what went wrong."""
         try:
             response = await serve(request, Query(request.target.partition("?")[2]))
-        except ProblemError as problem:
-            response = problem.response()
+        except (CallError, ProblemError) as error:
+            response = problem_of(error, self._services).response()
         except ClientGoneError:
             raise
         except Exception as error:  # a bug that concerns this request
@@ -206,13 +207,14 @@ class HttpServer:
         if response is None:
             return None
         return _safe(
-            response._replace(headers=(*response.headers, *of_cluster(self._node.machine)))
+            response._replace(headers=(*response.headers, *of_cluster(self._gateway.cluster_id)))
         )
 
     async def _serve(self, request: Request, query: Query) -> Response | None:
         path = request.path
         self._let_in(request, path)
-        require_cluster(self._node, request.headers)
+        require_id(self._gateway.cluster_id, request.headers.get(CLUSTER_HEADER.lower()))
+        self._rpcs.context(request)  # probes and pages refuse another cluster's name too
         return await self._route(request, path)(request, query)
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
@@ -290,10 +292,11 @@ class HttpServer:
 
     async def _readyz(self, _request: Request, _query: Query) -> Response:
         """Tell whether requests that need a majority can succeed here, or why not."""
-        why = "it is stopping" if self._is_stopping else await self._health.hindrance()
+        why = "it is stopping" if self._is_stopping else await self._services.health.hindrance()
         if why is not None:
             return _word(503, f"not ready: {why}")
-        return _word(200, "; ".join(("ready", *_unfinished(self._node.status().consensus))))
+        seen = self._services.figures().status.consensus
+        return _word(200, "; ".join(("ready", *_unfinished(seen))))
 
 
 def _unfinished(seen: ConsensusStatus) -> Iterator[str]:

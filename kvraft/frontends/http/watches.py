@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Final
 
-from kvraft.api.watches import WatchService
+from kvraft.api.errors import CallError
+from kvraft.api.services import Services
 from kvraft.frontends.http.calls import (
     FOR_DATA,
     SAFE,
@@ -16,9 +17,9 @@ from kvraft.frontends.http.calls import (
     entry_json,
     invalid,
     of_cluster,
+    problem_of,
     require_id,
     require_method,
-    stream_context,
     to_json,
     whole_number,
 )
@@ -26,6 +27,7 @@ from kvraft.frontends.http.connection import Request, Response
 from kvraft.v1 import kv_pb2, watch_pb2
 
 GET: Final = "/kvraft.v1.KVService/Get"
+WATCH: Final = "/kvraft.v1.WatchService/Watch"
 TYPES: Final = {watch_pb2.EVENT_TYPE_PUT: "put", watch_pb2.EVENT_TYPE_DELETE: "delete"}
 CAUSES: Final = {
     watch_pb2.CAUSE_REQUEST: "request",
@@ -54,27 +56,27 @@ class _ChangedError(Exception):
 
 
 class Watches:
-    """The watches of a node, as its gRPC service has them."""
+    """Serves watches through the API's method `Watch`."""
 
-    def __init__(self, service: WatchService, rpcs: Rpcs) -> None:
-        self._service = service
+    def __init__(self, services: Services, rpcs: Rpcs) -> None:
+        self._services, self._watch = services, services.methods[WATCH].handler
         self._rpcs = rpcs
         self._converting = asyncio.Lock()
 
-    async def _require_seen(self, revision: int) -> None:
+    async def _require_seen(self, request: Request, revision: int) -> None:
         """Refuse a revision that the store has not reached.
 
         The client saw it in another cluster, and would miss all changes up to there.
         """
-        if revision > self._service.calls.node.machine.revision:  # others may be ahead of this node
-            await self._rpcs.call(GET, kv_pb2.GetRequest(key=b"any", revision=revision))
+        if revision > self._services.gateway.revision:  # others may be ahead of this node
+            await self._rpcs.call(request, GET, kv_pb2.GetRequest(key=b"any", revision=revision))
 
-    async def changed(self, key: bytes, after: int, seconds: float) -> int | None:
+    async def changed(self, request: Request, key: bytes, after: int, seconds: float) -> int | None:
         """Wait for a change of a key above revision `after`.
 
         After `seconds` without one, return the revision up to which there was none.
         """
-        await self._require_seen(after)
+        await self._require_seen(request, after)
         through = after
 
         async def see(data: bytes) -> None:
@@ -84,10 +86,10 @@ class Watches:
                 raise _ChangedError
             through = response.revision
 
-        request = watch_pb2.WatchRequest(key=key, start_revision=after + 1)
+        wanted = watch_pb2.WatchRequest(key=key, start_revision=after + 1)
         try:
             async with asyncio.timeout(seconds):
-                await self._service.Watch(request, stream_context(see))
+                await self._watch(wanted, self._rpcs.context(request), see)
         except _ChangedError:
             return None
         except TimeoutError:
@@ -97,11 +99,11 @@ class Watches:
     async def stream(self, request: Request, query: Query) -> Response | None:
         """Answer GET /v1/watch."""
         require_method(request, "GET")
-        machine = self._service.calls.node.machine
+        gateway = self._services.gateway
 
         async def write(lines: bytes, again_ms: int = AGAIN_MS) -> None:
             if not request.is_begun:
-                request.begin(200, [*HEADERS, *of_cluster(machine)])
+                request.begin(200, [*HEADERS, *of_cluster(gateway.cluster_id)])
                 lines = b"retry: %d\n" % again_ms + lines
             await request.write(lines)
 
@@ -111,15 +113,18 @@ class Watches:
             await write(text)
 
         try:
-            require_id(machine, query.text("cluster_id"))  # an `EventSource` sends no headers
+            require_id(
+                gateway.cluster_id, query.text("cluster_id")
+            )  # an `EventSource` sends no headers
             wanted = _wanted(request, query)
             query.end()
-            await self._require_seen(wanted.start_revision - 1)
-            await self._service.Watch(wanted, stream_context(tell))
-        except ProblemError as problem:
+            await self._require_seen(request, wanted.start_revision - 1)
+            await self._watch(wanted, self._rpcs.context(request), tell)
+        except (CallError, ProblemError) as error:
             # At any status but 200 an `EventSource` gives up, and its page is not told why.
             if not request.is_begun and EVENT_STREAM not in request.headers.get("accept", ""):
                 raise
+            problem = problem_of(error, self._services)
             again_ms = AGAIN_MS if problem.status in PASSING else GIVE_UP_MS
             await write(b"event: end\ndata: %b\n\n" % to_json(problem.members), again_ms)
         return None

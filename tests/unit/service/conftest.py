@@ -10,7 +10,8 @@ from service_wire import Wire
 from steady_loop import steady
 
 from kvraft.api.limits import ServiceLimits
-from kvraft.frontends.grpc.server import build_server
+from kvraft.api.services import Services
+from kvraft.frontends.grpc.server import GrpcServer
 
 
 @pytest.fixture
@@ -28,7 +29,7 @@ def limits() -> ServiceLimits:
 @pytest_asyncio.fixture
 async def wire(node: ScriptedNode, limits: ServiceLimits) -> AsyncIterator[Wire]:
     steady()
-    server = build_server(node, "127.0.0.1:0", limits=limits)
+    server = GrpcServer(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)

@@ -10,13 +10,15 @@ import pytest
 from service_node import DISK_LOW, BytesBackup, ScriptedNode
 from service_wire import Wire, failing, failure_of
 
+from kvraft.api.calls import future_of
 from kvraft.api.cluster import HostStatus
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import Services
 from kvraft.core.commands import Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
-from kvraft.frontends.grpc.server import build_server
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.port import StateHash
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
@@ -82,8 +84,9 @@ async def test_status_without_a_leader_leaves_it_unset(wire: Wire) -> None:
 
 async def test_status_shows_what_the_node_needs_beside_its_state(node: ScriptedNode) -> None:
     end = datetime(2031, 2, 3, tzinfo=UTC)
-    server = build_server(
-        node, "127.0.0.1:0", host_status=HostStatus(lambda: 5 << 30, lambda: {"peer": end})
+    server = GrpcServer(
+        Services(node, host_status=HostStatus(lambda: 5 << 30, lambda: {"peer": end})),
+        "127.0.0.1:0",
     )
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
@@ -177,7 +180,7 @@ async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
     wire.node.reachable, wire.node.hold = False, True
     (part,) = [part async for part in wire.cluster.Snapshot(OWN_STATE)]
     assert (part.chunk, part.cut_off_ms) == (b"x", 9_000)
-    assert wire.server.services.calls.traffic.last_backup_s == 0, "it is no backup of the cluster"
+    assert wire.server.services.traffic.last_backup_s == 0, "it is no backup of the cluster"
 
     call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=10)
     first = asyncio.ensure_future(call.read())
@@ -188,8 +191,7 @@ async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
 async def test_a_node_answers_a_call_that_was_cancelled_meanwhile(wire: Wire) -> None:
     """An exception there would end the node."""
     wire.node.hold = True
-    calls = wire.server.services.calls
-    asking = asyncio.ensure_future(calls.is_confirmed(wire.node.now() + 10))
+    asking = future_of(lambda done: wire.node.read_barrier(wire.node.now() + 10, done))
     await wire.node.until_held(1)
     asking.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -6,7 +6,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from service_node import ScriptedNode
 from service_wire import Wire, failing
 
-from kvraft.frontends.grpc.server import SERVICES
+from kvraft.api.services import SERVICES
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 
 pytestmark = pytest.mark.asyncio

@@ -7,7 +7,7 @@ import grpc
 import pytest
 from service_wire import Wire, failing
 
-from kvraft.api.calls import answer_by
+from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Put, Reason
@@ -15,6 +15,10 @@ from kvraft.replica.outcomes import Denied
 from kvraft.v1 import cluster_pb2, kv_pb2
 
 PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
+
+
+def answer_by(now: float, timeout: float | None) -> float:
+    return RequestContext("test", None, now, timeout).deadline(ServiceLimits())
 
 
 @pytest.mark.parametrize(
@@ -28,13 +32,13 @@ PUT = kv_pb2.PutRequest(key=b"k", value=b"v")
     ],
 )
 def test_the_node_must_answer_before_the_deadline(remaining, allowed) -> None:
-    assert answer_by(100.0, remaining, ServiceLimits()) == pytest.approx(100.0 + allowed)
+    assert answer_by(100.0, remaining) == pytest.approx(100.0 + allowed)
 
 
 @pytest.mark.parametrize("remaining", [0.0, -1.0])
 def test_a_request_that_arrives_too_late_is_not_started(remaining) -> None:
     with pytest.raises(CallError) as caught:
-        answer_by(100.0, remaining, ServiceLimits())
+        answer_by(100.0, remaining)
     assert (caught.value.reason, caught.value.outcome) == (Reason.DEADLINE, Outcome.NOT_APPLIED)
 
 
@@ -64,7 +68,9 @@ async def test_a_timeout_that_grpc_rounds_up_is_still_kept(wire: Wire, given) ->
 @pytest.mark.asyncio
 async def test_a_call_past_its_deadline_reaches_no_node(wire: Wire, monkeypatch) -> None:
     # The client gives up at its deadline, so the server's view of one is made to have passed.
-    monkeypatch.setattr("kvraft.api.calls.answer_by", lambda now, _, lim: answer_by(now, 0, lim))
+    gateway = wire.server.services.gateway
+    context = gateway.context("test", None, 0.0)
+    monkeypatch.setattr(gateway, "context", lambda *_: context)
     failed = await failing(wire.kv.Put(PUT))
     assert (failed.code, failed.info.reason) == (grpc.StatusCode.DEADLINE_EXCEEDED, "DEADLINE")
     assert failed.metadata["outcome"] == "NOT_APPLIED"

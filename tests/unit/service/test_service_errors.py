@@ -9,11 +9,11 @@ import pytest
 from grpc import StatusCode
 from service_wire import Wire, failing
 
-from kvraft.api.calls import Calls, unary
 from kvraft.api.errors import STATUS, CallError
+from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.core.limits import RequestLimits
 from kvraft.core.results import Refused
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
 
@@ -74,6 +74,7 @@ def put() -> kv_pb2.PutRequest:
 
 async def test_each_reason_is_in_the_table() -> None:
     assert set(STATUS) == set(Reason)
+    assert all(StatusCode[code.name].value[0] == code for code in STATUS.values())
     assert {row[0] for row in REFUSALS} | {row[0] for row in DENIALS} | {ENDED} == set(Reason)
 
 
@@ -160,34 +161,25 @@ class Request:
     """Stands for a message, of which there are no weak references."""
 
 
-class Refusing:
-    def __init__(self, calls: Calls) -> None:
-        self.calls = calls
-        self.refused: list[weakref.ref[Request]] = []
-
-    @unary
-    async def refuse(self, request: Request, _context: object) -> bytes:
-        self.refused.append(weakref.ref(request))
-        raise CallError(Reason.TOO_LARGE, NOT_APPLIED, "too large")
-
-
 async def test_a_refused_request_is_freed_without_the_collector(node, limits) -> None:
     """It may have 4 MiB, and a client can have very many refused."""
-    service = Refusing(Calls(node, RequestLimits(), limits))
-    method = grpc.unary_unary_rpc_method_handler(
-        service.refuse, request_deserializer=lambda _: Request()
-    )
-    server = grpc.aio.server()
-    server.add_generic_rpc_handlers(
-        (grpc.method_handlers_generic_handler("test", {"Refuse": method}),)
-    )
-    port = server.add_insecure_port("127.0.0.1:0")
+    refused: list[weakref.ref[Request]] = []
+
+    async def refuse(request: Request, _context: object) -> None:
+        refused.append(weakref.ref(request))
+        raise CallError(Reason.TOO_LARGE, NOT_APPLIED, "too large")
+
+    services, path = Services(node, limits=limits), "/kvraft.v1.KVService/Put"
+    descriptor = kv_pb2.DESCRIPTOR.services_by_name["KVService"].methods_by_name["Put"]
+    method = services.methods[path] = services._method(descriptor, refuse)
+    method.decode = lambda _: Request()
+    server = GrpcServer(services, "127.0.0.1:0")
     await server.start()
     gc.disable()
     try:
-        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel, asyncio.timeout(10):
-            await failing(channel.unary_unary("/test/Refuse")(b""))
-            while service.refused[0]() is not None:
+        async with grpc.aio.insecure_channel(server.address) as channel, asyncio.timeout(10):
+            await failing(channel.unary_unary(path)(b""))
+            while refused[0]() is not None:
                 await asyncio.sleep(0)
     finally:
         gc.enable()

@@ -8,16 +8,15 @@ from google.protobuf.struct_pb2 import Struct
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from service_wire import Wire, failure_of
 
-from kvraft.api.calls import Calls
-from kvraft.api.health import LIVENESS, HealthService
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import SERVICES, Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.core.limits import RequestLimits
-from kvraft.frontends.grpc.server import SERVICES
+from kvraft.frontends.grpc.standard import LIVENESS, HealthService
 from kvraft.replica.outcomes import BarrierDone, Denied
 
 pytestmark = pytest.mark.asyncio
 
+KV = "kvraft.v1.KVService"
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 UNKNOWN = health_pb2.HealthCheckResponse.SERVICE_UNKNOWN
@@ -52,7 +51,7 @@ def lose_cluster(node) -> None:
 async def test_a_node_without_a_leader_or_quorum_does_not_serve(wire: Wire, lose) -> None:
     assert (await health(wire).Check(asked())).status == SERVING
     lose(wire.node)
-    assert (await health(wire).Check(asked(SERVICES[0]))).status == NOT_SERVING
+    assert (await health(wire).Check(asked(KV))).status == NOT_SERVING
 
 
 NOT_READ = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no quorum confirmed the read")
@@ -95,7 +94,7 @@ async def test_a_service_that_is_not_there(wire: Wire) -> None:
 
 
 async def test_changes_are_pushed_to_every_watcher(wire: Wire) -> None:
-    watches = [health(wire).Watch(asked(service)) for service in ("", SERVICES[0], SERVICES[0])]
+    watches = [health(wire).Watch(asked(service)) for service in ("", KV, KV)]
     for watch in watches:
         assert (await watch.read()).status == SERVING
     watches.pop().cancel()  # the others must still hear of it (the reference servicer forgets them)
@@ -112,7 +111,7 @@ async def test_a_refresh_pushes_at_once(wire: Wire) -> None:
     watch = health(wire).Watch(asked())
     assert (await watch.read()).status == SERVING
     wire.node.reachable = False
-    wire.server.refresh_health()
+    wire.server.services.health.refresh()
     assert (await watch.read()).status == NOT_SERVING
     watch.cancel()
 
@@ -140,11 +139,12 @@ class SlowContext:
 
 @pytest.mark.parametrize("change", ["stop", "refresh"])
 async def test_a_change_during_a_write_is_sent_with_the_next(node, change) -> None:
-    service = HealthService(Calls(node, RequestLimits(), ServiceLimits()), SERVICES)
+    services = Services(node)
+    service = HealthService(services)
 
     def lose() -> None:
         node.reachable = False
-        getattr(service, change)()
+        getattr(services.health, change)()
 
     context = SlowContext(lose)
     watching = asyncio.create_task(service.Watch(asked(), context))
@@ -160,7 +160,8 @@ async def test_the_status_reflects_the_last_confirmed_read(node) -> None:
     """Whenever it finds a leader, it may first have to copy the others' state."""
     reads: asyncio.Queue[BarrierDone] = asyncio.Queue()
     node.read_barrier = lambda _deadline, done: reads.put_nowait(done)
-    service = HealthService(Calls(node, RequestLimits(), ServiceLimits()), SERVICES)
+    services = Services(node)
+    service = HealthService(services)
     context = SlowContext(lambda: None)
     watching = asyncio.create_task(service.Watch(asked(), context))
     for found in ("n2", "n3"):

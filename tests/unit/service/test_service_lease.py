@@ -243,7 +243,7 @@ class TestBounds:
 
 async def test_a_stream_accepted_during_the_stop_is_refused(wire: Wire) -> None:
     """It was accepted before the stop; its handler runs after."""
-    wire.server.services.leases.stop()
+    wire.server.services.stop()
     stream = wire.lease.KeepAlive(timeout=20.0)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await asyncio.wait_for(stream.read(), 5.0)

@@ -11,8 +11,9 @@ from service_pipe import REQUESTS, Call, Pipe, get, put
 from service_wire import Wire, failing
 
 from kvraft.api.limits import ServiceLimits
+from kvraft.api.services import Services
 from kvraft.core.commands import Outcome, Reason
-from kvraft.frontends.grpc.server import build_server
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.replica.outcomes import BarrierDone, Denied
 from kvraft.v1 import error_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
@@ -63,7 +64,7 @@ async def test_a_call_has_the_same_answer_as_a_unary_one(
 ) -> None:
     other_node = ScriptedNode()
     other_node.form()
-    server = build_server(other_node, "127.0.0.1:0", limits=limits)
+    server = GrpcServer(Services(other_node, limits=limits), "127.0.0.1:0")
     await server.start()
     try:
         async with grpc.aio.insecure_channel(server.address) as channel:
@@ -250,9 +251,9 @@ async def test_a_disconnected_client_leaves_nothing_behind(
     node.hold = True
     await pipe.send(put(1))
     await node.until_held(1)
-    assert wire.server.pipelines == 1
+    assert len(wire.server.services.pipelines) == 1
     pipe.call.cancel()
-    while wire.server.pipelines:
+    while wire.server.services.pipelines:
         await asyncio.sleep(0.01)
     node.release()
 

@@ -3,21 +3,17 @@
 import asyncio
 from collections.abc import AsyncIterator
 
-import grpc
 import pytest
 from service_node import ScriptedNode
 from service_pipe import REQUESTS, Call, Pipe, get, put
 from service_wire import Wire
 
-from kvraft.api.calls import AcquireCall, Calls, CommandCall
-from kvraft.api.keys import KeyValueService
-from kvraft.api.leases import LeaseService
+from kvraft.api.calls import AcquireCall, CommandCall
+from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
-from kvraft.api.locks import LockService
-from kvraft.api.pipeline import NEW_WORK, Pipelines, operations
-from kvraft.api.sessions import SessionService
+from kvraft.api.pipeline import NEW_WORK
+from kvraft.api.services import Services
 from kvraft.core.commands import Command, Outcome, Reason
-from kvraft.core.limits import RequestLimits
 from kvraft.replica.outcomes import Denied, Done
 from kvraft.replica.traits import may_pass
 from kvraft.v1 import error_pb2, kv_pb2, lock_pb2
@@ -43,9 +39,7 @@ def reason_of(reply: kv_pb2.PipelineReply) -> str:
 
 
 async def test_the_leader_refuses_exactly_the_calls_called_new_work(node: ScriptedNode) -> None:
-    calls = Calls(node, RequestLimits(), ServiceLimits())
-    keys = KeyValueService(calls, Pipelines(calls).serve)
-    kinds = operations(keys, LeaseService(calls), LockService(calls), SessionService(calls))
+    kinds = Services(node).pipelines.begin
     assert kinds.keys() == REQUESTS.keys()
     for kind, begin in kinds.items():
         work = begin(REQUESTS[kind])
@@ -122,16 +116,10 @@ class TestBounds:
                 taken += 16
                 yield kv_pb2.PipelineRequest(calls=[put(number) for number in range(16)])
 
-        class Deaf:
-            async def write(self, _: kv_pb2.PipelineResponse) -> None:
-                await asyncio.sleep(60)
-
-            async def abort(self, _: grpc.StatusCode, text: str, trailer: object) -> None:
-                raise EOFError(text)
-
-        pipelines = Pipelines(Calls(node, RequestLimits(), limits))
-        with pytest.raises(EOFError, match="the client has read no reply for 300 ms"):
-            await pipelines.serve(flood(), Deaf())  # type: ignore[arg-type]
+        services = Services(node, limits=limits)
+        context = services.gateway.context("test", None, None)
+        with pytest.raises(CallError, match="the client has read no reply for 300 ms"):
+            await services.pipelines.serve(flood(), context, lambda _: asyncio.sleep(60))
         written = 2_000 / 100
         assert 64 <= taken <= 64 + written + 16
 

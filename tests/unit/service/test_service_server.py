@@ -18,7 +18,9 @@ from service_node import ScriptedNode
 from service_wire import Wire, failing
 
 from kvraft.api.limits import ServiceLimits
-from kvraft.frontends.grpc.server import BindError, build_server, is_possible, server_options
+from kvraft.api.services import Services
+from kvraft.frontends.grpc.server import GrpcServer, is_possible, server_options
+from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
 from kvraft.v1 import error_pb2, kv_pb2, kv_pb2_grpc
 from kvraft_chaos.machine import free_ports
@@ -53,13 +55,13 @@ async def test_a_port_in_use_is_one_clear_error(node: ScriptedNode) -> None:
         taken.listen()
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(BindError, match=f"cannot listen on {address} for clients"):
-            build_server(node, address)
+            GrpcServer(Services(node), address)
 
 
 @pytest.mark.asyncio
 async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode) -> None:
     """Each takes a file descriptor, and a node without one for a snapshot stops."""
-    server = build_server(node, "127.0.0.1:0", limits=ServiceLimits(connections=2))
+    server = GrpcServer(Services(node, limits=ServiceLimits(connections=2)), "127.0.0.1:0")
     await server.start()
     host, port = server.address.split(":")
     clients = [await asyncio.open_connection(host, port) for _ in range(5)]
@@ -79,7 +81,7 @@ async def test_connections_above_the_limit_are_closed_at_once(node: ScriptedNode
 async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> None:
     """One that is stopped, or behind a proxy: its connection stands."""
     limits = ServiceLimits(keepalive_ms=100, keepalive_timeout_ms=100)
-    server = build_server(node, "127.0.0.1:0", limits=limits)
+    server = GrpcServer(Services(node, limits=limits), "127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection(*server.address.split(":"))
     settings, acknowledged = bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]), bytes([0, 0, 0, 4, 1, 0, 0, 0, 0])
@@ -96,14 +98,14 @@ async def test_a_client_that_has_gone_silent_is_let_go(node: ScriptedNode) -> No
 async def test_two_servers_never_share_a_port(wire: Wire) -> None:
     """Without so_reuseport=0 the second one would get every other connection."""
     with pytest.raises(BindError, match=wire.server.address):
-        build_server(wire.node, wire.server.address)
+        GrpcServer(Services(wire.node), wire.server.address)
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("address", ["no-such-host.invalid:1", "127.0.0.1:nonsense"])
 async def test_an_invalid_address_is_refused(node: ScriptedNode, address) -> None:
     with pytest.raises(BindError, match=f"cannot listen on {address}"):
-        build_server(node, address)
+        GrpcServer(Services(node), address)
 
 
 def test_every_option_is_set_once() -> None:
@@ -201,7 +203,7 @@ def free_localhost() -> str:
 async def put_over_tls(
     node: ScriptedNode, files: TlsFiles, credentials: grpc.ChannelCredentials | None
 ) -> kv_pb2.PutResponse:
-    server = build_server(node, free_localhost(), tls=Certificates(files))
+    server = GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
     await server.start()
     try:
         async with (
@@ -223,7 +225,7 @@ async def test_tls_with_a_client_certificate(node, authority, files) -> None:
 @pytest.mark.asyncio
 async def test_a_renewed_certificate_is_served_to_the_next_client(node, authority, files) -> None:
     used = Certificates(files)
-    server = build_server(node, free_localhost(), tls=used)
+    server = GrpcServer(Services(node), free_localhost(), tls=used)
     await server.start()
     port = int(server.address.rpartition(":")[2])
 
@@ -272,14 +274,14 @@ def harmed(files: TlsFiles, request) -> str:
 @pytest.mark.asyncio
 async def test_invalid_certificates_are_reported_before_the_port_opens(node, files, harmed) -> None:
     with pytest.raises(TlsError, match=harmed):
-        build_server(node, free_localhost(), tls=Certificates(files))
+        GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
 
 
 @pytest.mark.asyncio
 async def test_a_key_of_another_certificate_is_reported(node, authority, files) -> None:
     authority.issue_cert("localhost").private_key_pem.write_to_path(files.key)
     with pytest.raises(TlsError, match=r"cert.pem.*key.pem"):
-        build_server(node, free_localhost(), tls=Certificates(files))
+        GrpcServer(Services(node), free_localhost(), tls=Certificates(files))
 
 
 def test_every_option_is_known_to_grpc() -> None:
@@ -300,7 +302,7 @@ def test_requests_refused_by_grpc_itself_were_not_applied() -> None:
 @pytest.mark.asyncio
 async def test_a_call_above_the_limit_was_not_applied(node: ScriptedNode) -> None:
     """gRPC refuses it, without details of the store."""
-    server = build_server(node, "127.0.0.1:0", limits=ServiceLimits(calls=1))
+    server = GrpcServer(Services(node, limits=ServiceLimits(calls=1)), "127.0.0.1:0")
     await server.start()
     patient = AsyncClient(server.address, timeout=10.0)
     late = AsyncClient(server.address, timeout=10.0)

@@ -11,8 +11,9 @@ from grpc import StatusCode
 from service_node import ScriptedNode
 from service_wire import Failed, Wire, failure_of
 
+from kvraft.api.services import Services
 from kvraft.core.commands import LeaseGrant, Outcome, Reason
-from kvraft.frontends.grpc.server import build_server
+from kvraft.frontends.grpc.server import GrpcServer
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import WatchHub
@@ -262,7 +263,7 @@ async def small(node: ScriptedNode) -> AsyncIterator[Wire]:
     """A node with small buffers."""
     limits = replace(ReplicaLimits(), watch_buffer_revisions=16, watches=3)
     node.watches = WatchHub(node, limits, lambda: node.machine)
-    server = build_server(node, "127.0.0.1:0")
+    server = GrpcServer(Services(node), "127.0.0.1:0")
     await server.start()
     async with grpc.aio.insecure_channel(server.address) as channel:
         yield Wire(node, server, channel)

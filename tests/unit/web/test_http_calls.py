@@ -12,9 +12,9 @@ import pytest_asyncio
 from google.protobuf import descriptor_pool, json_format, message_factory
 from http_node import serving
 
-from kvraft.api.errors import DETAILS_KEY, STATUS
+from kvraft.api.errors import STATUS
 from kvraft.core.commands import Outcome, Put, Reason
-from kvraft.frontends.http.calls import _request_of
+from kvraft.frontends.metadata import DETAILS_KEY
 from kvraft.replica.outcomes import Denied
 from kvraft.v1 import error_pb2
 
@@ -72,7 +72,7 @@ async def test_http_and_grpc_give_the_same_answers(http, name):
     found = descriptor_pool.Default().FindServiceByName(service).methods_by_name[method]
     response = message_factory.GetMessageClass(found.output_type)
     for given in GIVEN:
-        request = _request_of(full)
+        request = http.grpc.services.methods[full].request()
         try:
             json_format.ParseDict(given, request)
         except json_format.ParseError:
@@ -94,9 +94,7 @@ async def test_http_and_grpc_give_the_same_answers(http, name):
 
 async def test_every_unary_method_is_compared(http):
     unary = {
-        name
-        for name, handler in http.grpc.services.methods.items()
-        if not handler.request_streaming and not handler.response_streaming
+        name for name, method in http.grpc.services.methods.items() if not method.streams_responses
     }
     named = {f"/kvraft.v1.{service}/{each}" for service in UNARY for each in UNARY[service]}
     others = {"SetLimits", "HoldUpgrade", "StateHash", "TransferLeadership", "SetInvariant",

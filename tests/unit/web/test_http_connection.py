@@ -146,7 +146,7 @@ async def test_connections_are_limited_and_the_log_says_so_once(caplog):
 async def test_some_file_descriptors_are_reserved_for_the_disk():
     """Connections are limited by what the process may open, as those of gRPC are."""
     async with serving() as http:
-        assert http.http._limits.connections == http.grpc.services.calls.limits.connections
+        assert http.http._limits.connections == http.grpc.services.limits.connections
 
 
 async def test_a_client_that_does_not_read_is_dropped():

@@ -284,7 +284,7 @@ async def test_a_client_that_does_not_wait_is_counted(http, wire):
         call = wire.kv.Put(kv_pb2.PutRequest(key=b"a"))
         await http.node.until_held(1)
         call.cancel()
-        while http.grpc.services.calls.unary:
+        while http.grpc.services.unary_calls:
             await asyncio.sleep(0.001)
 
     assert await growth(http, ask) == {("KVService/Put", "UNANSWERED"): 1}
@@ -440,7 +440,7 @@ async def test_slow_requests_are_logged_once_a_second_without_data_of_users(http
 
 
 async def test_the_last_slow_requests_are_kept_the_newest_first(http, clock):
-    slow = http.grpc.services.calls.traffic.slow
+    slow = http.grpc.services.traffic.slow
     for number in range(KEPT + 10):
         slow.add(f"m{number}", clock[0] + number - 0.2, clock[0] + number, 0)
     told = (await http.ask("GET", "/v1/slow")).json
@@ -450,7 +450,7 @@ async def test_the_last_slow_requests_are_kept_the_newest_first(http, clock):
 
 
 async def test_a_burst_of_slow_requests_leaves_the_earlier_ones(http, clock):
-    slow = http.grpc.services.calls.traffic.slow
+    slow = http.grpc.services.traffic.slow
     slow.add("first", clock[0] - 1, clock[0], 0)
     for _ in range(KEPT):
         slow.add("burst", clock[0] - 1, clock[0] + 0.5, 0)
@@ -473,4 +473,4 @@ async def test_waiting_for_a_lock_is_not_slow(http, wire, clock):
 
     samples = await scraped(http)
     assert samples["requests_total", "LockService/Acquire", "OK"] == 2
-    assert not http.grpc.services.calls.traffic.slow.last
+    assert not http.grpc.services.traffic.slow.last

@@ -1,0 +1,168 @@
+"""The API of a node as its frontends see it: a table of methods, the gateway, and monitoring.
+
+A handler takes its request (a stream of requests as an async iterator) and the request context. It
+returns its response, or sends a stream of them through a third argument. It fails with a CallError,
+which each frontend translates for its protocol.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessageClass
+
+from kvraft.api.calls import Calls
+from kvraft.api.cluster import ClusterService, HostStatus
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError
+from kvraft.api.gateway import Gateway
+from kvraft.api.health import Health
+from kvraft.api.keys import KeyValueService
+from kvraft.api.leases import LeaseService
+from kvraft.api.limits import ServiceLimits
+from kvraft.api.locks import LockService
+from kvraft.api.pipeline import Pipelines
+from kvraft.api.requests import Unreadable
+from kvraft.api.sessions import SessionService
+from kvraft.api.traffic import Traffic
+from kvraft.api.watches import WatchService
+from kvraft.core.commands import Outcome, Reason
+from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
+from kvraft.replica.contention import Contention
+from kvraft.replica.port import Node, NodeStatus
+from kvraft.replica.timings import Timings
+from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
+
+Handler = Callable[..., Awaitable[Any]]
+SERVICES: Final = {
+    service.full_name: service
+    for file in (kv_pb2, lease_pb2, lock_pb2, cluster_pb2, session_pb2, watch_pb2)
+    for service in file.DESCRIPTOR.services_by_name.values()
+}
+
+
+class Method:
+    """One method of the API: its handler, and the encoding of its messages."""
+
+    def __init__(self, descriptor: MethodDescriptor, handler: Handler) -> None:
+        self.handler = handler
+        self.request: Any = GetMessageClass(descriptor.input_type)
+        self.streams_requests: bool = descriptor.client_streaming
+        self.streams_responses: bool = descriptor.server_streaming
+        response = GetMessageClass(descriptor.output_type)
+        is_encoded = response is watch_pb2.WatchResponse  # watches share their encoded events
+        self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
+
+    def decode(self, data: bytes) -> Any:
+        """Return a request for the handler, which refuses it if it is malformed."""
+        try:
+            return self.request.FromString(data)
+        except DecodeError:
+            return Unreadable(data)
+
+
+class Figures(NamedTuple):
+    """What monitoring may know about a node; no keys and no values."""
+
+    status: NodeStatus
+    leader: str | None
+    quorum_reachable: bool
+    amounts: Amounts
+    limits: ApplyLimits
+    sessions: int
+    lock_requests: int
+    contention: Contention
+    timings: Timings
+    watches: int
+    watch_lag: int
+    watch_ends: Mapping[str, int]
+
+
+class Services:
+    """The services of one node, which all of its frontends share."""
+
+    def __init__(
+        self,
+        node: Node,
+        *,
+        requests: RequestLimits | None = None,
+        limits: ServiceLimits | None = None,
+        host_status: HostStatus | None = None,
+    ) -> None:
+        self._node = node
+        self.limits = limits = limits or ServiceLimits()
+        self.host_status = host_status or HostStatus()
+        self.gateway, self.traffic = Gateway(node, limits), Traffic(node)
+        self.health = Health(node, limits)
+        self.unary_calls = 0
+        """Number of unary calls under way whose request has arrived."""
+        calls = Calls(self.gateway, requests or RequestLimits(), limits)
+        self.pipelines = Pipelines(calls, self.traffic)
+        keys, sessions = KeyValueService(calls, self.pipelines.serve), SessionService(calls)
+        self._leases, locks = LeaseService(calls), LockService(calls)
+        self.pipelines.connect(keys, self._leases, locks, sessions)
+        cluster = ClusterService(calls, node, self.traffic, self.host_status)
+        handlers = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
+        self.methods = {
+            f"/{name}/{method.name}": self._method(method, getattr(service, method.name))
+            for (name, descriptor), service in zip(SERVICES.items(), handlers, strict=True)
+            for method in descriptor.methods
+        }
+        """All methods, by their gRPC path."""
+
+    def _method(self, descriptor: MethodDescriptor, handler: Handler) -> Method:
+        """Return a method whose handler is preceded by the checks that its kind needs."""
+
+        async def unary(request: Any, context: RequestContext) -> Any:
+            self.unary_calls += 1
+            try:
+                with self.traffic.unary(request):
+                    if self.unary_calls > self.limits.calls:
+                        raise self.too_many_calls()
+                    if isinstance(request, Unreadable):
+                        raise request.error()
+                    return await handler(request, context)
+            finally:
+                self.unary_calls -= 1
+
+        async def stream(request: Any, context: RequestContext, send: Handler) -> None:
+            if isinstance(request, Unreadable):
+                raise request.error()
+            await handler(request, context, send)
+
+        return Method(descriptor, stream if descriptor.server_streaming else unary)
+
+    def too_many_calls(self) -> CallError:
+        """Return the error for a call that exceeds the limit of concurrent calls."""
+        text = f"more than {self.limits.calls} calls are under way on this node"
+        return CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self.limits.calls)
+
+    def figures(self) -> Figures:
+        """Return the node's current figures; this takes no longer in a larger store."""
+        node, machine = self._node, self._node.machine
+        return Figures(
+            status=node.status(),
+            leader=node.leader,
+            quorum_reachable=node.quorum_reachable(),
+            amounts=machine.amounts(),
+            limits=machine.limits,
+            sessions=machine.session_count,
+            lock_requests=machine.place_count,
+            contention=node.contention,
+            timings=node.timings,
+            watches=len(node.watches),
+            watch_lag=node.watches.lag(),
+            watch_ends=node.watches.ends,
+        )
+
+    def stop(self) -> None:
+        """Report NOT_SERVING, and end the streams with an error that names the leader."""
+        node = self._node
+        text = f"{node.name} is shutting down"
+        error = CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=node.leader)
+        self.health.stop()
+        self.pipelines.stop(error)
+        self._leases.stop(error)
+        node.locks.stop(text, node.leader)
+        node.watches.stop(text)

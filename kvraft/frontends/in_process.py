@@ -1,0 +1,89 @@
+"""The frontend without a network, for the store in memory and for the simulator."""
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from typing import Any, NamedTuple
+
+import grpc
+
+from kvraft.api.errors import STATUS, CallError
+from kvraft.api.services import Services
+from kvraft.frontends.metadata import CLUSTER_KEY, Metadata, context_of, trailer_of
+
+
+class CallEnded(NamedTuple):
+    """The status of a failed call, as a gRPC client expects it."""
+
+    code: grpc.StatusCode
+    details: str
+    trailer: Metadata = ()
+
+
+class InProcessCall:
+    """The node's end of one call."""
+
+    def __init__(
+        self,
+        services: Services,
+        path: str,
+        answer: Callable[[bytes], object],
+        *,
+        timeout_s: float | None = None,
+        metadata: Metadata = (),
+        open_with: Callable[[Metadata], object] = lambda _: None,
+    ) -> None:
+        """Prepare a call of the method at `path`, on the node's loop.
+
+        `answer` gets each response, and `open_with` the initial metadata, if there is any.
+        """
+        self._services, self._method = services, services.methods[path]
+        self._answer, self._open_with, self._metadata = answer, open_with, metadata
+        self._loop = asyncio.get_running_loop()
+        self._until = None if timeout_s is None else self._loop.time() + timeout_s
+        self._came: deque[bytes | None] = deque()
+        self._news: asyncio.Future[None] | None = None
+
+    def came(self, data: bytes | None) -> None:
+        """Handle a message from the client; None: there are no more."""
+        self._came.append(data)
+        news, self._news = self._news, None
+        if news is not None and not news.done():
+            news.set_result(None)
+
+    async def run(self) -> CallEnded | None:
+        """Serve the call; return its status if it failed."""
+        try:
+            await self._serve()
+        except CallError as error:
+            code = grpc.StatusCode[STATUS[error.reason].name]
+            return CallEnded(code, error.message, trailer_of(self._services, error))
+        except asyncio.CancelledError:
+            return CallEnded(grpc.StatusCode.CANCELLED, "the call was cancelled")
+        return None
+
+    async def _serve(self) -> None:
+        method, request = self._method, self._requests()
+        if not method.streams_requests:
+            (request,) = [each async for each in request]
+        timeout = None if self._until is None else self._until - self._loop.time()
+        context = context_of(self._services, "in-process", self._metadata, timeout)
+        if not method.streams_responses:
+            await self._send(await method.handler(request, context))
+            return
+        if context.cluster is not None:
+            self._open_with(((CLUSTER_KEY, context.cluster),))
+        await method.handler(request, context, self._send)
+
+    async def _requests(self) -> AsyncIterator[Any]:
+        while True:
+            while not self._came:
+                self._news = self._loop.create_future()
+                await self._news
+            data = self._came.popleft()
+            if data is None:
+                return
+            yield self._method.decode(data)
+
+    async def _send(self, response: Any) -> None:
+        self._answer(self._method.encode(response))

@@ -1,0 +1,34 @@
+"""gRPC metadata, for the frontends that serve gRPC clients: the cluster name and error details."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kvraft.api.context import RequestContext
+from kvraft.api.errors import CallError, status_of
+from kvraft.api.services import Services
+
+Metadata = Sequence[tuple[str, str | bytes]]
+CLUSTER_KEY: Final = "kvraft-cluster"
+"""Names the cluster that a call is meant for. Older nodes ignore it, so a stream confirms the name
+at once in its initial metadata."""
+DETAILS_KEY: Final = "grpc-status-details-bin"
+
+
+def context_of(
+    services: Services, caller: str, metadata: Iterable[Sequence[object]], timeout: float | None
+) -> RequestContext:
+    """Return the context of a call; count it and raise a CallError if the node refuses it."""
+    cluster = None
+    for key, value in metadata:
+        if key == CLUSTER_KEY and value != cluster:  # two different names match no cluster
+            cluster = str(value) if cluster is None else f"{cluster}, {value}"
+    try:
+        return services.gateway.context(caller, cluster, timeout)
+    except CallError as error:
+        services.traffic.refused(error)
+        raise
+
+
+def trailer_of(services: Services, error: CallError) -> tuple[tuple[str, bytes]]:
+    """Return the trailing metadata of a call that ends with an error."""
+    return ((DETAILS_KEY, status_of(error, services.gateway.endpoints()).SerializeToString()),)
