@@ -7,10 +7,11 @@ from kvraft.consensus import messages as m
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
 from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
-from kvraft.consensus.membership.id_rotation import Renewal
-from kvraft.consensus.membership.peer_check import Handshake
-from kvraft.consensus.membership.peer_set import Contacts
-from kvraft.consensus.membership.state import Directory, Identity, Membership
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.identity import Directory, Identity
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.port import (
     Application,
     ApplyError,
@@ -98,7 +99,7 @@ class RaftEngine:
         """Since when the disk has not finished the record `_stalled_at`."""
         self._stalled_at = 0
         self._reported: str | None = None  # the leader, as the application was told
-        self._was_silent = False
+        self._could_vote = True
         self._align()
         self._build_parts(identity, directory)
 
@@ -121,8 +122,8 @@ class RaftEngine:
             shared.application.adopt(loading, index)
         while shared.syncobj.behind:
             shared.syncobj.tick()
-        self._was_silent = self._membership.silent
-        self._contacts.start()
+        self._could_vote = self._membership.permissions.may_vote
+        self._peer_set.start()
         shared.disk.kick()
 
     @entry_point
@@ -168,7 +169,7 @@ class RaftEngine:
 
     def addresses(self) -> Mapping[str, str]:
         """Return the address that the log should have for each member."""
-        return self._contacts.to_record()
+        return self._peer_set.to_record()
 
     @entry_point
     def set_members(
@@ -178,12 +179,12 @@ class RaftEngine:
         refusal = self._membership.cluster.agree(name)
         if refusal is not None:
             self._shared.fatal(refusal)
-        self._handshake.version = version
+        self._membership.cluster_version = version
         index = self._applied_index
-        self._renewal.table_changes(disks, index)
+        self._rotation.table_changes(disks, index)
         self._membership.set_members(cluster_id, disks, index)
-        self._links.note_disks(disks)
-        self._handshake.judge_again()
+        self._links.update_disk_ids()
+        self._handshake.recheck_peers()
         self._shared.doors.wake()
 
     @entry_point
@@ -197,7 +198,7 @@ class RaftEngine:
 
     def quorum_reachable(self) -> bool:
         """Return whether a majority is in contact; if not, requests are answered NO_QUORUM."""
-        if self._membership.silent:
+        if not self._membership.permissions.may_vote:
             return False
         now, limit_ms = self._shared.doors.now(), self._shared.timing.election_max_ms
         if self._shared.leads:
@@ -237,6 +238,7 @@ class RaftEngine:
         """Return the present state; cheap."""
         shared, current = self._shared, self._shared.disk.current
         now, leader = shared.doors.now(), self._elections.leader
+        membership, identity = self._membership, self._membership.local.identity
         return ConsensusStatus(
             name=shared.name,
             role=self.role,
@@ -248,14 +250,14 @@ class RaftEngine:
             durable_index=shared.journal.durable_index,
             snapshot_index=current.index if current is not None else 0,
             peers=tuple(self._peer_status(peer, now) for peer in shared.peers),
-            disk_id=self._membership.identity.disk_id,
+            disk_id=identity.disk_id,
             counters=dict(shared.counters),
             voters=tuple(sorted(shared.configuration.voters)),
             learners=tuple(sorted(shared.configuration.learners)),
             problems=(
-                *self._membership.problems(leader),
-                *self._membership.cluster.lacking(
-                    self._links.hellos().values(), self._membership.identity.command_version
+                *membership.diagnostics.problems(membership.facts, leader),
+                *membership.cluster.lacking(
+                    self._links.hellos().values(), identity.command_version
                 ),
                 *self._links.refusals().values(),
                 *self._handshake.outdated(),
@@ -281,7 +283,7 @@ class RaftEngine:
     @property
     def role(self) -> Role:
         """This node's current role."""
-        if self._membership.outside and self._shared.switches.rejoin_silence:
+        if self._membership.facts.must_join and self._shared.switches.rejoin_silence:
             return Role.REJOINING
         state = self._shared.syncobj.state
         if state == LEADER:
@@ -295,7 +297,7 @@ class RaftEngine:
 
     def check_hello(self, hello: Hello) -> Problem | None:
         """Return why this peer's connection must be refused or closed, or None."""
-        return self._handshake.check(hello)
+        return self._handshake.on_hello(hello)
 
     @entry_point
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
@@ -316,7 +318,7 @@ class RaftEngine:
     @entry_point
     def on_introduced(self, hello: Hello) -> None:
         """Handle the answer of the node that `--join` leads to."""
-        self._contacts.on_introduced(hello)
+        self._peer_set.on_introduced(hello)
 
     @entry_point
     def on_outbound_down(self, peer: str) -> None:
@@ -332,7 +334,7 @@ class RaftEngine:
         if link.inbound:
             self._shared.application.on_peer_lost(peer)  # the new connection replaces an old one
         self._links.inbound_up(peer, hello)
-        self._contacts.on_dialled_by(hello)
+        self._peer_set.on_dialled_by(hello)
         if not link.is_reached:
             self._shared.doors.dial_now(peer)
         self._compare_history(peer)
@@ -348,7 +350,7 @@ class RaftEngine:
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
-        self._contacts.on_dial_failed(peer, address)
+        self._peer_set.on_dial_failed(peer, address)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
         # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
         if is_removed and not self._inbox.leader_alive:
@@ -405,14 +407,14 @@ class RaftEngine:
         """
         shared = self._shared
         now = shared.doors.now()
-        if self._membership.unsettled or self._was_silent:
+        if self._membership.unsettled or not self._could_vote:
             self._watch_membership(now)
         if now >= self._timers_at:
             self._timers_at = now + shared.timing.tick_ms / 2000
             self._writing = False  # do not let applying wait any longer for the disk
             self._watch_time(now)
-        if self._renewal.pending:
-            self._renewal.poll(now, leading=self._leading)
+        if self._rotation.pending:
+            self._rotation.poll(now, leading=self._leading)
         if now >= self._commit_notices.check_at:  # never on a node that does not lead
             self._commit_notices.send(now)
         if self._transfer.current is not None:
@@ -435,13 +437,11 @@ class RaftEngine:
     # -- the parts
     def _build_parts(self, identity: Identity, directory: Directory) -> None:
         shared = self._shared
-        self._links = Links(shared, self._epoch_ended)
+        self._links = Links(shared, self._epoch_ended, self._disk_of)
         self._membership = Membership(shared, self._links, identity, directory)
-        self._handshake = Handshake(shared, self._links, self._membership)
-        self._contacts = Contacts(shared, self._links, self._membership, self._handshake)
-        self._renewal = Renewal(
-            shared, self._links, self._membership, lambda: self._handshake.version
-        )
+        self._rotation = DiskIdRotation(shared, self._links, self._membership)
+        self._handshake = Handshake(shared, self._links, self._membership, self._rotation)
+        self._peer_set = PeerSet(shared, self._links, self._membership, self._handshake)
         self._leader_contact = LeaderContact(shared, self._links, self._membership)
         self._follower_contact = FollowerContact(shared, self._links, self._membership)
         self._elections = Elections(shared, self._links, self._membership)
@@ -480,8 +480,9 @@ class RaftEngine:
             receiver=self._receiver,
             sender=self._sender,
             reads=self._reads,
-            renewal=self._renewal,
-            contacts=self._contacts,
+            rotation=self._rotation,
+            handshake=self._handshake,
+            peer_set=self._peer_set,
             follows=self._follows,
         )
 
@@ -504,7 +505,7 @@ class RaftEngine:
     def _reconfigured(self) -> None:
         """Have all parts follow the newest configuration."""
         self._replication.reconfigure()
-        self._contacts.reconfigure()
+        self._peer_set.reconfigure()
         if self._shared.leads:
             self._leader_contact.reconfigure()
             self._laggards.reconfigure()
@@ -523,6 +524,9 @@ class RaftEngine:
             )
 
     # -- links
+    def _disk_of(self, name: str) -> int | None:
+        return self._membership.disks.replayed.get(name)
+
     def _epoch_ended(self, peer: str) -> None:
         """Drop what waits for answers from a peer, after a connection to or from it has changed."""
         if self._shared.switches.link_epochs:
@@ -550,7 +554,7 @@ class RaftEngine:
     def _compare_history(self, peer: str) -> None:
         """Check that what a member of this cluster has committed does not contradict this log."""
         link, membership = self._links[peer], self._membership
-        cluster_id, history = membership.identity.cluster_id, membership.committed_history
+        cluster_id, history = membership.local.identity.cluster_id, membership.committed_history
         newer = self._shared.switches.compare_newer
         for hello in (link.hello if link.is_reached else None, link.inbound_hello):
             if hello is None or not hello.cluster_id == cluster_id != 0:
@@ -559,7 +563,7 @@ class RaftEngine:
             # with their copies.
             is_equal = hello is link.hello and membership.counts(peer)
             if (is_equal and not membership.is_behind(hello)) or (
-                newer and history.is_old(hello, membership.members)
+                newer and history.is_old(hello, membership.disks.stored)
             ):
                 history.compare(hello)
 
@@ -572,8 +576,8 @@ class RaftEngine:
         self._watch_disk(now)
         if now >= self._laggards.look_at:
             self._laggards.look(now)
-        if now >= self._contacts.look_at:
-            self._contacts.look(now, is_led=self._elections.leader is not None)
+        if now >= self._peer_set.look_at:
+            self._peer_set.look(now, is_led=self._elections.leader is not None)
         if now >= self._repair.poll_at:
             self._repair.poll(now)
         if self._membership.committed_history.keep(now):
@@ -587,14 +591,14 @@ class RaftEngine:
     def _watch_membership(self, now: float) -> None:
         """Watch this node's way into the cluster; once its acks count, acknowledge its log."""
         self._membership.poll(now, self._elections.leader)
-        silent = self._membership.silent
-        if self._was_silent and not silent:
+        may_vote = self._membership.permissions.may_vote
+        if may_vote and not self._could_vote:
             self._append_receiver.announce()
-        self._was_silent = silent
+        self._could_vote = may_vote
 
     def _lead(self, now: float) -> None:
         shared, limit_ms = self._shared, self._shared.timing.election_max_ms
-        if self._membership.may_lead_no_more:
+        if not self._membership.permissions.may_replicate:
             self._elections.reason = "this node must not lead any more"
             shared.syncobj.resign()
             return

@@ -1,12 +1,11 @@
 """The connections to and from each peer, and which process has its name."""
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from kvraft.consensus import messages
-from kvraft.consensus.messages import Message, Ping, Pong
+from kvraft.consensus.messages import Message
 from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Problem
@@ -23,8 +22,6 @@ from kvraft.problems import Problem
 # are never read if that reaches a different one.
 
 
-ANSWERS_SINCE: Final = 4
-"""The first version whose nodes know `Ping`; older ones close a connection on which one comes."""
 _WAITING_MESSAGES = 256
 """Newest messages kept from a process that our dial has not reached yet."""
 
@@ -44,6 +41,8 @@ class Link:
     """The address at which our dial reached that process."""
     inbound_hello: Hello | None = None
     """HELLO of the process that dialled us last."""
+    seen: Hello | None = None
+    """Newest HELLO under the peer's name, even if its cluster or its disk was refused."""
     refusal: Problem | None = None
     """Why the peer refused our last dial, if it did."""
     waiting: deque[bytes] = field(default_factory=lambda: deque(maxlen=_WAITING_MESSAGES))
@@ -82,18 +81,26 @@ class _Held:
 class Links:
     """Sends messages, some only once the disk has caught up, and reports when an epoch ends."""
 
-    def __init__(self, shared: Shared, on_epoch: Callable[[str], None]) -> None:
+    def __init__(
+        self, shared: Shared, on_epoch: Callable[[str], None], disk_of: Callable[[str], int | None]
+    ) -> None:
+        """`disk_of` returns the disk ID that the member table lists for a name."""
         self._shared = shared
+        self._disk_of = disk_of
         self._on_epoch = on_epoch
         self._of = defaultdict(Link, {peer: Link() for peer in shared.peers})
         self._held: deque[_Held] = deque()
-        self._disks: Mapping[str, int] = {}
-        """The member table, as last noted."""
-        self.on_rival: Callable[[Hello], None] = lambda _: None
-        """Called with another process that runs beside the one that has its name."""
 
     def __getitem__(self, peer: str) -> Link:
         return self._of[peer]
+
+    def peek(self, name: str) -> Link:
+        """Return the link for a name that may be a stranger's, without remembering the name."""
+        return self._of.get(name) or Link()
+
+    def seen(self) -> list[Hello]:
+        """Return the newest HELLO under each name, including those of refused connections."""
+        return [link.seen for link in self._of.values() if link.seen is not None]
 
     def hellos(self) -> dict[str, Hello]:
         """Return the newest HELLO of each other member that was heard from."""
@@ -208,20 +215,19 @@ class Links:
         """Note which identity the peer takes next."""
         self._change_hellos(peer, lambda hello: replace(hello, next_disk_id=disk_id))
 
-    def note_disks(self, disks: Mapping[str, int]) -> None:
-        """Note the member table: who was to take another identity has it now."""
-        self._disks = disks
+    def update_disk_ids(self) -> None:
+        """Give each peer its next disk ID, if the member table lists that ID now."""
         for peer in self._of:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
         """Return a HELLO with the identity that its process has by now, perhaps without knowing."""
-        before = self._of[hello.name].hello
+        before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
             # It may have told its next identity since it began to connect.
             hello = replace(hello, next_disk_id=hello.next_disk_id or before.next_disk_id)
         taken = hello.next_disk_id
-        if not taken or taken != self._disks.get(hello.name):
+        if not taken or taken != self._disk_of(hello.name):
             return hello
         return replace(hello, disk_id=taken, next_disk_id=0)
 
@@ -231,41 +237,3 @@ class Links:
             if link.is_reached:
                 link.inbound_hello = change(link.hello)
             link.hello = change(link.hello)
-
-    # -- who has the name
-    #
-    # Silence does not tell: followers send each other nothing. So when another process comes under
-    # the name, the one that has it is asked, and gives it up if it does not answer in time.
-    def is_taken(self, hello: Hello) -> bool | None:
-        """Return whether another process has this one's name; None: that is being found out."""
-        link = self._of[hello.name]
-        holder = link.holder
-        if holder is None or holder.boot_id == hello.boot_id:
-            return False
-        now, limit_s = self._shared.doors.now(), self._shared.timing.election_max_ms / 1000
-        if now - link.answered_at <= limit_s:
-            self.on_rival(hello)
-            return True
-        answers = link.outbound and holder.command_version >= ANSWERS_SINCE
-        if link.asked_at is None:
-            link.asked_at, link.rival = now, hello
-            if answers:
-                self.send(hello.name, Ping(self._shared.term, hello.boot_id))
-        elif now - link.asked_at > limit_s:
-            if link.outbound and not answers:
-                return True  # it is of an older version, and there while its connection is
-            why = "it does not answer any more, and another process has come under its name"
-            self._shared.doors.reset(hello.name, why, warning=True)
-            link.asked_at = now
-        return None
-
-    def on_ping(self, peer: str, message: Ping) -> None:
-        self.send(peer, Pong(self._shared.term, message.rival))
-
-    def on_pong(self, peer: str, message: Pong) -> None:
-        """Note that the process that has the name is there, beside another one."""
-        link = self._of[peer]
-        if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
-            return
-        link.asked_at, link.answered_at = None, self._shared.doors.now()
-        self.on_rival(link.rival)

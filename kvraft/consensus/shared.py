@@ -50,7 +50,7 @@ class Shared:
 
     name: str
     configuration: Configuration
-    """The newest one in the log; changed by `reconfiguration`, together with `peers`."""
+    """The newest one in the log; changed by `Configurations`, together with `peers`."""
     timing: Timing
     flow: Flow
     switches: Switches

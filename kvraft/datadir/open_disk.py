@@ -19,7 +19,7 @@ from kvraft.consensus.log.journal import (
     Journal,
     payload_of,
 )
-from kvraft.consensus.membership.state import REMOVED_ADVICE, STOPPED_ADVICE
+from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE
 from kvraft.consensus.port import Committed, TermStart
 from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError

@@ -15,7 +15,7 @@ from typing import Final
 
 from kvraft.config import ServerConfig
 from kvraft.consensus.membership.addresses import AddressBook
-from kvraft.consensus.membership.state import PROTOCOL_MAX, PROTOCOL_MIN
+from kvraft.consensus.membership.lifecycle import PROTOCOL_MAX, PROTOCOL_MIN
 from kvraft.consensus.port import Hello
 from kvraft.consensus.transport.framing import Address, read_address
 from kvraft.consensus.transport.tcp import PeerTransport

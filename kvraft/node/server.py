@@ -25,7 +25,7 @@ from kvraft.config import ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log.journal import JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import UntestedLibraryError
-from kvraft.consensus.membership.state import Identity
+from kvraft.consensus.membership.identity import Identity
 from kvraft.consensus.port import NotHandedOver, Role
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import Address, PeerListenError

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code, Problem
 from kvraft_chaos.simulation.mutants import MUTANTS

@@ -19,7 +19,7 @@ from kvraft.consensus.log.journal import (
     payload_of,
 )
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.consensus.membership.state import Identity
+from kvraft.consensus.membership.identity import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
 from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.settings import Flow, Switches, Timing
@@ -465,7 +465,7 @@ class Process:
             node.asked.add(said.nonce)
         # A node that rejoins with another disk must not take part in decisions yet. One that has
         # joined can lose its place again while an ack waits for its disk.
-        is_outside = self.engine._membership.outside  # noqa: SLF001 - as `_inside`
+        is_outside = self.engine._membership.facts.must_join  # noqa: SLF001 - as `_inside`
         if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
 

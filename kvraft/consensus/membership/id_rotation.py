@@ -1,107 +1,117 @@
-"""New identities for the members, once a copy of one of their disks is in use elsewhere."""
+"""Disk ID rotation: the members take new IDs once a copy of one of their disks is in use.
 
-from collections.abc import Callable, Mapping
+A copy presents the ID of the disk that it was copied from, and nothing on it shows that it is a
+copy. So each member draws a new ID, which no copy can have. It stores that ID before it announces
+it, and claims both from then on. The leader registers the new IDs of all members that it is in
+contact with, in one entry. From then on the copies have unknown disks, also after all restart.
+
+A member that is away loses its disk in the same entry: one node could otherwise count the member,
+another node its copy, and each would have a majority. Either may come back. The first to hear of
+that entry draws a new ID and joins with it; the other one is refused.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.identity import ROTATED_BITS, family
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import NextDisk
-from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared
 
-# A copy says that it is the disk that it was copied from, and nothing on it shows that it is not.
-# So each member draws another identity, which no copy can have. It stores that before it tells the
-# others, and claims both from then on. The leader gives the new ones to all members that it is in
-# contact with, in one entry. From then on the copies come with a different disk, also after a
-# restart of everything.
-#
-# A member that is away loses its place in the same entry: one node could otherwise count the
-# member, another node its copy, and each would have a majority. Either may come back. Whoever is
-# first draws an identity once it hears of that entry, and joins with it; the other one is refused.
-
-
-RENEWS_SINCE: Final = 4
+ROTATES_SINCE: Final = 4
 """The first version of a cluster whose members all know `NextDisk`."""
 NO_DISK: Final = 0
-"""In the member table: nobody counts under this name."""
+"""In the member table: no disk counts under this name."""
 
 
-class Renewal:
-    """Notices that a disk was copied, and has the members take other identities."""
+class DiskIdRotation:
+    """Draws and announces this disk's next ID; on the leader, proposes those of all members."""
 
-    def __init__(
-        self,
-        shared: Shared,
-        links: Links,
-        membership: Membership,
-        version: Callable[[], int],
-    ) -> None:
-        """`version` returns the cluster's version."""
+    def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
         self._links = links
         self._membership = membership
-        self._version = version
-        begun = bool(membership.identity.next_disk_id)  # before a restart
-        self._since = shared.doors.now() if begun else None
-        """Since when members have identities that the table does not give them."""
-        self._told_at = self._proposed_at = float("-inf")
-        links.on_rival = self._on_rival
+        self._local = membership.local
+        self._since = shared.doors.now() if self._local.identity.next_disk_id else None
+        """Since when members have IDs that the table does not list; it survives a restart."""
+        self._told_at = self._proposed_at = self._runs_until = float("-inf")
 
     @property
     def pending(self) -> bool:
         """Whether `poll` has anything to do."""
         return self._since is not None
 
-    # -- noticing
-    def _on_rival(self, rival: Hello) -> None:
-        """Begin, if a process that runs beside a member has that member's identity."""
-        if rival.is_disk(self._membership.members.disks.get(rival.name)):
-            self._begin()
+    @property
+    def is_running(self) -> bool:
+        """Whether this disk has recently drawn an ID that the table does not list yet."""
+        is_recent = self._shared.doors.now() < self._runs_until
+        return is_recent and bool(self._local.identity.next_disk_id)
 
-    def on_next_disk(self, peer: str, message: NextDisk) -> None:
-        """Note a member's next identity, and take one too."""
-        counts = self._membership.counts(peer)  # by the identity that it has told before
-        self._links.note_next_disk(peer, message.disk_id)
-        disks = self._membership.members.disks
-        if disks.get(peer) == message.disk_id:
-            self._links.note_disks(disks)
-        elif counts:
-            self._membership.note_next_disk(peer, message.disk_id)
-            self._begin()
-
-    def table_changes(self, disks: Mapping[str, int], index: int) -> None:
-        """Draw another identity to join with, if this member has lost its place."""
-        if self._membership.is_left_out(disks, index):
-            self._since = self._told_at = self._shared.doors.now()
-            self._membership.take_next_disk(anew=True)
-
-    def _begin(self) -> None:
+    def start(self) -> None:
+        """Start a rotation, if possible: a copy of a member's disk is in use."""
         membership = self._membership
-        if not self._shared.switches.renew_disks or self._version() < RENEWS_SINCE:
+        if not self._shared.switches.renew_disks or membership.cluster_version < ROTATES_SINCE:
             return
-        if membership.silent or self._since is not None:
+        if self.pending or not membership.permissions.may_vote:
             return
-        self._since = self._told_at = self._shared.doors.now()
-        membership.take_next_disk()
+        self._draw()
         self._shared.doors.wake()
         text = "a copy of a member's directory is in use: the members take identities that it lacks"
         self._shared.doors.event(text, warning=True)
 
-    # -- the leader's part
+    def on_next_disk(self, peer: str, message: NextDisk) -> None:
+        """Note a member's next ID, and draw one too."""
+        counts = self._membership.counts(peer)  # by the ID that it has presented before
+        self._links.note_next_disk(peer, message.disk_id)
+        table = self._membership.disks
+        if table.stored.disks.get(peer) == message.disk_id:
+            table.replayed = table.stored.disks
+            self._links.update_disk_ids()
+        elif counts:
+            table.note_next_id(peer, message.disk_id)
+            self.start()
+
+    def table_changes(self, disks: Mapping[str, int], index: int) -> None:
+        """Draw an ID to join with, if the new table gives this member no disk.
+
+        The member was away when a copy was noticed, and its own copy may have any earlier ID.
+        """
+        name, old = self._shared.name, self._membership.disks.stored
+        is_listed = name in self._membership.configurations.applied.members
+        # After a restart, old entries are applied again.
+        if index >= old.index and is_listed and name in old.disks and name not in disks:
+            self._draw()
+
+    def _draw(self) -> None:
+        """Draw this disk's next ID, store it, and then announce it."""
+        doors, local = self._shared.doors, self._local
+        self._since = self._told_at = doors.now()
+        drawn = int(doors.random() * (1 << ROTATED_BITS)) | 1
+        disk_id = family(local.original_disk_id) << ROTATED_BITS | drawn
+        local.save_standing(replace(local.identity.standing, next_disk_id=disk_id))
+        self._runs_until = doors.now() + self._shared.timing.renewal_ms / 1000
+        self._announce()
+
+    def _announce(self) -> None:
+        for peer in self._shared.peers:
+            self._links.send(peer, NextDisk(self._shared.term, self._local.identity.next_disk_id))
+
     def poll(self, now: float, *, leading: bool) -> None:
-        """Propose the new identities, once every member in contact has told its own."""
+        """Propose the new IDs, once every member in contact has announced its own."""
         membership, links, shared = self._membership, self._links, self._shared
-        if not membership.identity.next_disk_id:  # the table has it
+        if not self._local.identity.next_disk_id:  # the table lists it
             self._since = None
             return
         assert self._since is not None, "something is pending"
         limit_s = shared.timing.election_max_ms / 1000
         if now - self._told_at > limit_s:  # a peer may have missed it while it was reconnecting
             self._told_at = now
-            membership.take_next_disk()
-        if not leading or now - self._proposed_at <= limit_s or membership.is_changing:
-            return  # who joins with an earlier change cannot vote before it has applied that
-        disks = {shared.name: membership.identity.next_disk_id}
+            self._announce()
+        if not leading or now - self._proposed_at <= limit_s or membership.disks.is_changing:
+            return  # a node that joins by an earlier change cannot vote before it has applied that
+        disks = {shared.name: self._local.identity.next_disk_id}
         for peer in shared.peers:
             link = links[peer]
             if not link.up or link.hello is None or not membership.counts(peer):

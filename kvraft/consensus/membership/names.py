@@ -1,4 +1,4 @@
-"""Names of nodes and of their cluster, and whom a node does not talk to because of them."""
+"""Names of nodes and of their cluster."""
 
 from collections.abc import Callable, Collection
 from typing import Final
@@ -51,11 +51,3 @@ class ClusterName:
         if self._is_agreed or not self.name or not silent or old:
             return []
         return [Code.CLUSTER_NAME_PENDING.of(cluster=self.name, members=", ".join(silent))]
-
-    def refusal(self, hello: Hello) -> Problem | None:
-        """Return why a node of another cluster is not talked to, or None."""
-        if not (self.name and hello.cluster_name) or self.name == hello.cluster_name:
-            return None
-        return Code.CLUSTER_NAME_MISMATCH.of(
-            node=hello.name, cluster=hello.cluster_name, peer_cluster=self.name
-        )

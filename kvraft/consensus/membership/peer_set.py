@@ -9,8 +9,8 @@ from typing import Final
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.addresses import AddressBook
-from kvraft.consensus.membership.peer_check import Handshake
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Moved
 from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
@@ -22,7 +22,7 @@ JOIN_PAUSE_S: Final = 1.0
 """Time without a connection to any peer after which `--join` is dialled."""
 
 
-class Contacts:
+class PeerSet:
     """Has peers dialled, follows those that move, and lets go of those that are no members."""
 
     def __init__(
@@ -33,8 +33,9 @@ class Contacts:
         self._membership = membership
         self._configurations = membership.configurations
         self._handshake = handshake
-        self._settings = membership.identity.addresses
-        self._book = AddressBook(shared.name, self._settings, membership.identity.standing.given)
+        self._local = membership.local
+        self._settings = self._local.identity.addresses
+        self._book = AddressBook(shared.name, self._settings, self._local.identity.standing.given)
         self._dialled: dict[str, str] = {}
         """Every contact, with the address of its next dial; empty: none is known."""
         self._since: dict[str, int] = {}
@@ -68,7 +69,7 @@ class Contacts:
     def _wanted(self) -> set[str]:
         """Return whom to dial unasked. A node that replays the log meets members that are gone."""
         listed = self._listed()
-        return listed & {*self._settings.peers} if self._membership.identity.rejoining else listed
+        return listed & {*self._settings.peers} if self._local.identity.rejoining else listed
 
     def _listed(self) -> set[str]:
         """Return the other members; while they are unknown, those of the settings too."""
@@ -171,7 +172,7 @@ class Contacts:
             self._join(now)
         if self._configurations.is_recorded:
             self._tell_moves()
-            if is_led and not self._membership.silent:
+            if is_led and self._membership.permissions.may_vote:
                 self._tell_differences()
 
     def _dial_the_rest(self) -> None:
@@ -186,7 +187,7 @@ class Contacts:
     def _is_guest(self, peer: str) -> bool:
         link = self._links[peer]
         hello = link.inbound_hello if link.inbound else link.holder
-        return hello is not None and self._handshake.check(hello) is None
+        return hello is not None and self._handshake.on_hello(hello) is None
 
     def _forget(self, peer: str) -> None:
         del self._dialled[peer]

@@ -5,9 +5,10 @@ from typing import Any, Final
 
 from kvraft.consensus import messages as m
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership.id_rotation import Renewal
-from kvraft.consensus.membership.peer_set import Contacts
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.port import ProtocolError
 from kvraft.consensus.raft.elections import Elections, FollowerContact, LeaderContact
 from kvraft.consensus.raft.read_index import Reads
@@ -51,8 +52,9 @@ class Inbox:
         receiver: SnapshotReceiver,
         sender: SnapshotSender,
         reads: Reads,
-        renewal: Renewal,
-        contacts: Contacts,
+        rotation: DiskIdRotation,
+        handshake: Handshake,
+        peer_set: PeerSet,
         follows: Callable[[str], None],
     ) -> None:
         self._shared = shared
@@ -67,12 +69,12 @@ class Inbox:
         self._sender = sender
         self._reads = reads
         self._follows = follows
-        self._routes = self._route(renewal, contacts)
+        self._routes = self._route(rotation, handshake, peer_set)
 
     def _route(
-        self, renewal: Renewal, contacts: Contacts
+        self, rotation: DiskIdRotation, handshake: Handshake, peer_set: PeerSet
     ) -> dict[type[m.Message], Callable[[str, Any], None]]:
-        elections, reads, links = self._elections, self._reads, self._links
+        elections, reads = self._elections, self._reads
         return {
             m.Append: self._append,
             m.Heartbeat: self._heartbeat,
@@ -90,10 +92,10 @@ class Inbox:
             m.ReadAnswer: reads.on_answer,
             m.Join: self._join,
             m.ApplicationMessage: self._application,
-            m.Ping: links.on_ping,
-            m.Pong: links.on_pong,
-            m.NextDisk: renewal.on_next_disk,
-            m.Moved: contacts.on_moved,
+            m.Ping: handshake.on_ping,
+            m.Pong: handshake.on_pong,
+            m.NextDisk: rotation.on_next_disk,
+            m.Moved: peer_set.on_moved,
         }
 
     def on_message(self, peer: str, data: bytes) -> None:
@@ -117,7 +119,7 @@ class Inbox:
         if message.term < term:
             elections.notify_higher_term(peer)
             return False
-        if self._membership.may_lead_no_more:
+        if not self._membership.permissions.may_replicate:
             return False  # and its log must not change any more
         if not self._membership.may_lead(peer):
             shared.counters["frames_of_other_disks"] += 1
@@ -204,9 +206,9 @@ class Inbox:
             return
         if peer not in shared.peers:
             return  # it is being removed
-        if shared.journal.members.disks.get(peer) == message.disk_id:
+        if self._membership.disks.stored.disks.get(peer) == message.disk_id:
             return  # it is registered already, and will learn that from the log
-        if not self._membership.members.disks:
+        if not self._membership.disks.stored.disks:
             return  # there is no cluster to join yet
         shared.counters["joins_asked"] += 1
         self._leader_contact.forget(peer)

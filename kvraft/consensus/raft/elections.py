@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX
 from kvraft.consensus.log.syncobj import CANDIDATE
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import (
     Heartbeat,
     HeartbeatAck,
@@ -144,7 +144,7 @@ class FollowerContact:
         while self._answered and self._answered[0][0] <= message.heard:
             _, at = self._answered.popleft()
             self._heard_at = max(self._heard_at, at)
-        if not self._membership.silent:
+        if self._membership.permissions.may_vote:
             self._answered.append((message.number, now))
             self._links.send(leader, HeartbeatAck(message.term, message.number))
 
@@ -473,7 +473,7 @@ class Elections:
         membership = self._membership
         if membership.lacks_first_state and request.last_index == FIRST_INDEX:
             return False  # it lacks the backup too, though it may not know that there is one
-        return not membership.silent and membership.may_stand(peer)
+        return membership.permissions.may_vote and membership.may_stand(peer)
 
     def _is_up_to_date(self, index: int, term: int) -> bool:
         journal = self._shared.journal

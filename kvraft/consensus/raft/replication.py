@@ -10,8 +10,8 @@ from kvraft.consensus import messages
 from kvraft.consensus.links import Links
 from kvraft.consensus.log import journal as log
 from kvraft.consensus.log.journal import Entry
-from kvraft.consensus.membership.peer_check import Handshake
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat, Progress
 from kvraft.consensus.port import Applied, Failure, ProposeDone
 from kvraft.consensus.raft.snapshots import SnapshotSender
@@ -154,7 +154,7 @@ class AppendReceiver:
         first_given = skip
         while skip < len(entries) and journal.term_at(base + skip + 1) == entries[skip].term:
             if not journal.holds(base + skip + 1, entries[skip].command):
-                self._membership.stop_for_good(
+                self._membership.stop_permanently(
                     f"{peer} has another entry {base + skip + 1} of the same term: two clusters "
                     "have gone on from one"
                 )
@@ -164,7 +164,7 @@ class AppendReceiver:
             return
         previous = base + skip
         if previous < journal.last_index and previous + 1 <= self._settled:
-            self._membership.stop_for_good(
+            self._membership.stop_permanently(
                 f"{peer} would overwrite entry {previous + 1}, which is committed here"
             )
         term, end = journal.term_at(previous), base + len(entries)
@@ -182,7 +182,7 @@ class AppendReceiver:
         """
         floor, journal = self._settled, self._shared.journal
         if previous <= floor:
-            self._membership.stop_for_good(
+            self._membership.stop_permanently(
                 f"{peer} contradicts entry {previous} (its term {message.previous_term}, "
                 f"ours {ours}), which is committed here"
             )
@@ -201,7 +201,7 @@ class AppendReceiver:
 
     def _answer(self, peer: str, message: Append, *, index: int, success: bool) -> None:
         term, request = self._shared.term, message.term
-        kind = Progress if self._membership.silent else AppendAck
+        kind = AppendAck if self._membership.permissions.may_vote else Progress
         answer = kind(term, request, message.sequence, success, index)
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 

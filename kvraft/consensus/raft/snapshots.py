@@ -6,8 +6,8 @@ from enum import Enum
 from typing import Protocol
 
 from kvraft.consensus.links import Links
-from kvraft.consensus.membership.peer_check import Handshake
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
 from kvraft.consensus.port import Loading, SnapshotSink
 from kvraft.consensus.raft.repair import Repair
@@ -234,7 +234,7 @@ class SnapshotReceiver:
             return
         ours = shared.journal.term_at(message.index)
         if ours is not None and message.index <= self._membership.committed_history.settled:
-            self._membership.stop_for_good(
+            self._membership.stop_permanently(
                 f"the snapshot of {peer} contradicts entry {message.index} (its term "
                 f"{message.snapshot_term}, ours {ours}), which is committed here"
             )
@@ -376,7 +376,7 @@ class SnapshotReceiver:
     def _installed(self, peer: str, term: int, index: int) -> None:
         """Tell the sender, once the log's record of the snapshot is durable."""
         shared = self._shared
-        if self._membership.silent:
+        if not self._membership.permissions.may_vote:
             self._links.send_durable(peer, Progress(shared.term, term, 0, True, index))
             return
         ack = SnapshotAck(shared.term, term, index, index, installed=True)

@@ -1,29 +1,12 @@
-"""Which peers are of another cluster, by its name."""
+"""How the members agree on the name of their cluster."""
 
 from dataclasses import replace
-
-import pytest
 
 from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.port import Hello
 from kvraft.problems import Code
 
 PEER = Hello(0, 0, "n2", 1, 2, 1, 1, 4, "n2:1")
-
-
-@pytest.mark.parametrize(
-    ("ours", "theirs"), [("", ""), ("shop", ""), ("", "shop"), ("shop", "shop")]
-)
-def test_a_missing_name_is_no_other_name(ours, theirs):
-    assert ClusterName(ours, print).refusal(replace(PEER, cluster_name=theirs)) is None
-
-
-def test_another_name_is_refused_with_both_names_and_the_ways_out():
-    refusal = ClusterName("shop", print).refusal(replace(PEER, cluster_name="staging"))
-    assert refusal.code is Code.CLUSTER_NAME_MISMATCH
-    assert refusal.fields == {"node": "n2", "cluster": "staging", "peer_cluster": "shop"}
-    assert "the same --cluster" in refusal.advice
-    assert "--restore" in refusal.advice
 
 
 def test_what_is_agreed_on_counts_from_then_on():

@@ -18,9 +18,10 @@ from kvraft.consensus.log.journal import (
     Writer,
 )
 from kvraft.consensus.log.syncobj import LEADER, SyncObjNode
+from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
-from kvraft.consensus.membership.id_rotation import Renewal
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.port import BarrierDone, Committed, Failure
 from kvraft.consensus.raft.elections import LeaderContact, Transfer
 from kvraft.consensus.raft.read_index import Reads
@@ -96,13 +97,13 @@ def recorded_as_committed_before_it_is_stored() -> Patch:
 @mutant("all_lose_power_before_they_have_new_identities", "keep-their-identities")
 def new_identities_forgotten_at_a_restart() -> Patch:
     """Members that restart while they take new identities do not go on with it."""
-    begin = Renewal.__init__
+    begin = DiskIdRotation.__init__
 
-    def forgets(self: Renewal, *args: Any) -> None:
+    def forgets(self: DiskIdRotation, *args: Any) -> None:
         begin(self, *args)
         self._since = None
 
-    return replaced(Renewal, "__init__", forgets)
+    return replaced(DiskIdRotation, "__init__", forgets)
 
 
 @mutant("what_a_disk_has_lost_is_not_counted", "acknowledged-by-a-minority")
@@ -289,7 +290,7 @@ def member_table_goes_back() -> Patch:
 @mutant("a_replaced_disk_elects_nobody", "elected-with-a-replaced-disk")
 def disk_counts_once_applied() -> Patch:
     """Which disk counts for a name depends on the applied state, not on the log."""
-    return replaced(Membership, "_disks", property(lambda self: self.members.disks))
+    return replaced(DiskTable, "current", property(lambda self: self.stored.disks))
 
 
 @mutant("the_leader_changes_between_request_and_commit", "assertion")

@@ -5,11 +5,11 @@ from typing import Any
 
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.membership import peer_check
 from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.config_log import Configurations
-from kvraft.consensus.membership.peer_check import Handshake
-from kvraft.consensus.membership.peer_set import Contacts
-from kvraft.consensus.membership.state import Membership
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.port import Hello, Listed
 from kvraft.consensus.quorum import Configuration
 from kvraft.core.commands import Configure
@@ -194,7 +194,7 @@ def removed_node_not_marked() -> Patch:
 @mutant("all_members_move_while_they_are_stopped", "address-lost")
 def moves_not_passed_on() -> Patch:
     """A node keeps to itself where it has found a member."""
-    return replaced(Contacts, "_tell_moves", _nothing)
+    return replaced(PeerSet, "_tell_moves", _nothing)
 
 
 @mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")
@@ -203,7 +203,7 @@ def connected_where_the_next_dial_goes() -> Patch:
     outbound_up = RaftEngine.on_outbound_up
 
     def at_next(self: RaftEngine, peer: str, ack: Hello, _: str) -> None:
-        outbound_up(self, peer, ack, self._contacts._dialled.get(peer, ""))  # noqa: SLF001
+        outbound_up(self, peer, ack, self._peer_set._dialled.get(peer, ""))  # noqa: SLF001
 
     return replaced(RaftEngine, "on_outbound_up", at_next)
 
@@ -211,29 +211,29 @@ def connected_where_the_next_dial_goes() -> Patch:
 @mutant("all_members_move_and_join_by_an_alias", "address-lost")
 def aliased_member_not_recorded() -> Patch:
     """A member's address is recorded only if it was dialled in the same spelling."""
-    return replaced(Contacts, "_is_aliased", _nothing)
+    return replaced(PeerSet, "_is_aliased", _nothing)
 
 
 @mutant("an_empty_node_dials_while_its_namesake_is_down", "place-taken")
 def empty_node_dialled_back() -> Patch:
     """Any node with a member's name is believed where that member is."""
 
-    def believing(self: Contacts, hello: Hello) -> None:
+    def believing(self: PeerSet, hello: Hello) -> None:
         self._book.hear(hello.name, hello.address)
         self._dial(hello.name)
 
-    return replaced(Contacts, "on_dialled_by", believing)
+    return replaced(PeerSet, "on_dialled_by", believing)
 
 
 @mutant("a_name_is_added_again_while_its_removed_node_runs", "removed-disk-votes")
 def removed_disk_takes_its_name_back() -> Patch:
     """A removed node counts as the new one once its name is added again."""
-    was_removed = Handshake._was_removed  # noqa: SLF001 - the mistake is made there
+    was_removed = peer_check._was_removed  # noqa: SLF001 - the mistake is made there
 
-    def only_unlisted(self: Handshake, hello: Hello) -> bool:
-        return hello.name not in self._membership.configurations.names and was_removed(self, hello)
+    def only_unlisted(view: peer_check.View, hello: Hello) -> bool:
+        return not view.is_listed and was_removed(view, hello)
 
-    return replaced(Handshake, "_was_removed", only_unlisted)
+    return replaced(peer_check, "_was_removed", only_unlisted)
 
 
 @mutant("copies_at_new_addresses_leave_the_originals_alone", "original-dialled")
@@ -245,4 +245,4 @@ def copies_dial_recorded_addresses() -> Patch:
 @mutant("a_learner_restarts_before_it_has_applied_anything", "never-joins")
 def early_dial_never_returned() -> Patch:
     """A member that dials a joining node before that knows its cluster is never dialled back."""
-    return replaced(Contacts, "_dial_the_rest", _nothing)
+    return replaced(PeerSet, "_dial_the_rest", _nothing)

@@ -515,8 +515,8 @@ def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     world.lead("D")
-    membership = process(world, "D").engine._membership  # noqa: SLF001 - the network needs its address
-    membership.identity = replace(membership.identity, addresses=Addresses())
+    local = process(world, "D").engine._membership.local  # noqa: SLF001 - the network needs the address
+    local.identity = replace(local.identity, addresses=Addresses())
     cluster.join("E", "A")
     world.restart("E")
     cluster.add("A", "E")

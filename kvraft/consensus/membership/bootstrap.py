@@ -1,0 +1,96 @@
+"""Bootstrapping a cluster: when an empty disk may cast its first vote.
+
+Every member must have been heard, and none may have data that the new cluster would leave behind.
+A node records this, with the disks that it heard, before its first vote. After a crash of all
+nodes, a disk that is in another member's record may therefore vote too.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from kvraft.consensus.links import Links
+from kvraft.consensus.port import Hello
+from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
+
+
+class InitialMembers(NamedTuple):
+    """The members with which a cluster is bootstrapped."""
+
+    disks: Mapping[str, int]  # 0 for a member that was not heard
+    origin: int  # digest of the backup that a member was restored from; 0 if all are empty
+
+
+class BootstrapCheck:
+    """Decides, from the peers' HELLOs, whether a node without a cluster may bootstrap one."""
+
+    def __init__(self, shared: Shared, links: Links) -> None:
+        self._shared = shared
+        self._links = links
+        self.stranger: Hello | None = None
+        """The newest HELLO of an unknown node that has data, and lists this node as a member."""
+
+    def members(self, mine: Hello, without: Collection[str] | None = None) -> InitialMembers | None:
+        """Return the initial members, or None if this node must wait.
+
+        `without`: members that an operator has given up.
+        """
+        heard = self._heard()
+        for hello in heard.values():
+            counted = hello.members.get(mine.name) == mine.disk_id
+            if counted and not (mine.rejoining and hello.cluster_id) and not self._has_others(mine):
+                return InitialMembers(hello.members, mine.origin or hello.origin)
+        is_minority = not self._shared.configuration.is_quorum({mine.name, *heard})
+        if self.obstacles(mine, without) or (without is not None and is_minority):
+            return None
+        disks = {peer: heard[peer].disk_id if peer in heard else 0 for peer in self._shared.peers}
+        origins = {mine.origin, *(hello.origin for hello in heard.values())}
+        return InitialMembers({**disks, mine.name: mine.disk_id}, max(origins))
+
+    def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[Problem]:
+        """Return what keeps this disk from bootstrapping a cluster."""
+        heard, refusals = self._heard(), self._links.refusals()
+        found = []
+        for peer in self._shared.peers:
+            hello = heard.get(peer) or self._links[peer].seen
+            if hello is not None and (data := _data_of(hello, mine.name)):
+                code = Code.RESTORE_CLUSTER_EXISTS if mine.origin else Code.CLUSTER_EXISTS
+                found.append(code.of(peer=peer, detail=data))
+            elif peer in refusals:
+                found.append(refusals[peer])
+            elif peer not in heard and peer not in (without or ()):
+                code = Code.RESTORE_MEMBER_ABSENT if mine.origin else Code.MEMBER_ABSENT
+                found.append(code.of(peer=peer))
+        if self.stranger is not None:
+            found.append(members_changed(self.stranger))
+        if without is None and not any(hello.origin for hello in (mine, *heard.values())):
+            back = sorted(hello.name for hello in (mine, *heard.values()) if hello.rejoining)
+            if back:
+                found.append(Code.MEMBERS_AWAIT_DATA.of(members=", ".join(back)))
+        return found
+
+    def _has_others(self, mine: Hello) -> bool:
+        """Return whether a member has data of a cluster in which this disk does not count."""
+        others = [one for one in self._links.seen() if one.members.get(mine.name) != mine.disk_id]
+        return any(_data_of(one, mine.name) for one in others)
+
+    def _heard(self) -> dict[str, Hello]:
+        links = {peer: self._links[peer] for peer in self._shared.peers}
+        return {peer: link.hello for peer, link in links.items() if link.up and link.hello}
+
+
+def _data_of(hello: Hello, name: str) -> str | None:
+    """Return which data of the peer a new cluster with `name` would leave behind, or None."""
+    if hello.cluster_id:
+        return f"has the data of cluster {hello.cluster_id:016x}"
+    if hello.members.get(hello.name):
+        other = "with another disk of" if hello.members.get(name) else "without"
+        return f"has begun {other} {name}"
+    return None
+
+
+def members_changed(stranger: Hello) -> Problem:
+    """Return the warning that the cluster has a member which this node's settings lack."""
+    such_as = f", such as {stranger.address}" if stranger.address else ""
+    cluster_id = f"{stranger.cluster_id:016x}"
+    return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)

@@ -1,0 +1,119 @@
+"""Advice for operators: why a node takes no part in its cluster, and what to do about it."""
+
+from collections.abc import Callable
+from typing import Final
+
+from kvraft.consensus.links import Links
+from kvraft.consensus.membership.bootstrap import BootstrapCheck, members_changed
+from kvraft.consensus.membership.disks import DiskTable
+from kvraft.consensus.membership.identity import LocalNode
+from kvraft.consensus.membership.state import Facts
+from kvraft.consensus.port import ANY_MEMBER, Hello
+from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
+
+REMOVED_ADVICE: Final = (
+    "was removed from its cluster, and does not run on this data any more; to add it again, start "
+    "it on an empty directory with --join, and run `kvraft member add`"
+)
+STOPPED_ADVICE: Final = (
+    "it stays stopped until you have decided which data to keep: see `kvraft resume --help`"
+)
+
+
+class Diagnostics:
+    """Produces the membership warnings for the status and the log. No decision depends on them."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        links: Links,
+        local: LocalNode,
+        disks: DiskTable,
+        bootstrap: BootstrapCheck,
+        *,
+        hello: Callable[[], Hello],
+    ) -> None:
+        self._shared = shared
+        self._links = links
+        self._local = local
+        self._disks = disks
+        self._bootstrap = bootstrap
+        self._hello = hello
+        self.diskless_voters: list[str] = []
+        """The other voters that the member table gave no disk at the last `refresh`."""
+        # The first report comes soon, but leaves a new node a moment to find its peers.
+        since_s = (shared.timing.rejoin_report_ms - shared.timing.greet_again_ms) / 1000
+        at_once = local.identity.rejoining and not local.identity.addresses.join
+        self._reported_at = float("-inf") if at_once else shared.doors.now() - since_s
+
+    def refresh(self) -> None:
+        """Find the voters that have no disk."""
+        shared, disks = self._shared, self._disks.stored.disks
+        voters = shared.configuration.voters - {shared.name}
+        self.diskless_voters = sorted(voters - disks.keys()) if disks else []
+
+    def report(self, now: float, facts: Facts, leader: str | None) -> None:
+        """Log the warnings, at most once in each reporting interval."""
+        if now - self._reported_at > self._shared.timing.rejoin_report_ms / 1000:
+            self._reported_at = now
+            for problem in self.problems(facts, leader):
+                self._shared.doors.event(str(problem), warning=True)
+
+    def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
+        """Return why this node takes no part, or would take none if another node failed."""
+        if facts.must_join:
+            mine = self._hello()
+            unknown = self._cluster_unknown(mine) if leader is None else []
+            return unknown or self._joining(facts, mine, leader)
+        if facts.is_uninitialized:
+            what = "was restored from a backup" if self._local.identity.origin else "is empty"
+            context = f"{self._shared.name} takes no part yet. Its data directory {what}, and "
+            return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
+        if leader is not None:
+            # Harmless until another node fails, but the cause would be hard to find then.
+            return self._one_way(for_ms=self._shared.timing.rejoin_report_ms)
+        found = self._one_way()
+        if self.diskless_voters:
+            away, others = self.diskless_voters, sorted(self._disks.stored.disks)
+            found.append(Code.CANNOT_VOTE.of(absent=", ".join(away), members=", ".join(others)))
+        return found
+
+    def _one_way(self, for_ms: int = 0) -> list[Problem]:
+        """Return which peers answer this node and do not dial it, as if they had an old address."""
+        peers = ", ".join(self._links.one_way(self._shared.doors.now() - for_ms / 1000))
+        if not peers:
+            return []
+        by_the_log = self._hello().is_configured or self._local.identity.addresses.join
+        where = "at" if by_the_log else "in --peers of"
+        return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
+
+    def _cluster_unknown(self, mine: Hello) -> list[Problem]:
+        """Return why an empty node has not found the members, where they may have changed."""
+        name, addresses = mine.name, self._local.identity.addresses
+        if mine.cluster_id:
+            return []
+        if (refusal := self._links[ANY_MEMBER].refusal) is not None:
+            if refusal.is_about(name, Code.NOT_A_MEMBER):
+                return [Code.NOT_ADDED.of(node=name, address=addresses.own or "HOST:PORT")]
+            return [refusal.after(f"{name} is refused by {ANY_MEMBER}, at {addresses.join}: ")]
+        if self._bootstrap.stranger is not None:
+            return [members_changed(self._bootstrap.stranger).after(f"{name} is empty, and ")]
+        if not addresses.join:
+            return []
+        return self._one_way() or [Code.JOIN_UNREACHABLE.of(node=name, address=addresses.join)]
+
+    def _joining(self, facts: Facts, mine: Hello, leader: str | None) -> list[Problem]:
+        with_data = sorted(hello.name for hello in self._links.seen() if hello.cluster_id)
+        missing = ", ".join(peer for peer in self._shared.peers if not self._links[peer].up)
+        if facts.is_uninitialized and leader is None and not with_data:
+            absent = f"; not there yet: {missing}" if missing else ""
+            return [Code.DIRECTORY_EMPTY.of(node=mine.name, detail=absent)]
+        doing = "joining" if mine.is_learner else "rejoining"
+        joining = Code.JOINING.of(
+            node=mine.name, detail=doing, leader=leader or "none", absent=missing or "nobody"
+        )
+        found = [joining, *self._one_way()]
+        if with_data and not (leader or missing or self._shared.configuration.is_quorum(with_data)):
+            found.append(Code.DATA_IN_MINORITY.of(members=", ".join(with_data)))
+        return found

@@ -1,0 +1,203 @@
+"""Handshakes: applies the decisions of `peer_check`, and tracks which peers refuse this node."""
+
+from typing import Final
+
+from kvraft.consensus.links import Link, Links
+from kvraft.consensus.membership import peer_check
+from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.peer_check import Challenge, Effect, View
+from kvraft.consensus.messages import Ping, Pong
+from kvraft.consensus.port import ANY_MEMBER, Hello
+from kvraft.consensus.shared import Shared
+from kvraft.problems import Code, Problem
+
+_DISPUTES: Final = (Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
+"""Refusals that say that this process must not count anywhere."""
+_PINGS_SINCE: Final = 4
+"""The first version whose nodes know `Ping`; older ones close a connection on which one comes."""
+
+
+class Handshake:
+    """Handles every HELLO, on connections of either direction."""
+
+    def __init__(
+        self, shared: Shared, links: Links, membership: Membership, rotation: DiskIdRotation
+    ) -> None:
+        self._shared = shared
+        self._links = links
+        self._membership = membership
+        self._rotation = rotation
+        self._distrusted: dict[int, Problem] = {}  # boot ID -> the refusal of that process
+        self._replacing: set[int] = set()
+        """Boot IDs of processes whose snapshot would replace what is committed here."""
+        self._outdated: dict[str, Problem] = {}  # member -> the refusal of its older kvraft
+        self._reached_id = 0  # the cluster that a dial of this node has reached first
+
+    def is_of_cluster(self, hello: Hello) -> bool:
+        """Return whether a node is of this one's cluster, or of the one that it joins.
+
+        An empty node joins only where its own settings have led it.
+        """
+        cluster_id = self._membership.local.identity.cluster_id or self._reached_id
+        return hello.cluster_id == cluster_id != 0
+
+    def reached(self, hello: Hello) -> None:
+        """Note which node a dial of this node has reached."""
+        if self._membership.local.identity.rejoining:
+            self._reached_id = self._reached_id or hello.cluster_id
+
+    def outdated(self) -> list[Problem]:
+        """Return why members are refused that run an older kvraft; the first release is silent."""
+        away = [peer for peer in self._shared.peers if not self._links[peer].up]
+        return [self._outdated[peer] for peer in away if peer in self._outdated]
+
+    def on_hello(self, hello: Hello) -> Problem | None:
+        """Decide on a HELLO and apply the effects; return why the peer is refused, or None."""
+        view, name = self._view(hello), hello.name
+        refusal, effects = peer_check.decide(view, hello)
+        if refusal is not None and refusal.code is Code.VERSION_TOO_OLD:
+            self._outdated[name] = refusal
+        elif refusal is None or refusal.code is not Code.CLUSTER_NAME_MISMATCH:
+            self._outdated.pop(name, None)
+        if Effect.RECORD_HELLO in effects:
+            self._links[name].seen = hello
+        if Effect.RECORD_STRANGER in effects:
+            self._membership.bootstrap.stranger = hello
+        if Effect.DIAL_JOIN in effects:
+            self._shared.doors.dial_now(ANY_MEMBER)
+        if refusal is not None or not view.switches.keep_holder:
+            return refusal
+        refusal = self._contest(view, hello) if view.holder else None
+        is_settled = refusal is None or refusal.code is not Code.NAME_CONTESTED
+        if is_settled and self._rotation.is_running and peer_check.may_be_copy(view, hello):
+            return Code.NAME_CONTESTED.of(node=name)
+        return refusal
+
+    def _contest(self, view: View, hello: Hello) -> Problem | None:
+        """Handle a process that claims the name of another one."""
+        link, now = self._links[hello.name], self._shared.doors.now()
+        refusal, effects = peer_check.decide_contest(view, hello, self._challenge(link, now))
+        if Effect.CHALLENGE_HOLDER in effects:
+            link.asked_at, link.rival = now, hello
+            if not view.holder_ignores_pings:
+                self._links.send(hello.name, Ping(self._shared.term, hello.boot_id))
+        if Effect.EVICT_HOLDER in effects:
+            why = "it does not answer any more, and another process has come under its name"
+            self._shared.doors.reset(hello.name, why, warning=True)
+            link.asked_at = now
+        if Effect.ROTATE_IDS in effects:
+            self._rotation.start()
+        return refusal
+
+    def _view(self, hello: Hello) -> View:
+        shared, membership, link = self._shared, self._membership, self._links.peek(hello.name)
+        history, table = membership.committed_history, membership.disks.stored
+        listed = membership.configurations.listed.get(hello.name)
+        expected_disk = membership.disks.newest_id(table.disks.get(hello.name, 0))
+        holder = link.holder if link.holder and link.holder.boot_id != hello.boot_id else None
+        is_old = holder is not None and holder.command_version < _PINGS_SINCE
+        return View(
+            own=membership.hello(),
+            switches=shared.switches,
+            cluster_version=membership.cluster_version,
+            applied_index=shared.syncobj.applied,
+            own_disk_ids=membership.local.disk_ids,
+            must_join=membership.facts.must_join,
+            voters=shared.configuration.voters,
+            members=shared.configuration.members,
+            disks=table.disks,
+            hellos=self._links.hellos(),
+            is_of_cluster=self.is_of_cluster(hello),
+            is_listed=hello.name in membership.configurations.names,
+            listed_since=listed.since if listed else 0,
+            expected_disk=expected_disk,
+            has_expected_disk=self._links.up_to_date(hello).is_disk(expected_disk),
+            history_differs=history.differs(hello),
+            own_history_is_old=history.is_old(hello, table),
+            shows_history=history.is_shown(hello),
+            sends_snapshot=hello.boot_id in self._replacing,
+            distrust=self._distrusted.get(self._distrust_key(hello)),
+            previous=link.hello,
+            holder=holder,
+            holder_ignores_pings=link.outbound and is_old,
+        )
+
+    def _challenge(self, link: Link, now: float) -> Challenge:
+        limit_s = self._shared.timing.election_max_ms / 1000
+        if now - link.answered_at <= limit_s:
+            return Challenge.ANSWERED
+        if link.asked_at is None:
+            return Challenge.NONE
+        return Challenge.EXPIRED if now - link.asked_at > limit_s else Challenge.PENDING
+
+    def on_ping(self, peer: str, message: Ping) -> None:
+        self._links.send(peer, Pong(self._shared.term, message.rival))
+
+    def on_pong(self, peer: str, message: Pong) -> None:
+        """Note that the holder of a name is running; rotate the IDs if its rival is a copy."""
+        link = self._links[peer]
+        if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
+            return
+        link.asked_at, link.answered_at = None, self._shared.doors.now()
+        if link.rival.is_disk(self._membership.disks.stored.disks.get(peer)):
+            self._rotation.start()
+
+    def distrust(self, peer: str, acknowledged: int) -> None:
+        """Refuse a process that has lost acknowledged entries.
+
+        It may run on an old copy of the disk, so another one with that disk is heard again.
+        """
+        hello = self._links[peer].hello
+        assert hello is not None, f"{peer} has answered"
+        reason = Code.LOST_ENTRIES.of(node=peer, index=acknowledged)
+        self._distrusted[self._distrust_key(hello)] = reason
+        self._membership.suspect(hello.disk_id)
+        self._shared.doors.reset(peer, str(reason), warning=True)
+
+    def _distrust_key(self, hello: Hello) -> int:
+        return hello.boot_id if self._shared.switches.distrust_process else hello.disk_id
+
+    def may_replace(self, peer: str) -> bool:
+        """Return whether a snapshot of this peer may replace what is committed here.
+
+        If not, the peer is asked for its HELLO again, and refused if that does not show why.
+        """
+        history, hello = self._membership.committed_history, self._links[peer].hello
+        if hello is None:
+            return True
+        if not history.can_compare(hello):
+            why = "its history is to be compared before its snapshot is taken"
+            self._shared.doors.reset(peer, why)
+            return False
+        self._replacing.add(hello.boot_id)
+        reason = peer_check.check_disk(self._view(hello), hello)
+        if reason is not None:
+            self._shared.doors.reset(peer, str(reason), warning=True)
+        return reason is None
+
+    def recheck_peers(self) -> None:
+        """Close the connections that the new member table no longer allows."""
+        for peer in self._shared.peers:
+            link = self._links[peer]
+            is_connected = link.inbound or link.outbound
+            if link.hello and is_connected and (refusal := self.on_hello(link.hello)):
+                self._shared.doors.reset(peer, str(refusal), warning=True)
+
+    def refused_by(self, peer: str, reason: Problem | None) -> None:
+        """Note the reason with which a peer refused our dial, or None if it gave none.
+
+        A peer that has gone may have been right: only its consent ends a dispute.
+        """
+        before = self._links[peer].refusal
+        if reason is not None or (before is not None and before.code not in _DISPUTES):
+            self._set_refusal(peer, reason)
+
+    def accepted_by(self, peer: str) -> None:
+        """Drop a peer's refusal: it has accepted our dial, or is dialled no more."""
+        self._set_refusal(peer, None)
+
+    def _set_refusal(self, peer: str, reason: Problem | None) -> None:
+        self._links[peer].refusal = reason
+        refusals = self._links.refusals().values()
+        self._membership.set_disputed(is_disputed=any(each.code in _DISPUTES for each in refusals))

@@ -1,0 +1,348 @@
+"""Drives a node's membership state machine, and says whose votes count.
+
+A node whose disk is not in the member table, because it lost its disk or is new, sends no vote and
+no ack that counts. It asks the leader to propose `MemberDisk`. Once that entry is committed and its
+log is durable, it becomes active, but without a vote in the present term: with its former disk it
+may have voted already.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NoReturn
+
+from kvraft.consensus.links import Links
+from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Members, payload_of
+from kvraft.consensus.membership.bootstrap import BootstrapCheck, InitialMembers
+from kvraft.consensus.membership.config_log import Configurations
+from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE, Diagnostics
+from kvraft.consensus.membership.disks import DiskTable
+from kvraft.consensus.membership.divergence import CommittedHistory
+from kvraft.consensus.membership.identity import Directory, Identity, LocalNode, family
+from kvraft.consensus.membership.names import ClusterName
+from kvraft.consensus.membership.state import PERMISSIONS, Event, Facts, State, is_legal
+from kvraft.consensus.messages import Join
+from kvraft.consensus.port import Hello, Listed
+from kvraft.consensus.shared import Shared
+
+PROTOCOL_MIN: Final = 1
+PROTOCOL_MAX: Final = 1
+
+
+class Membership:
+    """This node's state in its cluster, and the permissions of this node and of its peers."""
+
+    def __init__(
+        self, shared: Shared, links: Links, identity: Identity, directory: Directory
+    ) -> None:
+        self._shared = shared
+        self._links = links
+        self.local = local = LocalNode(identity, directory)
+        self.cluster = ClusterName(identity.cluster_name, directory.save_name)
+        self.cluster_version = 0
+        """The version that the cluster uses; a node that does not know it cannot read the log."""
+        # The history comes first: the disk table may recover a table whose entry this log lacks.
+        self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
+        self.disks = disks = DiskTable(shared, local)
+        self.configurations = Configurations(shared)
+        self.bootstrap = BootstrapCheck(shared, links)
+        self.diagnostics = Diagnostics(
+            shared, links, local, disks, self.bootstrap, hello=self.hello
+        )
+        self._greet_at, self._asked_at = float("inf"), float("-inf")
+        self._voter_from = 0  # sequence of the record that makes this node a voter
+        self._is_disputed = False
+        self._ends_at = 0.0  # when to stop, after a member has contradicted the history
+        self._suspects: dict[int, int] = {}
+        """Disks that have lost entries in one process, each with the boot ID of the process whose
+        log was found to be complete since."""
+        for entry in shared.journal.entries:
+            self.on_add(entry)
+        disks.finish_rotation(disks.stored)
+        if identity.rejoining and shared.journal.vote.rejoined:
+            local.save_cluster(disks.stored.cluster_id, rejoining=False)
+        self._enter(self._observe())
+        self.committed_history.check_log()
+
+    # -- this node's state
+    def _observe(self) -> Facts:
+        identity = self.local.identity
+        has_cluster = identity.cluster_id or identity.standing.members
+        return Facts(
+            is_removed=identity.standing.is_removed,
+            has_diverged=bool(self._ends_at),
+            is_disputed=self._is_disputed,
+            is_uninitialized=self._shared.switches.hear_all and not has_cluster,
+            must_join=identity.rejoining or self.disks.excludes_own_disk,
+        )
+
+    def _transition(self, event: Event) -> None:
+        """Enter the state that the event has led to; stop the node if the table forbids that."""
+        facts = self._observe()
+        if not is_legal(self.state, event, facts.state):
+            change = f"from {self.state.name} to {facts.state.name} on {event.name}"
+            self._shared.fatal(f"illegal membership transition {change}")
+        self._enter(facts)
+
+    def _enter(self, facts: Facts) -> None:
+        self.facts = facts
+        self.state: State = facts.state
+        is_unchecked = self.state is State.JOINING and not self._shared.switches.rejoin_silence
+        self.permissions = PERMISSIONS[State.ACTIVE if is_unchecked else self.state]
+        self.diagnostics.refresh()
+
+    @property
+    def unsettled(self) -> bool:
+        """Whether `poll` has anything to do."""
+        is_active = self.state is State.ACTIVE and self.local.identity.cluster_id
+        return not is_active or bool(self.diagnostics.diskless_voters)
+
+    @property
+    def lacks_first_state(self) -> bool:
+        """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
+        expected = self.local.identity.standing.origin and not self.local.identity.origin
+        return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
+
+    @property
+    def may_campaign(self) -> bool:
+        """Whether this node may stand for election."""
+        is_voter = self._shared.name in self._shared.configuration.voters
+        return is_voter and self.permissions.may_vote and not self.lacks_first_state
+
+    def hello(self) -> Hello:
+        """Return what this node says of itself."""
+        identity, committed = self.local.identity, self.committed_history.newest
+        known_to = committed.log_index if committed else 0
+        listed = self.configurations.listed.get(self._shared.name)
+        return Hello(
+            cluster_id=identity.cluster_id,
+            origin=identity.origin or identity.standing.origin,
+            name=self._shared.name,
+            disk_id=identity.disk_id,
+            boot_id=identity.boot_id,
+            protocol_min=PROTOCOL_MIN,
+            protocol_max=PROTOCOL_MAX,
+            command_version=identity.command_version,
+            endpoint=identity.endpoint,
+            rejoining=identity.rejoining,
+            members_index=self.disks.stored.index,
+            memory_limit=identity.memory_limit,
+            committed=committed,
+            term_starts=self._shared.journal.term_starts(known_to) if known_to else (),
+            members=self.disks.by_member(),
+            cluster_name=self.cluster.name,
+            next_disk_id=identity.next_disk_id,
+            is_configured=self.configurations.is_recorded,
+            is_learner=self._shared.name in self._shared.configuration.learners,
+            address=identity.addresses.own or (listed.address if listed else ""),
+            reads_codes=True,
+        )
+
+    # -- the permissions of peers
+    def counts(self, peer: str) -> bool:
+        """Return whether this peer's votes, acks and heartbeat answers count here."""
+        if not self._shared.switches.disk_identity:
+            return True
+        hello, disks = self._links[peer].hello, self.disks.current
+        if hello is None:
+            return False
+        if disks:
+            # True for a rejoining node from the moment its entry is applied here; until it is a
+            # voter it sends nothing that counts.
+            boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
+            known = disks.get(peer, 0)
+            return boot_id == hello.boot_id and (
+                hello.is_disk(self.disks.newest_id(known)) or self._is_successor(hello, known)
+            )
+        if hello.rejoining:
+            return False
+        if not hello.cluster_id and self.disks.initial.get(peer) == hello.disk_id:
+            return True  # known from its HELLO, before its first state was applied
+        return self.local.identity.cluster_id in (0, hello.cluster_id)
+
+    def _is_successor(self, hello: Hello, known: int) -> bool:
+        """Return whether the known disk has rotated its ID in an entry that this node lacks.
+
+        The disk may be needed for a majority before that entry can arrive.
+        """
+        is_newer = hello.members_index > self.disks.stored.index
+        return is_newer and family(hello.disk_id) == family(known) != 0
+
+    def may_lead(self, peer: str) -> bool:
+        """Return whether this peer's appends may be taken, even if our table is outdated."""
+        if self.counts(peer) or self.local.identity.cluster_id == 0 or self._is_of_cluster(peer):
+            return True
+        self._ask_again(peer)
+        return False
+
+    def may_stand(self, peer: str) -> bool:
+        """Return whether this peer can get a vote here (thesis 4.1).
+
+        It may have become a voter by entries that this node lacks, and need its vote.
+        """
+        if self.counts(peer):
+            return True
+        hello, shared = self._links[peer].hello, self._shared
+        is_voter = peer in shared.configuration.voters
+        known = self.disks.current.get(peer)
+        if hello is None or (family(hello.disk_id) == family(known) if known else is_voter):
+            return False  # a copy of a known disk, or a claimant of a name that has no disk
+        if hello.members_index > self.disks.stored.index and self._is_of_cluster(peer):
+            return shared.switches.vote_for_newcomers
+        self._ask_again(peer)
+        return False
+
+    def _is_of_cluster(self, peer: str) -> bool:
+        hello = self._links[peer].hello
+        return hello is not None and hello.cluster_id == self.local.identity.cluster_id
+
+    def _ask_again(self, peer: str) -> None:
+        """Ask a peer that leads or campaigns for a new HELLO, if it has joined since its last."""
+        hello = self._links[peer].hello
+        if hello is not None and hello.rejoining and self._links[peer].outbound:
+            self._shared.doors.reset(peer, "it has joined since it connected")
+
+    def suspect(self, disk_id: int) -> None:
+        """Count no process with this disk before its log was compared: one has lost entries."""
+        self._suspects[disk_id] = 0
+
+    def has_compared(self, peer: str) -> None:
+        """Note that the peer's log has what it should have."""
+        hello = self._links[peer].hello
+        if self._suspects and hello is not None and hello.disk_id in self._suspects:
+            self._suspects[hello.disk_id] = hello.boot_id
+
+    def is_behind(self, hello: Hello) -> bool:
+        """Return whether a member has not heard yet that this disk has rotated its ID."""
+        known = hello.members.get(self._shared.name, 0)
+        return known not in (0, self.local.identity.disk_id) and known in self.local.disk_ids
+
+    # -- events
+    def on_add(self, entry: Entry) -> None:
+        """Note a new log entry, which may change the disks or the configuration."""
+        found = self._shared.application.members_in(payload_of(entry.command))
+        if found is not None or self.configurations.unapplied:
+            disks, listed = found or ({}, ())
+            self.disks.on_add(entry, disks)
+            self.configurations.on_add(entry, listed)
+
+    def set_members(self, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
+        """Adopt the member table of the state at `index`."""
+        if self.disks.apply(Members(cluster_id, index, dict(disks))):
+            self._transition(Event.MEMBERS_APPLIED)
+
+    def set_configuration(
+        self, members: Sequence[Listed], index: int, *, is_recorded: bool
+    ) -> None:
+        """Adopt the members of the state at `index`."""
+        self.configurations.set_applied(members, index, is_recorded=is_recorded)
+        settings, standing = self.local.identity.addresses, self.local.identity.standing
+        addresses = {each.name: each.address for each in members}
+        is_at_home = addresses.get(self._shared.name) == settings.own
+        given = settings.given if is_at_home else standing.given
+        noted = replace(standing, addresses=addresses, given=given)
+        # After a restart, old entries are applied again.
+        if is_recorded and noted != standing and index >= self.disks.stored.index:
+            self.local.save_standing(noted)
+        self._transition(Event.MEMBERS_APPLIED)
+
+    def set_disputed(self, *, is_disputed: bool) -> None:
+        """Note whether a peer reports that this process is a duplicate, or has lost entries."""
+        if is_disputed != self._is_disputed:
+            self._is_disputed = is_disputed
+            self._transition(Event.DISPUTED if is_disputed else Event.CLEARED)
+
+    def removed(self) -> None:
+        """Mark this disk as that of a removed member, and end the node."""
+        if self.state is not State.REMOVED:
+            self.local.save_standing(replace(self.local.identity.standing, is_removed=True))
+            self._transition(Event.REMOVED)
+            self._shared.doors.event(f"{self._shared.name} {REMOVED_ADVICE}", warning=True)
+            self._shared.doors.leave()
+
+    def _contradicted(self, reason: str) -> None:
+        """Take no further part, and stop after a moment in which the other side can hear of it."""
+        if not self._ends_at:
+            self.local.save_standing(replace(self.local.identity.standing, stopped=reason))
+            self._ends_at = self._shared.doors.now() + self._shared.timing.greet_again_ms / 1000
+            self._transition(Event.CONTRADICTED)
+            self._shared.doors.event(f"takes part no more: {reason}", warning=True)
+
+    def stop_permanently(self, reason: str) -> NoReturn:
+        """Stop until an operator has decided what to keep: this may be the only good copy."""
+        self.local.save_standing(replace(self.local.identity.standing, stopped=reason))
+        self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
+
+    # -- bootstrapping and joining
+    def poll(self, now: float, leader: str | None) -> None:
+        """Take this node's next step into a cluster, if there is one."""
+        shared, disks = self._shared, self.disks
+        if self._ends_at and now > self._ends_at:
+            shared.fatal(f"{self.local.identity.standing.stopped}; {STOPPED_ADVICE}")
+        if self.facts.is_uninitialized and (initial := self.bootstrap.members(self.hello())):
+            self._record_initial(initial)
+        if self.local.identity.rejoining and disks.stored.disks and not disks.excludes_own_disk:
+            self._finish_joining()
+        elif self.facts.must_join and now - self._asked_at > shared.timing.election_min_ms / 1000:
+            self._asked_at = now
+            self._ask_to_join(leader)
+        self.diagnostics.report(now, self.facts, leader)
+        if now > self._greet_at and not leader:
+            self._greet_again()
+
+    def begin(self, without: Collection[str]) -> str | None:
+        """Bootstrap the cluster without these members, for an operator; return why not, or None."""
+        identity, strangers = self.local.identity, sorted(set(without) - set(self._shared.peers))
+        if strangers:
+            return f"{', '.join(strangers)}: not among the other members"
+        if identity.cluster_id or not (self.facts.is_uninitialized or identity.rejoining):
+            return f"{self._shared.name} belongs to a cluster that has begun already"
+        if not self._shared.configuration.voters or self.configurations.is_recorded:
+            return f"{self._shared.name} joins a cluster that has begun already"
+        initial = self.bootstrap.members(self.hello(), without)
+        if initial is None:
+            obstacles = self.bootstrap.obstacles(self.hello(), without)
+            return "; ".join(map(str, obstacles)) or "a majority must be heard"
+        self._record_initial(initial)
+        self._greet_again()
+        return None
+
+    def _record_initial(self, initial: InitialMembers) -> None:
+        """Record the initial members before the first vote, so that it may vote after a crash."""
+        identity = self.local.identity
+        self.disks.set_initial(initial.disks, initial.origin)
+        if identity.rejoining:
+            self.local.save_cluster(identity.cluster_id, rejoining=False)
+        self._transition(Event.BOOTSTRAPPED)
+        self._greet_at = self._shared.doors.now() + self._shared.timing.greet_again_ms / 1000
+        self._shared.doors.event(f"{self._shared.name} may vote: it has heard all that it needs to")
+
+    def _greet_again(self) -> None:
+        """Reconnect once, so that a peer that cannot hear all others learns that this node has."""
+        self._greet_at = float("inf")
+        for peer in self._shared.peers:
+            self._shared.doors.reset(peer, "says again who is heard")
+
+    def _finish_joining(self) -> None:
+        """Become active, once all that this node holds is on disk."""
+        shared, journal = self._shared, self._shared.journal
+        if not self._voter_from:
+            is_spent = shared.switches.rejoin_burned_vote
+            self._voter_from = journal.spend_vote() if is_spent else journal.sequence
+        if journal.durable_sequence >= self._voter_from:
+            self.local.save_cluster(self.disks.stored.cluster_id, rejoining=False)
+            self._transition(Event.JOINED)
+            if shared.name in shared.configuration.learners:
+                text = f"joined: {shared.name} is a learner until the leader promotes it"
+            else:
+                text = f"rejoined: {shared.name} is a full member again"
+            shared.doors.event(text)
+
+    def _ask_to_join(self, leader: str | None) -> None:
+        # The leader's own disk may be the one that is replaced, so this node may still lead.
+        if leader is not None and leader != self._shared.name:
+            identity = self.local.identity
+            disk_id = identity.next_disk_id or identity.disk_id
+            join = Join(self._shared.term, disk_id, identity.command_version)
+            # Only with the present table on disk: after a crash, an older one would have this disk
+            # draw another ID, when the leader has given it this one.
+            self._links.send_durable(leader, join)

@@ -1,0 +1,220 @@
+"""The handshake decision, as a table: what A decides about a HELLO of B."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvraft.consensus.membership.peer_check import (
+    NO_EFFECT,
+    Challenge,
+    Effect,
+    View,
+    decide,
+    decide_contest,
+    may_be_copy,
+)
+from kvraft.consensus.port import Hello
+from kvraft.consensus.settings import Switches
+from kvraft.problems import Code
+
+DISKS = {"A": 1 << 32, "B": 2 << 32, "C": 3 << 32}
+NEW_DISK = 9 << 32
+A, B, C = (
+    Hello(7, 0, name, disk_id, 1, 1, 1, 4, "", members_index=10, members=DISKS)
+    for name, disk_id in DISKS.items()
+)
+VIEW = View(
+    own=A,
+    switches=Switches(),
+    cluster_version=4,
+    applied_index=50,
+    own_disk_ids=(A.disk_id,),
+    must_join=False,
+    voters=frozenset(DISKS),
+    members=frozenset(DISKS),
+    disks=DISKS,
+    hellos={"C": C},
+    is_of_cluster=True,
+    is_listed=True,
+    listed_since=0,
+    expected_disk=B.disk_id,
+    has_expected_disk=True,
+    history_differs=False,
+    own_history_is_old=False,
+    shows_history=True,
+    sends_snapshot=False,
+    distrust=None,
+    previous=None,
+    holder=None,
+    holder_ignores_pings=False,
+)
+
+
+def own(**changes):
+    return {"own": replace(A, **changes)}
+
+
+# Changes of the view.
+UNLISTED = {"is_listed": False, "disks": {"A": A.disk_id}, "expected_disk": 0}
+UNEXPECTED = {"has_expected_disk": False}
+UNPROVEN = UNEXPECTED | {"sends_snapshot": True, "shows_history": False}
+HELD = {"holder": B, "previous": B}
+# Changes of the HELLO.
+EMPTY = {"cluster_id": 0, "members_index": 0}
+GUEST = {"is_configured": True, "members_index": 51}
+TWO_MEMBERS = {"members": {"A": A.disk_id, "B": B.disk_id}}
+OTHER_DISK = {"disk_id": NEW_DISK, "boot_id": 2}
+NEWER_DISK = OTHER_DISK | {"members_index": 11}
+OTHER_A = {"members": DISKS | {"A": NEW_DISK}}
+RIVAL = {"boot_id": 2}
+
+# Each row: changes of the view, changes of the HELLO, the refusal, and the effects if any.
+NOT_RECORDED = {
+    "other cluster name": (
+        own(cluster_name="shop"),
+        {"cluster_name": "bank", "name": "A"},
+        Code.CLUSTER_NAME_MISMATCH,
+    ),
+    "own name": ({}, {"name": "A"}, Code.OWN_NAME),
+    "removed": (UNLISTED, {}, Code.REMOVED),
+    "removed, name added again": ({"disks": {}, "listed_since": 10}, {}, Code.REMOVED),
+    "unlisted, other history": (UNLISTED | {"history_differs": True}, {}, Code.NOT_A_MEMBER),
+    "unlisted, other cluster": (UNLISTED | {"is_of_cluster": False}, {}, Code.NOT_A_MEMBER),
+    "unlisted, never registered": (UNLISTED, OTHER_DISK, Code.NOT_A_MEMBER),
+    "unlisted, empty": (UNLISTED, EMPTY, Code.NOT_A_MEMBER),
+    "guest, table not newer": (
+        UNLISTED,
+        GUEST | OTHER_DISK | {"members_index": 50},
+        Code.NOT_A_MEMBER,
+    ),
+    "guest that does not list A": (UNLISTED, GUEST | {"members": {}}, Code.NOT_A_MEMBER),
+    "unknown cluster lists A": (
+        UNLISTED | {"is_of_cluster": False},
+        GUEST,
+        Code.NOT_A_MEMBER,
+        Effect.RECORD_STRANGER,
+    ),
+    "no members known": (
+        UNLISTED | {"voters": frozenset()},
+        EMPTY,
+        Code.MEMBERS_UNKNOWN,
+        Effect.DIAL_JOIN,
+    ),
+    "newer protocol": ({}, {"protocol_min": 2, "protocol_max": 2}, Code.PROTOCOL_MISMATCH),
+    "older protocol": ({}, {"protocol_min": 0, "protocol_max": 0}, Code.PROTOCOL_MISMATCH),
+    "older version": ({}, {"command_version": 3}, Code.VERSION_TOO_OLD),
+    "other --peers": ({}, TWO_MEMBERS, Code.MEMBERS_DIFFER),
+    "other --peers, B may bootstrap": (
+        own(is_configured=True),
+        TWO_MEMBERS | EMPTY | OTHER_DISK,
+        Code.MEMBERS_DIFFER,
+    ),
+    "other --peers, A may bootstrap": (
+        own(cluster_id=0),
+        TWO_MEMBERS | {"is_configured": True},
+        Code.MEMBERS_DIFFER,
+    ),
+}
+RECORDED = {
+    "member": ({}, {}, None),
+    "same cluster name": (own(cluster_name="shop"), {"cluster_name": "shop"}, None),
+    "only A has a cluster name": (own(cluster_name="shop"), {}, None),
+    "only B has a cluster name": ({}, {"cluster_name": "shop"}, None),
+    "guest": (UNLISTED | UNEXPECTED, GUEST, None),
+    "other members by the log": (own(is_configured=True), TWO_MEMBERS, None),
+    "first release names no members": ({}, {"members": {}}, None),
+    "other cluster ID": ({}, {"cluster_id": 8}, Code.CLUSTER_ID_MISMATCH),
+    "other backup": (own(cluster_id=0, origin=5), EMPTY | {"origin": 6}, Code.BACKUP_MISMATCH),
+    "same backup": (own(cluster_id=0, origin=5), EMPTY | {"origin": 5}, None),
+    "restored too late": ({}, EMPTY | {"origin": 6}, Code.RESTORE_TOO_LATE),
+    "other disk": (UNEXPECTED, OTHER_DISK, Code.DISK_MISMATCH),
+    "other disk, rejoining": (UNEXPECTED, OTHER_DISK | {"rejoining": True}, None),
+    "other disk, name has none": (UNEXPECTED | {"expected_disk": 0}, OTHER_DISK, None),
+    "other disk, foreign": (UNEXPECTED, OTHER_DISK | EMPTY | OTHER_A, Code.FOREIGN_NODE),
+    "other disk, holder answers": (UNEXPECTED | HELD, OTHER_DISK, Code.WRONG_ADDRESS),
+    "copy with an old ID": (UNEXPECTED | HELD, RIVAL, Code.DISK_MISMATCH),
+    "newer table": (UNEXPECTED, NEWER_DISK, None),
+    "newer table, other A": (UNEXPECTED, NEWER_DISK | OTHER_A, Code.HISTORY_MISMATCH),
+    "newer table, former A": (UNEXPECTED | {"must_join": True}, NEWER_DISK | OTHER_A, None),
+    "newer table, other history": (
+        UNEXPECTED | {"history_differs": True},
+        NEWER_DISK,
+        Code.HISTORY_MISMATCH,
+    ),
+    "newer table, A is an old copy": (
+        UNEXPECTED | {"history_differs": True, "own_history_is_old": True},
+        NEWER_DISK,
+        None,
+    ),
+    "snapshot, history not shown": (UNPROVEN, NEWER_DISK, Code.HISTORY_MISMATCH),
+    "snapshot, history shown": (UNPROVEN | {"shows_history": True}, NEWER_DISK, None),
+    "snapshot, C lists the disk": (
+        UNPROVEN | {"hellos": {"C": replace(C, members={"B": NEW_DISK})}},
+        NEWER_DISK,
+        None,
+    ),
+    "snapshot, an unknown C lists the disk": (
+        UNPROVEN | {"hellos": {"C": replace(C, disk_id=4, members={"B": NEW_DISK})}},
+        NEWER_DISK,
+        Code.HISTORY_MISMATCH,
+    ),
+    "lost entries": ({"distrust": Code.LOST_ENTRIES.of(node="B", index=3)}, {}, Code.LOST_ENTRIES),
+}
+
+
+@pytest.mark.parametrize("name", NOT_RECORDED | RECORDED)
+def test_decision(name):
+    view, hello, code, *more = (NOT_RECORDED | RECORDED)[name]
+    expected = Effect.RECORD_HELLO if name in RECORDED else NO_EFFECT
+
+    refusal, effects = decide(replace(VIEW, **view), replace(B, **hello))
+
+    assert (refusal and refusal.code, {*effects}) == (code, {*expected, *more})
+
+
+@pytest.mark.parametrize(
+    ("challenge", "view", "hello", "code", "effects"),
+    [
+        (Challenge.NONE, {}, RIVAL, Code.NAME_CONTESTED, Effect.CHALLENGE_HOLDER),
+        (Challenge.PENDING, {}, RIVAL, Code.NAME_CONTESTED, NO_EFFECT),
+        (Challenge.EXPIRED, {}, RIVAL, Code.NAME_CONTESTED, Effect.EVICT_HOLDER),
+        (
+            Challenge.EXPIRED,
+            {"holder_ignores_pings": True},
+            RIVAL,
+            Code.DUPLICATE_PROCESS,
+            NO_EFFECT,
+        ),
+        (Challenge.ANSWERED, {}, RIVAL, Code.DUPLICATE_PROCESS, Effect.ROTATE_IDS),
+        (Challenge.ANSWERED, {"disks": {}}, RIVAL, Code.DUPLICATE_PROCESS, NO_EFFECT),
+        (Challenge.ANSWERED, {}, OTHER_DISK, Code.WRONG_ADDRESS, NO_EFFECT),
+    ],
+)
+def test_contest_for_a_name(challenge, view, hello, code, effects):
+    decision = decide_contest(replace(VIEW, **HELD, **view), replace(B, **hello), challenge)
+
+    assert (decision.refusal.code, decision.effects) == (code, effects)
+
+
+@pytest.mark.parametrize(
+    ("previous", "hello", "expected"),
+    [
+        (None, {}, True),
+        (B, {}, False),
+        (B, RIVAL, True),
+        (replace(B, next_disk_id=5), RIVAL | {"next_disk_id": 5}, False),
+        (replace(B, next_disk_id=5), RIVAL | {"next_disk_id": 6}, True),
+    ],
+)
+def test_a_new_process_may_be_a_copy_unless_it_has_the_announced_id(previous, hello, expected):
+    assert may_be_copy(replace(VIEW, previous=previous), replace(B, **hello)) is expected
+
+
+def test_another_cluster_name_is_refused_with_both_names_and_the_remedies():
+    view = replace(VIEW, **own(cluster_name="shop"))
+
+    refusal, _ = decide(view, replace(B, cluster_name="staging"))
+
+    assert refusal.fields == {"node": "B", "cluster": "staging", "peer_cluster": "shop"}
+    assert "the same --cluster" in refusal.advice
+    assert "--restore" in refusal.advice
