@@ -9,10 +9,15 @@ For `AsyncIOScheduler` there is `AsyncIOOnceExecutor`.
 # APScheduler has no types.
 
 import asyncio
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
+from math import inf
 from threading import Event, Thread, main_thread
+from time import monotonic
 from typing import Any
 
 from apscheduler import events
@@ -20,15 +25,19 @@ from apscheduler.executors.base import BaseExecutor
 from apscheduler.schedulers.base import STATE_RUNNING
 from apscheduler.util import iscoroutinefunction_partial
 
-from kvraft_client._scheduling.background import WAIT_S, delaying_exit, in_background
+from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.batch import Batch
 from kvraft_client._scheduling.dispatcher import Dispatcher
 from kvraft_client._scheduling.identity import name_of
+from kvraft_client._scheduling.timeline import NEVER
 from kvraft_client._scheduling.timelines import Change, Notice
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.schedules import Schedule
 
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
+
+LOOP_ALIVE_S = 0.25
+"""A job is claimed only if its event loop has answered within this time."""
 
 _CHANGES = {
     events.EVENT_JOB_ADDED: Change.ADDED,
@@ -69,20 +78,33 @@ class OnceExecutor(BaseExecutor):
         self._alias = alias
         self._pool = ThreadPoolExecutor(self._max_workers)
         self._dispatcher = Dispatcher(self._schedule, self, self._logger)
-        self._wakeup, self._stopping = Event(), Event()
+        self._wakeup, self._is_closed = Event(), False
         scheduler.add_listener(self._on_job_event, sum(_CHANGES))
         scheduler.add_listener(self._on_scheduler_event, _SCHEDULER_EVENTS)
         self._on_scheduler_event(None)
         self._start_thread()
 
     def shutdown(self, wait: bool = True) -> None:  # noqa: FBT001, FBT002 - APScheduler's signature
-        """Stop claiming jobs. With `wait`, wait for running jobs, and up to 3 s for the store."""
+        """Stop claiming jobs; the scheduler calls this.
+
+        With `wait`, the jobs that are already due still run, and the call returns when they have
+        ended. It stops waiting for jobs to start if the store does not answer for 3 s.
+        """
         self._scheduler.remove_listener(self._on_job_event)
         self._scheduler.remove_listener(self._on_scheduler_event)
-        self._stopping.set()
+        dispatcher = self._dispatcher
+        dispatcher.stop_at, dispatcher.answered_at = datetime.now(UTC), monotonic()
         self._wakeup.set()
-        if wait:
-            self._thread.join(WAIT_S)
+        while wait and self._thread.is_alive():
+            left_s = dispatcher.answered_at + WAIT_S - monotonic()
+            if left_s <= 0:
+                break
+            self._thread.join(left_s)
+        self._is_closed = dispatcher.is_paused = True
+        for each in dispatcher.due:
+            if not each.recurs and not each.is_over:
+                self._logger.warning('Job "%s" may not run here: shutting down', each.job.name)
+        self._wakeup.set()
         self._pool.shutdown(wait)
 
     def submit_job(self, job: Any, run_times: list[datetime]) -> None:
@@ -147,24 +169,30 @@ class OnceExecutor(BaseExecutor):
     # -- The dispatcher's thread, and its view of the executor (`Host`)
 
     def _start_thread(self) -> None:
-        given = self._dispatcher, self._wakeup, self._stopping
+        given = self._dispatcher, self._wakeup
         self._thread = Thread(target=_dispatch, args=given, name="kvraft-schedule", daemon=True)
         self._thread.start()
 
-    def poll(self, key: tuple[str, str]) -> None:
+    def poll(self, key: tuple[str, str]) -> bool:
         """See `Host`."""
         if self._scheduler.running:  # else `shutdown` holds the lock that `get_job` needs
-            job = self._scheduler.get_job(key[1], key[0])
-            if self._scheduler.running:
-                self._notify(Change.POLLED, key, job)
+            try:
+                job = self._scheduler.get_job(key[1], key[0])
+                if self._scheduler.running:
+                    self._notify(Change.POLLED, key, job)
+            except Exception as error:  # noqa: BLE001 - each job store has errors of its own
+                self._logger.warning("Error getting job %r from its job store: %s", key[1], error)
+                return False
+        return True
 
-    def has_room(self, job: Any) -> bool:
+    def has_room(self, job: Any, ahead: int) -> bool:
         """See `Host`."""
         try:
             self._pool.submit(bool).cancel()
         except RuntimeError:  # the executor or the interpreter is shutting down
             return False
-        return iscoroutinefunction_partial(job.func) or len(self._in_threads) < self._max_workers
+        is_free = len(self._in_threads) + ahead < self._max_workers
+        return is_free or iscoroutinefunction_partial(job.func)
 
     def launch(self, batch: Batch) -> bool:
         """See `Host`."""
@@ -205,6 +233,8 @@ class AsyncIOOnceExecutor(OnceExecutor):
     def start(self, scheduler: Any, alias: str) -> None:
         """Begin to follow the jobs of a scheduler; the scheduler calls this."""
         self._loop = scheduler._eventloop  # noqa: SLF001 - as APScheduler's own executor does
+        self._context = copy_context()
+        self._answered_at, self._is_asked = -inf, False
         super().start(scheduler, alias)
 
     def shutdown(self, wait: bool = True) -> None:  # noqa: ARG002, FBT001, FBT002 - as above
@@ -217,13 +247,31 @@ class AsyncIOOnceExecutor(OnceExecutor):
     def _check(self, job: Any) -> None:
         name_of(job)
 
+    def has_room(self, job: Any, ahead: int) -> bool:
+        """See `Host`. A blocked or stopped event loop leaves its jobs to the other processes."""
+        if monotonic() - self._answered_at < LOOP_ALIVE_S:
+            return super().has_room(job, ahead)
+        if not self._is_asked:
+            self._is_asked = True
+            with suppress(RuntimeError):  # the event loop is closed
+                self._call_soon(self._answer)
+        return False
+
+    def _answer(self) -> None:
+        self._answered_at, self._is_asked = monotonic(), False
+        self._wakeup.set()
+
+    def _call_soon(self, function: Callable[..., None], *given: Any) -> None:
+        """Call a function on the event loop, with the context variables of `scheduler.start()`."""
+        self._loop.call_soon_threadsafe(function, *given, context=self._context.copy())
+
     def _do_submit_job(self, batch: Batch, run_times: list[datetime]) -> None:
         if not iscoroutinefunction_partial(batch.job.func):
             super()._do_submit_job(batch, run_times)
-        elif self._stopping.is_set():
+        elif self._is_closed:
             raise RuntimeError("the executor has shut down")
         else:
-            self._loop.call_soon_threadsafe(self._create_task, batch)
+            self._call_soon(self._create_task, batch)
 
     def _create_task(self, batch: Batch) -> None:
         task = self._loop.create_task(self._run_coroutine(batch))
@@ -231,7 +279,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         task.add_done_callback(self._tasks.discard)
 
     async def _run_coroutine(self, batch: Batch) -> list[Any]:
-        if batch.claim is not None and self._stopping.is_set():
+        if batch.claim is not None and self._is_closed:
             in_background(partial(self._schedule.withdraw, batch.claim))
             return []
         self._tasks.add(asyncio.current_task())
@@ -240,21 +288,19 @@ class AsyncIOOnceExecutor(OnceExecutor):
     def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
         """Call the listeners on the event loop, as APScheduler does."""
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(super()._report, batch, future)
+            self._call_soon(super()._report, batch, future)
 
 
 def _key_of(job: Any) -> tuple[str, str]:
     return job._jobstore_alias, job.id  # noqa: SLF001 - every executor needs the alias
 
 
-def _dispatch(dispatcher: Dispatcher, wakeup: Event, stopping: Event) -> None:
-    """Run the dispatcher. After `stopping`, it handles the jobs that were submitted before."""
+def _dispatch(dispatcher: Dispatcher, wakeup: Event) -> None:
+    """Run the dispatcher until it has stopped and no job is due."""
     while main_thread().is_alive():  # afterwards, Python's thread pools accept no work
         wakeup.clear()
-        is_last = stopping.is_set()
-        with delaying_exit():
-            pause_s = dispatcher.step()
-        if pause_s > 0:
-            if is_last:
-                return
-            wakeup.wait(pause_s)
+        is_stopping = dispatcher.stop_at != NEVER
+        pause_s = dispatcher.step()
+        if is_stopping and (dispatcher.is_paused or not dispatcher.due):
+            return
+        wakeup.wait(pause_s)

@@ -130,6 +130,11 @@ class Scheduler(beat.Scheduler):
         """Return whether an entry is due, and else in how many seconds to check it again."""
         try:
             is_due, next_s = self.is_due(entry)
+            now = entry.default_now()
+            if is_due and next_s and entry.schedule.is_due(now)[0]:
+                # A custom schedule that is always due sets its pace by the second value alone.
+                next_s -= now.timestamp() - entry.last_run_at.timestamp()
+                is_due = next_s <= 0
         except Exception:  # noqa: BLE001 - a faulty schedule must not stop the other entries
             _LOG.exception("the next run of entry %r cannot be computed", entry.name)
             return False, inf
@@ -141,9 +146,12 @@ class Scheduler(beat.Scheduler):
         A beat that cannot send must leave the task to the other beats. An old connection can look
         open although the broker is gone.
         """
-        connection = connections.enter_context(self.app.connection_for_write())
+        connection = self.connection  # it remembers which of several broker URLs worked
+        connections.callback(connection.release)
         try:
-            connection.ensure_connection(max_retries=0)
+            connection.ensure_connection(
+                max_retries=len(connection.alt), interval_start=0, interval_step=0
+            )
             return self.Producer(connection, auto_declare=False)
         except Exception as error:  # noqa: BLE001 - each transport has errors of its own
             _LOG.error("due tasks are not sent by this beat: the broker is unreachable: %s", error)

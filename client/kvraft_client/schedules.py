@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
+from threading import Lock
 from typing import Any
 from urllib.parse import quote
 
@@ -98,7 +99,7 @@ class Record:
             yield operations.put(self.state_key.key, json.dumps(state))
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class Claim:
     """The exclusive right to run a job for one due time."""
 
@@ -118,6 +119,7 @@ class Schedule:
         self._state_prefix = f"{STATE_PREFIX}{quote(name, safe='')}/"
         self._unused: list[Claim] = []
         """Claims whose jobs were not started, and which are still to be withdrawn."""
+        self._withdrawing = Lock()
         self.is_unavailable = False
 
     @property
@@ -127,7 +129,7 @@ class Schedule:
 
     def read(self, job: str, now: datetime) -> Record:
         """Return the record of a job; warn if its last run is later than `now`."""
-        self.withdraw_unused()  # such a claim would hide a run that is still due
+        self._withdraw_unused()  # such a claim would hide a run that is still due
         keys = f"{LAST_PREFIX}{self.name}/{job}", self._state_prefix + job
         record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
         if record.last is not None and record.last.timestamp() > now.timestamp() + CLOCKS_S:
@@ -190,11 +192,12 @@ class Schedule:
         self.kv.txn(when=is_stored, then=[operations.delete(run.marker), restore])
         run.discard()
 
-    def withdraw_unused(self) -> None:
+    def _withdraw_unused(self) -> None:
         """Withdraw the claims whose outcome was unknown."""
-        while self._unused:
-            self.withdraw(self._unused[-1])
-            self._unused.pop()
+        with self._withdrawing:
+            for claim in list(self._unused):
+                self.withdraw(claim)
+                self._unused.remove(claim)
 
     def begin(self, job: str, at: datetime) -> Run:
         """Write the run record for a time that a claim for a later time includes."""

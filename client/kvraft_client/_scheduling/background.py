@@ -1,8 +1,7 @@
 """Store calls on daemon threads, so that an outage cannot keep a process from exiting."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future, wait
-from contextlib import contextmanager
 from threading import Thread
 from typing import Any, TypeVar
 
@@ -18,7 +17,10 @@ _pending: "set[Future[Any]]" = set()
 
 def in_background(function: Callable[[], Result]) -> "Future[Result]":
     """Call a function on a new daemon thread, and return its future, which cannot be cancelled."""
-    future: Future[Result] = _tracked()
+    future: Future[Result] = Future()
+    future.set_running_or_notify_cancel()
+    _pending.add(future)
+    future.add_done_callback(_pending.discard)
 
     def call() -> None:
         try:
@@ -30,24 +32,6 @@ def in_background(function: Callable[[], Result]) -> "Future[Result]":
         Thread(target=call, name="kvraft-schedule-call", daemon=True).start()
     except RuntimeError:  # Python 3.12 starts no thread while the interpreter exits
         call()
-    return future
-
-
-@contextmanager
-def delaying_exit() -> Iterator[None]:
-    """Let the exit of the process wait for a block that runs on a daemon thread."""
-    future = _tracked()
-    try:
-        yield
-    finally:
-        future.set_result(None)
-
-
-def _tracked() -> "Future[Any]":
-    future: Future[Any] = Future()
-    future.set_running_or_notify_cancel()
-    _pending.add(future)
-    future.add_done_callback(_pending.discard)
     return future
 
 

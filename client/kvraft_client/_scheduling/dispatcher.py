@@ -6,11 +6,14 @@ process waits for that time and tries to advance it; the process that succeeds r
 
 import logging
 from collections import deque
+from concurrent.futures import wait
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from time import monotonic
 from typing import Any, Protocol
 
+from kvraft_client._scheduling.background import in_background
 from kvraft_client._scheduling.batch import Batch, is_missed
-from kvraft_client._scheduling.identity import has_id
 from kvraft_client._scheduling.timeline import NEVER, REREAD, Timeline
 from kvraft_client._scheduling.timelines import Notice, Timelines
 from kvraft_client.errors import InvalidRequest, KvraftError
@@ -20,53 +23,65 @@ PATIENCE = timedelta(minutes=4)
 """For this long, waiting for the store or for a free thread does not count towards a misfire."""
 FAULT_PAUSE = timedelta(minutes=1)
 """The pause after an error that concerns one job, such as an exception of its trigger."""
+STALLED = timedelta(seconds=1)
+"""A scheduler that is this late for a job has stopped or hangs, so no job is claimed for it."""
+AT_ONCE = 16
+"""How many jobs wait for the store at the same time."""
 
 
 class Host(Protocol):
     """The executor, as the dispatcher sees it."""
 
-    def poll(self, key: tuple[str, str]) -> None:
-        """Send a notice with the current state of a job."""
+    def poll(self, key: tuple[str, str]) -> bool:
+        """Send a notice with the current state of a job. Return False if its job store fails."""
 
-    def has_room(self, job: Any) -> bool:
-        """Return whether the job could start at once."""
+    def has_room(self, job: Any, ahead: int) -> bool:
+        """Return whether the job could start at once, after `ahead` other jobs."""
 
     def launch(self, batch: Batch) -> bool:
         """Start a batch. Return False if the executor has shut down."""
 
 
 class Dispatcher:
-    """The jobs of one executor. Only `notices` and `is_paused` are for other threads."""
+    """The jobs of one executor. Other threads use only the public attributes."""
 
     def __init__(self, schedule: Schedule, host: Host, logger: logging.Logger) -> None:
         """Begin paused and without jobs."""
         self.notices: deque[Notice] = deque()
         self.is_paused = True
+        self.stop_at = NEVER
+        """Set at shutdown: jobs that become due later are left to other processes."""
+        self.due: list[Timeline] = []
+        """The jobs that were due when the last step began."""
+        self.answered_at = monotonic()
+        """When a step last ended without an error of the store."""
         self._schedule, self._host, self._logger = schedule, host, logger
         self._timelines = Timelines()
         self._busy_since: datetime | None = None
         """Since when due jobs have been waiting without interruption."""
 
     def step(self) -> float:
-        """Handle the jobs that are due, and return the number of seconds until the next call."""
+        """Handle some jobs that are due, and return the number of seconds until the next call."""
         now = datetime.now(UTC)
         self._apply_notices()
-        if self.is_paused:
-            self._busy_since = None
-            return REREAD.total_seconds()
-        due = [each for each in self._timelines if each.wake_at <= now]
-        if not due:
-            self._busy_since = None
-            wake_at = min((each.wake_at for each in self._timelines), default=NEVER)
-            return min(wake_at - now, REREAD).total_seconds()
-        self._busy_since = self._busy_since or now
+        awake = [each for each in self._timelines if not self.is_paused or each.is_empty]
+        due = (each for each in awake if each.wake_at <= min(now, self.stop_at))
+        self.due = sorted(due, key=lambda each: each.next)
+        is_busy = self.due and not self.is_paused
+        self._busy_since = (self._busy_since or now) if is_busy else None
+        if not self.due:
+            wake_at = min((each.wake_at for each in awake), default=NEVER)
+            return max(min(wake_at - now, REREAD).total_seconds(), 0.0)
+        ready = self._select(now)
         try:
-            handled = [self._try(each) for each in sorted(due, key=lambda each: each.next)]
+            self._handle_all(ready)
         except KvraftError as error:
             self._schedule.report(error)
             return RETRY_S
-        self._schedule.report(None)
-        return 0.0 if any(handled) else RETRY_S
+        self.answered_at = monotonic()
+        if ready:
+            self._schedule.report(None)
+        return 0.0 if ready else RETRY_S
 
     def _apply_notices(self) -> None:
         while self.notices:
@@ -76,31 +91,83 @@ class Dispatcher:
             except Exception:  # from a program's trigger or repr; the other jobs must go on
                 self._logger.exception("Job %r cannot be scheduled", notice.key[1])
 
-    def _try(self, timeline: Timeline) -> bool:
-        """Handle a timeline. Return False if its job has to wait for a free thread."""
-        try:
-            if timeline.until is None:
-                self._host.poll(timeline.key)
-            self._apply_notices()
-            return not self.is_paused and self._handle(timeline)
-        except Exception as error:
-            if isinstance(error, KvraftError) and not isinstance(error, InvalidRequest):
-                raise
-            self._logger.exception("Job %r cannot be scheduled", timeline.job.name)
-            timeline.retry_at = datetime.now(UTC) + FAULT_PAUSE
-            if timeline.until is not None:
-                self._timelines.drop(timeline)
+    def _select(self, now: datetime) -> list[Timeline]:
+        """Return the due jobs that can be handled now; of jobs with one record, the earliest."""
+        ready: list[Timeline] = []
+        names = set()
+        for timeline in self.due:
+            if timeline.name not in names and self._is_ready(timeline, now, len(ready)):
+                ready.append(timeline)
+                if len(ready) == AT_ONCE:
+                    break
+            names.add(timeline.name)
+        self._apply_notices()
+        return ready
+
+    def _is_ready(self, timeline: Timeline, now: datetime, ahead: int) -> bool:
+        if timeline.is_over:
             return True
+        # A job that only this process has must queue for a thread here. A job whose instances run
+        # here is skipped, which needs no thread.
+        own = sum(not each.is_over for each in timeline.batches.values())
+        may_start = timeline.next <= now and own < timeline.job.max_instances
+        if may_start and not timeline.is_private and not self._host.has_room(timeline.job, ahead):
+            return False
+        if timeline.until is not None:
+            return True
+        if not self._host.poll(timeline.key):
+            return False
+        self._apply_notices()
+        local = timeline.job.next_run_time
+        return self.stop_at != NEVER or local is None or now - local < STALLED
+
+    def _handle_all(self, ready: list[Timeline]) -> None:
+        """Handle jobs concurrently. Raises KvraftError if the store has failed for one of them."""
+        futures = [in_background(partial(self._handle, each)) for each in ready]
+        wait(futures)
+        outage = None
+        for timeline, future in zip(ready, futures, strict=True):
+            error = future.exception()
+            if isinstance(error, KvraftError) and not isinstance(error, InvalidRequest):
+                outage = error
+            elif error is not None:
+                self._logger.error("Job %r cannot be scheduled", timeline.job.name, exc_info=error)
+                timeline.retry_at = datetime.now(UTC) + FAULT_PAUSE
+                if timeline.until is not None:
+                    self._timelines.drop(timeline)
+            elif future.result():
+                self._timelines.drop(timeline)
+        if outage is not None:
+            raise outage
 
     def _handle(self, timeline: Timeline) -> bool:
+        """Take the next step for one job. Return True if its timeline is finished."""
+        if timeline.is_over and not timeline.is_removed and (timeline.read_at or timeline.is_empty):
+            return True
         record = self._schedule.read(timeline.name, datetime.now(UTC))
         now = datetime.now(UTC)
+        was_due = timeline.next <= now
+        if not timeline.is_empty and not self._follow(timeline, record, now):
+            return False
+        if timeline.is_over:
+            # A job that is added again after its removal counts from then.
+            is_stored = record.state.get("trigger") == timeline.description
+            forgotten = record.state | {"trigger": ""}
+            return not (timeline.is_removed and is_stored) or self._schedule.write(
+                record, state=forgotten
+            )
+        if was_due and timeline.next <= now:  # else the next step checks for a free thread first
+            self._fire(timeline, record, now)
+        return False
+
+    def _follow(self, timeline: Timeline, record: Record, now: datetime) -> bool:
+        """Bring a timeline and its record into agreement. Return False if the record is stale."""
         is_written = timeline.follow(record, now)
         if is_written:
             running = record.state.get("running", [])
             state = timeline.state(timeline.next, record.last_key.text, running)
             if not self._schedule.write(record, state=state):
-                return True
+                return False
         if timeline.requested is not None and timeline.requested < timeline.next:
             self._logger.info(
                 'Job "%s" (scheduled at %s) does not run here: it ran since its trigger fired',
@@ -108,20 +175,10 @@ class Dispatcher:
                 timeline.local(timeline.requested),
             )
         timeline.read_at, timeline.requested = now, None
-        if is_written:
-            return True  # the next call reads the new revision of the record
-        if timeline.is_over:
-            self._finish(timeline, record)
-        return timeline.is_over or timeline.next > now or self._fire(timeline, record, now)
+        return not is_written
 
-    def _finish(self, timeline: Timeline, record: Record) -> None:
-        """Drop a timeline. If the program has removed its job, a new one counts from its start."""
-        is_forgotten = timeline.is_removed and record.state.get("trigger") == timeline.description
-        if not is_forgotten or self._schedule.write(record, state=record.state | {"trigger": ""}):
-            self._timelines.drop(timeline)
-
-    def _fire(self, timeline: Timeline, record: Record, now: datetime) -> bool:
-        """Run, miss or skip the due fire times. Return False if the job needs a free thread."""
+    def _fire(self, timeline: Timeline, record: Record, now: datetime) -> None:
+        """Run, miss or skip the due fire times, unless another process is faster."""
         job = timeline.job
         times, following = timeline.fire_times(now)
         noticed = max(self._busy_since or now, timeline.since, now - PATIENCE)
@@ -129,10 +186,8 @@ class Dispatcher:
         is_full = len(running) >= job.max_instances
         batch = Batch(job, timeline.key[0], self._schedule, self._logger, waited=now - noticed)
         batch.times = [] if is_full else [at for at in times if not is_missed(job, at, noticed)]
-        if not is_full and not self._host.has_room(job):
-            return False
         if not self._advance(timeline, record, batch, following=following, running=running):
-            return True
+            return
         if is_full:
             batch.skip(times)
         else:
@@ -140,7 +195,6 @@ class Dispatcher:
                 batch.miss(at)
         if not self._host.launch(batch) and batch.claim is not None:
             self._schedule.withdraw(batch.claim)
-        return True
 
     def _advance(
         self,
@@ -169,8 +223,8 @@ class Dispatcher:
 
     def _running(self, timeline: Timeline, record: Record) -> list[str]:
         """Return the fire times of the job's instances that run in any process."""
-        if not timeline.recurs and not has_id(timeline.job):
-            return []  # each such job is a new one, even if it calls the same as another
+        if timeline.is_private:
+            return []
         candidates = {*record.state.get("running", ()), record.last_key.text} - {None}
         found = []
         for at in sorted(candidates):

@@ -1,11 +1,12 @@
 """How processes recognize the same APScheduler job and the same trigger."""
 
 import re
-from datetime import date
+from datetime import date, datetime
 from typing import Any
 
 from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import BaseCombiningTrigger
+from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
@@ -39,6 +40,30 @@ def name_of(job: Any) -> str:
 def recurs(trigger: Any) -> bool:
     """Return whether a trigger needs a state; every process knows the time of a date trigger."""
     return not isinstance(trigger, DateTrigger)
+
+
+def can_share_record(trigger: Any, other: Any) -> bool:
+    """Return whether two jobs with the same name can both run, because their times differ."""
+    if not recurs(trigger) or not recurs(other):
+        return describe(trigger) != describe(other)
+    if isinstance(trigger, CronTrigger) and str(trigger.timezone) != str(other.timezone):
+        return True
+    return _ends_before(trigger, other) or _ends_before(other, trigger)
+
+
+def _ends_before(trigger: Any, other: Any) -> bool:
+    end, start = getattr(trigger, "end_date", None), getattr(other, "start_date", None)
+    return end is not None and start is not None and bool(end < start)
+
+
+def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
+    """Return whether a job's first fire time comes from the program instead of its trigger."""
+    if first.timestamp() <= now.timestamp():
+        return True
+    if not isinstance(trigger, CronTrigger | IntervalTrigger):
+        return False
+    own = trigger.get_next_fire_time(None, now.astimezone(trigger.timezone))
+    return own is None or abs(first.timestamp() - own.timestamp()) > (trigger.jitter or 0)
 
 
 def describe(trigger: Any) -> str:

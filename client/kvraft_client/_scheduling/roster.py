@@ -75,9 +75,9 @@ class Roster:
         if other == task or (common.state["until"] or 0) <= now.timestamp():
             return common, common.last
         _LOG.warning(
-            "entry %r of schedule %r sends %s here and %s in another beat, so the two are "
-            "scheduled separately. If they belong to different programs, give each program a "
-            "kvraft_schedule_name",
+            "entry %r of schedule %r sends %s here, but another beat has declared it for %s, so "
+            "the two are scheduled separately. If they belong to different programs, give each "
+            "program a kvraft_schedule_name",
             name,
             self._schedule.name,
             task,

@@ -11,12 +11,15 @@ The state of a recurring job is what a persistent job store would keep:
 All comparisons use UTC, because Python compares times of one zone by their wall clock.
 """
 
+from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Any, cast
+from typing import Any
+
+from apscheduler.triggers.cron import CronTrigger
 
 from kvraft_client._scheduling.batch import Batch
-from kvraft_client._scheduling.identity import describe, name_of, recurs
+from kvraft_client._scheduling.identity import describe, has_id, name_of, recurs
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.schedules import CLOCKS_S, Record, State
 
@@ -77,6 +80,16 @@ class Timeline:
         return self.next == NEVER or (self.until is not None and self.next > self.until)
 
     @property
+    def is_private(self) -> bool:
+        """Whether the job runs once and has no ID: it is a new job, even if it equals another."""
+        return not self.recurs and not has_id(self.job)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the timeline has ended without a fire time."""
+        return self.until == LONG_AGO
+
+    @property
     def wake_at(self) -> datetime:
         """When the job's record is needed next."""
         if self.read_at is None or self.is_over:
@@ -135,15 +148,23 @@ class Timeline:
 
     def after(self, previous: datetime | None, now: datetime) -> datetime:
         """Return the trigger's fire time after `previous`, or its first one."""
-        # In the hour that the end of daylight saving time repeats, a cron trigger can return an
-        # earlier time than the one it was given.
-        for start in (None,) if previous is None else (previous, previous + timedelta(hours=1)):
-            at = self.trigger.get_next_fire_time(start and self.local(start), self.local(now))
-            if at is None:
-                return NEVER
-            if previous is None or at.timestamp() > previous.timestamp():
-                return cast("datetime", at.astimezone(UTC))
+        if previous is None:
+            return self._ask(None, now)
+        # Before 3.11.2, a cron trigger returns an earlier time in the hour repeated in autumn.
+        for start in previous, previous + timedelta(hours=1):
+            if (at := self._ask(start, max(start, now))) > previous:
+                return at
         raise InvalidRequest(f"{self.trigger} does not advance beyond {previous}")
+
+    def _ask(self, previous: datetime | None, now: datetime) -> datetime:
+        given = previous and self.local(previous), self.local(now)
+        at: datetime | None = self.trigger.get_next_fire_time(*given)
+        if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
+            # Adding the jitter moves a time from the second pass of the repeated hour to the first.
+            plain = copy(self.trigger)
+            plain.jitter = None
+            at = at.replace(fold=plain.get_next_fire_time(*given).fold)
+        return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:
         """Return a time in the trigger's time zone."""

@@ -7,7 +7,13 @@ from datetime import UTC, datetime
 from enum import Enum, auto
 from typing import Any
 
-from kvraft_client._scheduling.identity import describe, name_of, recurs
+from kvraft_client._scheduling.identity import (
+    can_share_record,
+    describe,
+    is_chosen,
+    name_of,
+    recurs,
+)
 from kvraft_client._scheduling.timeline import LONG_AGO, NEVER, Timeline
 
 _LOG = logging.getLogger("kvraft_client")
@@ -108,10 +114,12 @@ class Timelines:
         first = notice.next_run_time
         at = None if first is None else first.astimezone(UTC)
         is_replacement = notice.change is Change.ADDED and before is not None
-        is_due = at is not None and at <= notice.at
-        is_requested = is_replacement or is_due or notice.change is Change.MODIFIED
+        is_requested = is_replacement or notice.change is Change.MODIFIED
+        if first is not None and not is_requested:
+            is_requested = is_chosen(notice.job.trigger, first, notice.at)
         timeline = Timeline(notice.key, notice.job, notice.at, first, at if is_requested else None)
-        if any(each.description == timeline.description for each in self._namesakes(timeline)):
+        others = self._namesakes(timeline)
+        if not all(can_share_record(timeline.trigger, each.trigger) for each in others):
             _log_collision(timeline)
             return None
         if before is not None and before.until == NEVER:
@@ -141,11 +149,12 @@ def _continues(timeline: Timeline, notice: Notice) -> bool:
         return False
     if notice.next_run_time is None and timeline.local_next is not None:
         return False  # the job is paused
-    if notice.change is Change.MODIFIED and notice.next_run_time != timeline.local_next:
+    # Only a modification renames a job: its arguments may print differently after each run.
+    if notice.change is Change.MODIFIED and (
+        notice.next_run_time != timeline.local_next or name_of(job) != timeline.name
+    ):
         return False
-    return name_of(job) == timeline.name and (
-        job.trigger is timeline.trigger or describe(job.trigger) == timeline.description
-    )
+    return job.trigger is timeline.trigger or describe(job.trigger) == timeline.description
 
 
 def _log_collision(timeline: Timeline) -> None:

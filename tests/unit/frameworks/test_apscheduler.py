@@ -1,11 +1,15 @@
 """Several APScheduler instances on one store, with their real threads and event loops."""
 
 import asyncio
+import gc
 import json
+import random
 import re
 import threading
+import weakref
 from collections import Counter
 from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -141,6 +145,27 @@ def test_a_second_job_with_the_name_of_another_is_refused(kv, caplog, trigger):
     with started(one):
         until(lambda: ran and caplog.text.count("another job has the same record") >= 2)
     assert len(ran) == 1
+
+
+def test_namesakes_with_staggered_starts_are_refused(kv, caplog):
+    one, start = scheduler(), ago().replace(microsecond=0)
+    for minutes in 1, 2:
+        at = start + timedelta(minutes=minutes)
+        one.add_job(Shop(minutes, []).close_day, "interval", hours=1, start_date=at)
+    with started(one):
+        until(lambda: "another job has the same record" in caplog.text)
+
+
+def collect(runs):
+    runs.append(this_run().marker.rpartition(b"/")[2])
+
+
+def test_a_job_that_changes_its_argument_keeps_its_record(kv):
+    runs, one = [], scheduler()
+    one.add_job(collect, "interval", seconds=0.1, args=[runs])
+    with started(one):
+        until(lambda: len(runs) >= 4)
+    assert len(list(kv.list(LAST))) == 1
 
 
 def test_namesakes_in_different_time_zones_both_run(kv, caplog):
@@ -279,13 +304,66 @@ def test_writes_are_committed_with_the_run_or_the_run_is_listed(kv):
     until(lambda: [each.state for each in Runs(kv).list()] == ["failed"])
 
 
-def test_shutdown_waits_for_a_job_that_was_submitted(kv, monkeypatch):
+@pytest.mark.parametrize("has_ids", [False, True])
+def test_shutdown_waits_for_the_jobs_that_were_submitted(kv, monkeypatch, has_ids):
     monkeypatch.setattr("kvraft_client.apscheduler.WAIT_S", 60)
-    ran, one = [], scheduler()
-    one.add_job(ran.append, args=[1], id="report")
+    ran, one = Counter(), scheduler(max_workers=1)
+
+    def job(number):
+        until(lambda: not one.running)
+        ran[number] += 1
+
+    for number in range(4):
+        one.add_job(job, args=[number], id=f"job{number}" if has_ids else None)
     with started(one):
         until(lambda: not one.get_jobs())
-    assert ran == [1]
+    assert ran == Counter(range(4))
+
+
+def test_a_job_that_an_outage_keeps_from_running_is_reported_at_shutdown(kvraft_store, caplog):
+    one = scheduler()
+    one.start()
+    with kvraft_store.unreachable():
+        one.add_job(int, id="late", name="late")
+        until(lambda: any(each.job.id == "late" for each in dispatcher_of(one).due))
+        one.shutdown(wait=False)
+    assert 'Job "late" may not run here' in caplog.text
+
+
+def dispatcher_of(one):
+    return one._lookup_executor("default")._dispatcher
+
+
+def test_no_job_is_claimed_for_a_scheduler_whose_loop_has_ended(kv):
+    """As after KeyboardInterrupt in a BlockingScheduler."""
+    ran, one = [], scheduler()
+    one._process_jobs = lambda: None
+    one.add_job(ran.append, "interval", hours=1, args=[1], id="old", next_run_time=ago(minutes=1))
+    one.add_job(int, "interval", hours=1, id="other")
+    with started(one):
+        until(lambda: stored_next(kv, "other"))
+        assert not ran
+        one.remove_job("old")
+
+
+def test_a_failure_of_the_job_store_delays_a_job_only_while_it_lasts(kv, monkeypatch, caplog):
+    ran, one = [], scheduler()
+    one.add_job(ran.append, "interval", seconds=0.1, args=[1], id="report")
+    with monkeypatch.context() as patched:
+        patched.setattr(one, "get_job", lambda *_given: 1 / 0)
+        one.start()
+        until(lambda: "from its job store" in caplog.text)
+    until(lambda: ran)
+    one.shutdown()
+
+
+def test_a_paused_scheduler_does_not_keep_removed_jobs(kv):
+    one = scheduler()
+    one.start(paused=True)
+    job = weakref.ref(one.add_job(int, "interval", hours=1, id="report"))
+    one.remove_job("report")
+    until(lambda: gc.collect() >= 0 and job() is None)
+    one.shutdown()
 
 
 def test_a_claim_that_cannot_start_is_left_to_another_process(kv, monkeypatch):
@@ -339,6 +417,16 @@ def test_only_a_change_of_the_time_postpones_a_job(kv):
         until(lambda: stored_next(kv, "report") == tomorrow)
 
 
+@pytest.mark.parametrize("minutes", [5, 90])
+def test_a_first_time_that_the_program_chooses_postpones_a_due_job(kv, minutes):
+    kv.put(LAST + "report", ago(minutes=61).isoformat())
+    one, later = scheduler(), ago(minutes=-minutes)
+    one.add_job(int, "interval", hours=1, id="report", next_run_time=later)
+    with started(one):
+        until(lambda: stored_next(kv, "report"))
+    assert stored_next(kv, "report") == later
+
+
 @pytest.mark.parametrize("stop", ["remove_job", "remove_all_jobs", "pause_job"])
 def test_a_job_that_the_program_has_stopped_does_not_run(kv, stop):
     ran, one = Counter(), scheduler()
@@ -380,13 +468,24 @@ def test_an_unreadable_record_does_not_stop_other_jobs(kv, caplog):
     assert caplog.text.count("cannot be scheduled") == 1
 
 
-def test_fire_times_advance_through_the_repeated_hour():
-    """APScheduler's own loop does not end with this trigger."""
-    plain, zone = BackgroundScheduler(), ZoneInfo("Europe/Berlin")
+@pytest.mark.parametrize("jitter", [None, 9])
+@pytest.mark.parametrize("is_live", [False, True])
+def test_fire_times_advance_through_the_repeated_hour(monkeypatch, jitter, is_live):
+    """APScheduler's own loop repeats this job many times, or does not end."""
+    monkeypatch.setattr(random, "uniform", random.Random(1).uniform)
+    zone = ZoneInfo("Europe/Berlin")
     first = datetime(2026, 10, 24, 2, 30, tzinfo=zone)
-    job = plain.add_job(int, "cron", hour=2, minute=30, jitter=9, timezone=zone, coalesce=False)
-    times, _ = Timeline(("", ""), job, first, first, None).fire_times(first + timedelta(days=2.5))
-    assert [each.day for each in times] == [24, 25, 26]
+    job = BackgroundScheduler().add_job(
+        int, "cron", hour=2, minute=30, jitter=jitter, timezone=zone
+    )
+    timeline = Timeline(("", ""), job, first, first, None)
+    for _ in range(20):
+        times, end = [timeline.next], timeline.next + timedelta(days=2)
+        while times[-1] < end:
+            times.append(timeline.after(times[-1], times[-1] if is_live else end))
+        hours = [f"{each:%d %H:%M}" for each in times if f"{each:%d %H}" != "25 01"]
+        assert hours == ["24 00:30", "25 00:30", "26 01:30"]
+        assert len(times) <= 4, "at most one more run, in the second pass of the hour"
 
 
 # -- Outages
@@ -441,6 +540,36 @@ async def test_coroutines_and_listeners_run_on_the_event_loop(kv):
     await eventually(lambda: not any(each.running for each in every))
     names = "coroutine", "function", "listener", "listener"
     assert Counter(ran) == Counter((name, loop, True) for name in names)
+
+
+@pytest.mark.asyncio
+async def test_a_coroutine_has_the_context_variables_of_the_start(kv):
+    tenant, seen, one = ContextVar("tenant"), [], async_scheduler()
+
+    async def job():
+        seen.append(tenant.get(None))
+
+    tenant.set("shop")
+    one.add_job(job, id="report")
+    with started(one):
+        await eventually(lambda: seen and len(asyncio.all_tasks()) == 1)
+    await eventually(lambda: not one.running)
+    assert seen == ["shop"]
+
+
+@pytest.mark.asyncio
+async def test_a_blocked_event_loop_leaves_its_jobs_to_the_others(kv):
+    ran, blocked, healthy = [], async_scheduler(), scheduler()
+
+    async def job():
+        """Be claimed only while the event loop runs."""
+
+    blocked.add_job(job, "interval", seconds=0.1, id="report")
+    healthy.add_job(ran.append, "interval", seconds=0.1, args=[1], id="report")
+    with started(blocked, healthy):
+        until(lambda: len(ran) >= 3)
+        assert not blocked._lookup_executor("default")._instances
+    await eventually(lambda: not blocked.running and len(asyncio.all_tasks()) == 1)
 
 
 @pytest.mark.asyncio

@@ -199,6 +199,22 @@ def test_a_beat_without_a_broker_leaves_the_task_to_the_others(beats, closed_end
     assert "the broker is unreachable" in caplog.text
 
 
+def test_a_beat_fails_over_to_its_second_broker(beats, closed_endpoint):
+    one = beats.start("poll", broker=f"amqp://{closed_endpoint};memory://")
+    assert beats.at(1, one) + beats.at(61, one) == ["poll", "poll"]
+
+
+def test_a_schedule_that_is_always_due_is_sent_at_the_pace_that_it_returns(beats):
+    class Always(BaseSchedule):
+        def is_due(self, last_run_at):
+            return True, 30
+
+    every = [beats.start(), beats.start()]
+    for each in every:
+        each.add(name="poll", task="poll", schedule=Always())
+    assert [beats.at(seconds, *every) for seconds in (0, 29, 30)] == [["poll"], [], ["poll"]]
+
+
 def test_a_task_that_cannot_be_sent_is_listed(beats, kv):
     one = beats.start()
     one.add(name="poll", task="poll", schedule=60.0, args=[object()])
