@@ -213,7 +213,7 @@ def test_one_of_several_schedulers_runs_a_due_job(kv):
         ran[what, this_run().marker] += 1
 
     def fail():
-        ran["fail"] += 1
+        ran["fail", None] += 1
         raise ZeroDivisionError
 
     every = [scheduler() for _ in range(3)]
@@ -222,7 +222,7 @@ def test_one_of_several_schedulers_runs_a_due_job(kv):
         each.add_job(job, "interval", seconds=0.2, jitter=0.2, args=["tick"])
         each.add_job(fail, "date", run_date=at, id="fail")
     with started(*every):
-        until(lambda: Counter(what[0] for what in list(ran)) >= Counter(tick=3, mail=1, f=1))
+        until(lambda: Counter(what[0] for what in list(ran)) >= Counter(tick=3, mail=1, fail=1))
     assert set(ran.values()) == {1}
     assert sum(what[0] == "mail" for what in ran) == 1
     until(lambda: [each.state for each in Runs(kv).list()] == ["failed"])
