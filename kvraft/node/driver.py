@@ -153,6 +153,10 @@ class Driver:
         """See `replica.housekeeping.Host`."""
         start_again(has_data=True)
 
+    def make_room(self) -> None:
+        """Restart the process if it has no memory left for the snapshot being loaded."""
+        self._housekeeping.make_room()
+
     def counters(self) -> Mapping[str, int]:
         """Return the counters of disk and connections, and figures of memory."""
         memory, machine = self._replica.admission.memory, self._replica.machine

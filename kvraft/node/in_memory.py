@@ -242,12 +242,14 @@ class MemoryNode(Replica):
     def __init__(self) -> None:
         log = Log()
         self.turns = turns = Turns(log)
-        super().__init__(NAME, turns, election_ms=DAY_MS, limits=LIMITS, version="in memory")
+        consensus = cast("Consensus", log)
+        super().__init__(
+            NAME, turns, lambda _: consensus, election_ms=DAY_MS, limits=LIMITS, version="in memory"
+        )
         turns.replica = log.replica = self
         turns.work = Turn(self, log, turns.now, housekeep=lambda: None)
         self.loses_answer = False
         """Whether the answer to the next change gets lost."""
-        self.connect(cast("Consensus", log))
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
         for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):  # it counts from the next entry

@@ -16,7 +16,7 @@ from dataclasses import replace
 from importlib.metadata import version
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from kvraft.api.cluster import HostStatus
 from kvraft.api.limits import ServiceLimits
@@ -26,7 +26,7 @@ from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.log.journal import JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import UntestedLibraryError
 from kvraft.consensus.membership.identity import Identity
-from kvraft.consensus.port import NotHandedOver, Role
+from kvraft.consensus.port import Application, NotHandedOver, Role
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
@@ -156,11 +156,8 @@ class Server:
             ),
         )
         service = GrpcServer(services, str(listen), self._client_tls)
-        self._replica.host_problems = self._problems
         self._engine.start()
         self._on_loaded()
-        # Not needed for the first state.
-        self._replica.admission.memory.make_room = self._housekeeping.make_room
         gc.collect()  # frees garbage of the start; the driver excludes the rest from collections
         self._heed_signals(loop)
         peers = await self._meet_peers()
@@ -263,22 +260,22 @@ class Server:
         self._replica = Replica(
             config.name,
             driver,
+            lambda application: self._build_engine(application, allowed),
             election_ms=self._timing.election_min_ms,
             version=version("kvraft"),
             limits=limits_within(allowed),
             request_limits=self._limits,
             cluster_name=config.cluster or disk.directory.cluster_name,
+            idle_s=max(disk.idle_s(), 0.0),
+            host_problems=self._problems,
+            make_room=driver.make_room,
         )
-        self._replica.majority_at -= max(disk.idle_s(), 0.0)
-        self._housekeeping = Housekeeping(self._replica, driver, allowed)
-        self._engine = self._build_engine()
-        self._replica.connect(self._engine)
+        housekeeping = Housekeeping(self._replica, driver, allowed)
+        self._engine = cast("RaftEngine", self._replica.consensus)
         self._transport = self._build_transport()
-        driver.connect(
-            self._engine, self._replica, self._writer, self._transport, self._housekeeping
-        )
+        driver.connect(self._engine, self._replica, self._writer, self._transport, housekeeping)
 
-    def _build_engine(self) -> RaftEngine:
+    def _build_engine(self, application: Application, memory_limit: int) -> RaftEngine:
         config, disk = self._config, self._disk
         on_disk = disk.directory.identity
         identity = Identity(
@@ -293,7 +290,7 @@ class Server:
             standing=disk.directory.facts.standing,
             committed=disk.committed,
             term_starts=disk.term_starts,
-            memory_limit=self._housekeeping.memory_limit,
+            memory_limit=memory_limit,
             addresses=config.addresses,
         )
         return RaftEngine(
@@ -304,9 +301,9 @@ class Server:
             log=disk.wal,
             disk=NodeDisk(disk.wal, disk.snapshots, disk.directory, self._writer),
             doors=self._driver,
-            application=self._replica,
+            application=application,
             timing=self._timing,
-            flow=Flow(log_tail_bytes=log_tail_bytes(self._housekeeping.memory_limit)),
+            flow=Flow(log_tail_bytes=log_tail_bytes(memory_limit)),
         )
 
     def _build_transport(self) -> PeerTransport:

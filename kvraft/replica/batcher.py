@@ -152,7 +152,6 @@ class Batcher:
         consensus: Consensus,
         limits: ReplicaLimits,
         *,
-        stamp_ms: Callable[[], int | None],
         costs: Callable[[], EntryCosts],
         may_gather: Callable[[Command], bool],
         wake: Callable[[], None],
@@ -160,13 +159,11 @@ class Batcher:
     ) -> None:
         """Set up an empty queue.
 
-        `stamp_ms` returns cluster time, or None while this node may not propose. `costs` estimates
-        the commands of the next entry. `may_gather` tells whether a command may still wait for
-        others to share its entry, after an entry was applied.
+        `costs` estimates the commands of the next entry. `may_gather` tells whether a command may
+        still wait for others to share its entry, after an entry was applied.
         """
         self._consensus = consensus
         self._limits = limits
-        self._stamp_ms = stamp_ms
         self._costs = costs
         self._may_still_gather = may_gather
         self._wake = wake
@@ -228,14 +225,11 @@ class Batcher:
         self.deadlines.add(waiting)
         self._queue_bytes += waiting.size
 
-    def flush(self, now: float) -> None:
+    def flush(self, now: float, stamp_ms: int) -> None:
         """Propose queued commands, while another entry may be in flight."""
         if now < self._gather_until and self.is_gathering:
             return
         while (self._first or self._queue) and self._may_propose():
-            stamp = self._stamp_ms()
-            if stamp is None:
-                return
             batch = self._take(now)
             self.crowded = None
             is_left = bool(self._first or self._queue)
@@ -245,7 +239,7 @@ class Batcher:
                 if is_left or congestion.behind:
                     congestion.proposed(now, batch, more=is_left)
                 congestion.at = now
-                self._propose(stamp, batch, now)
+                self._propose(stamp_ms, batch, now)
 
     def _may_propose(self) -> bool:
         """Return whether another entry may be in flight: a second after one with one command.
@@ -263,11 +257,10 @@ class Batcher:
         count = len(self._first) + len(self._queue)
         return self._may_gather and 0 < count < self._limits.batch_commands
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, stamp_ms: int) -> None:
         """Propose an entry without commands, for its stamp, unless one is in flight anyway."""
-        stamp = self._stamp_ms()
-        if stamp is not None and not self._in_flight:
-            self._propose(stamp, [], now)
+        if not self._in_flight:
+            self._propose(stamp_ms, [], now)
 
     def known(self, payload: bytes) -> Flight | None:
         """Return the entry with this payload if it was proposed here."""

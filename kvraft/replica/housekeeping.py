@@ -52,10 +52,11 @@ class Housekeeping:
         self._host = host
         self.memory_limit = memory_limit
         """Bytes of memory that this process may use, as last seen; 0: unknown."""
-        self._is_short = False
+        self._is_short = self._has_looked = False
 
     def look(self) -> None:
         """Check disk and memory, and tell the other members; to be called once a second."""
+        self._has_looked = True
         self._watch_disk()
         self._watch_memory()
         self._replica.help_laggards(self.memory_limit)
@@ -87,10 +88,11 @@ class Housekeeping:
     def make_room(self) -> None:
         """Start again if the memory cannot hold the current state and the one being loaded.
 
-        The new state is durable, and is read at the start.
+        The new state is durable, and is read at the start. That load precedes the first `look`, and
+        never restarts the process.
         """
         used, limit = self._host.memory_used(), self.memory_limit
-        if not limit or used <= limit - limit // SPARE_SHARE:
+        if not self._has_looked or not limit or used <= limit - limit // SPARE_SHARE:
             return
         text = (
             f"starting again, to load a snapshot: {used >> 20} MiB of memory are in use, "

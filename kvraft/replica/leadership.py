@@ -22,30 +22,17 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Deni
 class ClusterClock:
     """Counts cluster time while this node may propose as leader."""
 
-    def __init__(self, step_max_ms: int) -> None:
+    def __init__(self, cluster_time_ms: int, now: float, step_max_ms: int) -> None:
         """`step_max_ms`: most that one step may add, so that a paused leader does not jump."""
         self._step_max = step_max_ms / 1000.0
-        self._seconds: float | None = None
-        self._last = 0.0
-
-    def start(self, cluster_time_ms: int, now: float) -> None:
-        """Start at the state's cluster time, once this leader may propose."""
         self._seconds = cluster_time_ms / 1000.0
         self._last = now
 
-    def stop(self) -> None:
-        """Stop the clock, as this node no longer leads."""
-        self._seconds = None
-
-    def advance(self, now: float) -> None:
-        """Advance the clock; called each turn of the loop, so that only stalls are cut off."""
-        if self._seconds is not None:
-            self._seconds += min(max(now - self._last, 0.0), self._step_max)
-            self._last = now
-
-    def stamp_ms(self) -> int | None:
-        """Return cluster time for the next entry; None if this node may not stamp."""
-        return None if self._seconds is None else int(self._seconds * 1000)
+    def advance(self, now: float) -> int:
+        """Return cluster time in ms; called in each loop iteration, so only stalls are cut off."""
+        self._seconds += min(max(now - self._last, 0.0), self._step_max)
+        self._last = now
+        return int(self._seconds * 1000)
 
 
 # -- Entries without commands, so that leases and locks end in time
@@ -65,12 +52,12 @@ class Ticker:
         self._deadline_ms: int | None = None
         self._period_ms = 0
 
-    def due(self, machine: StateMachine, stamp_ms: int | None) -> bool:
+    def due(self, machine: StateMachine, stamp_ms: int) -> bool:
         """Return whether an entry stamped `stamp_ms` is needed now."""
         if machine.index != self._index or machine is not self._machine:
             self._look_at(machine)
         deadline = self._deadline_ms
-        if deadline is None or stamp_ms is None:
+        if deadline is None:
             return False
         return deadline <= stamp_ms or stamp_ms - machine.cluster_time_ms >= self._period_ms
 
@@ -103,13 +90,14 @@ class Ticker:
 Submit = Callable[[Bootstrap | MemberDisk, Callable[[Answer | Denied], None]], None]
 
 
-class Membership:
+class MemberProposer:
     """Proposes `Bootstrap` once, and `MemberDisk` for each disk that asks to join."""
 
     def __init__(
         self,
         consensus: Consensus,
         limits: ReplicaLimits,
+        now: float,
         *,
         submit: Submit,
         random: Callable[[], float],
@@ -120,22 +108,12 @@ class Membership:
         self._submit = submit
         self._random = random
         self._event = event
-        self._leading_since: float | None = None
+        self._leading_since = now
         self._bootstrapping = False
         self._joined_at: dict[tuple[str, int], float] = {}
         self._joining = 0
         self.is_configuring = False
         """Whether a configuration was proposed, and is not in the state yet."""
-
-    def start(self, now: float) -> None:
-        """Note that this node may propose from now on."""
-        self._leading_since = now
-        self._bootstrapping = False
-        self._joined_at.clear()
-
-    def stop(self) -> None:
-        """Note that this node no longer leads."""
-        self._leading_since = None
 
     @property
     def is_joining(self) -> bool:
@@ -144,7 +122,7 @@ class Membership:
 
     def step(self, machine: StateMachine, now: float) -> None:
         """Propose the cluster's identity, after waiting for every disk to be known."""
-        if self._leading_since is None or machine.cluster_id or self._bootstrapping:
+        if machine.cluster_id or self._bootstrapping:
             return
         known, status = self._consensus.known_peers(), self._consensus.status()
         names = sorted((status.name, *(peer.name for peer in status.peers)))
@@ -158,7 +136,7 @@ class Membership:
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
         """Propose a new disk for a member, at most every `join_retry_ms`; it asks again."""
-        if self._leading_since is None or self.is_configuring:
+        if self.is_configuring:
             return
         asked = self._joined_at.get((name, disk_id))
         if asked is not None and (now - asked) * 1000 < self._limits.join_retry_ms:
@@ -169,8 +147,6 @@ class Membership:
 
     def renew(self, machine: StateMachine, disks: Mapping[str, int]) -> None:
         """Propose other identities for members, in one entry."""
-        if self._leading_since is None:
-            return
         for name, disk_id in disks.items():
             if member := machine.members.get(name):  # a learner that is just being added has no row
                 self._joining += 1

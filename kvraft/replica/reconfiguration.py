@@ -14,7 +14,7 @@ from kvraft.core.commands import EMPTY_SLOT, Configure, Outcome, Reason, version
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import successor, voters
 from kvraft.problems import Code, Problem
-from kvraft.replica.leadership import Handover, Membership
+from kvraft.replica.leadership import Handover, MemberProposer
 from kvraft.replica.outcomes import Answer, Denied, Done
 
 LOOK_S: Final = 0.1
@@ -26,6 +26,12 @@ CONTACT_MS: Final = 300
 STEADY_S: Final = 1.0
 """A learner is promoted once it has been up to date for this long."""
 RETRY_MS: Final = 50
+BUSY: Final = Denied(
+    Reason.OVERLOAD,
+    Outcome.NOT_APPLIED,
+    "another change of the members is under way",
+    retry_after_ms=RETRY_MS,
+)
 NOT_THERE: Final = "start it with --join, or see its log"
 
 
@@ -37,7 +43,7 @@ class Reconfiguration:
         consensus: Consensus,
         *,
         submit: Callable[[Configure, Done], None],
-        membership: Membership,
+        membership: MemberProposer,
         handover: Handover,
         too_small: Callable[[str], str | None],
         event: Callable[[str], None],
@@ -49,25 +55,13 @@ class Reconfiguration:
         self._handover = handover
         self._too_small = too_small
         self._event = event
-        self._leading = False
-        self._commits: deque[int] = deque(maxlen=NEAR_LOOKS)  # the commit index at each look
+        self._commits = deque([consensus.status().commit_index] * NEAR_LOOKS, maxlen=NEAR_LOOKS)
+        """The commit index at each of the last steps."""
         self._steady_at: dict[str, float] = {}
         self.waits: Mapping[str, Problem | None] = {}
         """Why each learner is no voter yet; None: it is ready."""
         self.look_at = 0.0
         """When to call `step`."""
-
-    def start(self) -> None:
-        """Note that an entry of this leader's own term is applied.
-
-        Before that, a change of an earlier leader could still turn up beside this one's.
-        """
-        self._leading = True
-        self._commits.extend([self._consensus.status().commit_index] * NEAR_LOOKS)
-
-    def stop(self) -> None:
-        """Note that this node does not lead any more."""
-        self._leading, self._steady_at, self.waits = False, {}, {}
 
     # -- for operators
     def request(
@@ -75,7 +69,8 @@ class Reconfiguration:
     ) -> None:
         """Propose what an operator wants, or refuse it."""
         status = self._consensus.status()
-        denied = self._busy(machine, wanted) or self._unsafe(machine, wanted, status)
+        is_next = wanted.generation == machine.configuration.generation + 1
+        denied = self._unsafe(machine, wanted, status) if is_next and self._may_change() else BUSY
         if denied is not None:
             done(denied)
         elif status.name in voters(wanted):
@@ -83,17 +78,10 @@ class Reconfiguration:
         else:
             self._hand_over(status, wanted, deadline, done)
 
-    def _busy(self, machine: StateMachine, wanted: Configure) -> Denied | None:
-        is_next = wanted.generation == machine.configuration.generation + 1
-        if is_next and self._may_change():
-            return None
-        text = "another change of the members is under way"
-        return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS)
-
     def _may_change(self) -> bool:
         """Return whether every earlier change is committed, also that of a member's disk."""
         membership = self._membership
-        return self._leading and not (membership.is_configuring or membership.is_joining)
+        return not (membership.is_configuring or membership.is_joining)
 
     def _unsafe(
         self, machine: StateMachine, wanted: Configure, status: ConsensusStatus

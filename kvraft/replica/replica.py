@@ -4,7 +4,15 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from typing import Protocol, cast
 
-from kvraft.consensus.port import Consensus, Failure, Loading, NotHandedOver, Role, SnapshotSource
+from kvraft.consensus.port import (
+    Application,
+    Consensus,
+    Failure,
+    Loading,
+    NotHandedOver,
+    Role,
+    SnapshotSource,
+)
 from kvraft.core.commands import (
     EMPTY_SLOT,
     Acquire,
@@ -46,7 +54,8 @@ from kvraft.replica.forwarding import (
     Report,
     decode,
 )
-from kvraft.replica.leadership import ClusterClock, Handover, Membership, Ticker
+from kvraft.replica.leader_state import LeaderState
+from kvraft.replica.leadership import ClusterClock, Handover, MemberProposer, Ticker
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
 from kvraft.replica.naming import Naming
@@ -61,13 +70,13 @@ from kvraft.replica.outcomes import (
     expire,
 )
 from kvraft.replica.port import BackupReader, NodeStatus, StateHash
-from kvraft.replica.reconfiguration import Reconfiguration
+from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
 from kvraft.replica.space import Admission
 from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
-from kvraft.replica.upgrades import Upgrades
+from kvraft.replica.upgrades import Upgrades, waits_for
 from kvraft.replica.watches import WatchHub
 
 # -- Reads: all that arrive before a barrier begins share it (thesis 6.4)
@@ -189,16 +198,23 @@ class Replica:
         self,
         name: str,
         environment: Environment,
+        build_consensus: Callable[[Application], Consensus],
         *,
         election_ms: int,
         version: str = "",
         cluster_name: str = "",
         limits: ReplicaLimits | None = None,
         request_limits: RequestLimits | None = None,
+        idle_s: float = 0.0,
+        host_problems: Callable[[], Iterable[Problem]] = tuple,
+        make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """`election_ms`: shortest election timeout, and longest step of cluster time.
+        """Build the replica and, through `build_consensus`, the consensus that calls it.
 
-        `cluster_name`: the one in the settings.
+        `election_ms`: shortest election timeout, and longest step of cluster time. `cluster_name`:
+        the one in the settings. `idle_s`: time since the previous process last wrote to the disk.
+        `host_problems` returns what is wrong with the machine and the settings. `make_room` is
+        called often while a snapshot is loaded, and may restart the process.
         """
         self.name = name
         self.now = environment.now
@@ -209,39 +225,37 @@ class Replica:
         self._environment = environment
         self._limits = limits or ReplicaLimits()
         self._request_limits = request_limits or RequestLimits()
-        self._clock = ClusterClock(election_ms)
-        self.admission = Admission(self._request_limits, self._limits)
-        self.watches = WatchHub(environment, self._limits, lambda: self.machine)
-        self.locks = LockHub(environment, self._limits, lambda: self.machine, self.submit)
-        self.contention = Contention()
+        self._election_ms = election_ms
+        self._host_problems, self._make_room = host_problems, make_room
         self.timings = Timings(environment.now)
-        self.host_problems: Callable[[], Iterable[Problem]] = tuple
-        """Returns what is wrong with the machine and the settings."""
-        self.majority_at = environment.now()
+        self._majority_at = environment.now() - idle_s
         """When this node last reached a majority; before its start, when it last wrote."""
         self._leader: str | None = None
         self._leader_lost_at = -inf
-        self._leading = False
+        self._leading: LeaderState | None = None
         self._stopping = False
         """Whether new work is refused, so that what is in flight can finish."""
         self._has_accepted = False
         """Whether something was accepted since the last tick. Then the rest of this turn of the
         loop need not check again for a quorum."""
         self._slice_at = 0.0
+        self.consensus = build_consensus(self)
+        self._build_parts()
 
-    def connect(self, consensus: Consensus) -> None:
-        """Set the consensus; called once, before anything else."""
-        self.consensus = consensus
-        limits = self._limits
-        first_id = int(self._environment.random() * (1 << 53)) << 10
+    def _build_parts(self) -> None:
+        consensus, limits, environment = self.consensus, self._limits, self._environment
+        self.admission = Admission(self._request_limits, limits)
+        self.watches = WatchHub(environment, limits, lambda: self.machine)
+        self.locks = LockHub(environment, limits, lambda: self.machine, self.submit)
+        self.contention = Contention()
+        first_id = int(environment.random() * (1 << 53)) << 10
         self._throttle = Throttle(consensus, limits, self.now)
         self._batcher = Batcher(
             consensus,
             limits,
-            stamp_ms=self._clock.stamp_ms,
             costs=lambda: EntryCosts(self.machine, limits.wide_cost),
             may_gather=lambda command: will_queue(command, self.machine),
-            wake=self._environment.wake,
+            wake=environment.wake,
             throttle=self._throttle,
         )
         self._readers = Readers(consensus, limits, self.timings)
@@ -249,9 +263,7 @@ class Replica:
         self.handover = Handover(consensus, lambda: self._leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
-        self._ticker = Ticker(limits.tick_max_ms)
         self.reports = Reports(consensus, self.name)
-        self._connect_members()
         self._expiring: tuple[Expiring, ...] = (
             self._batcher,
             self._throttle,
@@ -260,23 +272,26 @@ class Replica:
             self.handover,
             self._snapshotter,
             self._hashes,
-            self.upgrades,
         )
 
-    def _connect_members(self) -> None:
-        """Build the parts with which a leader keeps the member table."""
+    def _build_leader_state(self, now: float) -> LeaderState:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
-        self._membership = Membership(consensus, limits, submit=submit, random=random, event=event)
-        self.upgrades = Upgrades(consensus, limits, submit=submit, membership=self._membership)
-        self._naming = Naming(consensus, submit)
-        self._reconfiguration = Reconfiguration(
-            consensus,
-            submit=submit,
-            membership=self._membership,
-            handover=self.handover,
-            too_small=self._too_small,
-            event=event,
+        members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
+        return LeaderState(
+            ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
+            Ticker(limits.tick_max_ms),
+            members,
+            Upgrades(consensus, limits, submit=submit, membership=members),
+            Naming(consensus, submit),
+            Reconfiguration(
+                consensus,
+                submit=submit,
+                membership=members,
+                handover=self.handover,
+                too_small=self._too_small,
+                event=event,
+            ),
         )
 
     # -- for the service
@@ -337,7 +352,7 @@ class Replica:
     def hold_upgrade(self, deadline: float, done: BarrierDone, *, hold: bool) -> None:
         """Keep the cluster from using a newer version, or let it; only the leader can."""
         if self._leading:
-            self.upgrades.hold(self.machine, deadline, done, held=hold)
+            self._leading.upgrades.hold(self.machine, deadline, done, held=hold)
             return
         said = self.consensus.known_peers().get(self._leader or "")
         if said is not None and said.command_version == FIRST_VERSION:
@@ -384,7 +399,7 @@ class Replica:
 
     def cut_off_ms(self) -> int:
         """Return how long ago this node last reached a majority, also before its start."""
-        return max(round((self.now() - self.majority_at) * 1000), 0)
+        return max(round((self.now() - self._majority_at) * 1000), 0)
 
     def endpoints(self) -> Mapping[str, str]:
         """Return each known node's address for clients."""
@@ -403,11 +418,11 @@ class Replica:
             leases=machine.lease_count,
             state_bytes=machine.state_bytes,
             version=self.version,
-            upgrade_waits_for=self.upgrades.waits_for(machine, NEWEST_VERSION),
+            upgrade_waits_for=waits_for(self.consensus, machine, NEWEST_VERSION),
             problems=self.problems(),
             state_limit_bytes=self.admission.state_limit,
             heard=self.reports.heard(self.now()),
-            learners_wait_for=self._reconfiguration.waits,
+            learners_wait_for=self._leading.reconfiguration.waits if self._leading else {},
             counters={**consensus.counters, **self._environment.counters(), **self.counters()},
         )
 
@@ -417,8 +432,9 @@ class Replica:
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
         )
-        of_leader = (*self._throttle.problems(), *self._reconfiguration.problems())
-        return (*self.consensus.status().problems, *of_leader, *short, *self.host_problems())
+        learners = self._leading.reconfiguration.problems() if self._leading else ()
+        of_leader = (*self._throttle.problems(), *learners)
+        return (*self.consensus.status().problems, *of_leader, *short, *self._host_problems())
 
     # -- for the driver
 
@@ -429,7 +445,7 @@ class Replica:
         self.reports.tell(report, self.now())
         self._heed_limits()
         if report.reaches_majority:
-            self.majority_at = self.now()
+            self._majority_at = self.now()
 
     def help_laggards(self, memory_limit: int) -> None:
         """Set how much log is kept for followers that are far behind, and the writers' rate."""
@@ -452,18 +468,8 @@ class Replica:
         """Do one turn; called before consensus' own, which sends what is proposed here."""
         now = self.now()
         self._has_accepted = False
-        if self._leading:  # only a leader stamps and proposes
-            self._clock.advance(now)
-            if not self.machine.cluster_id:
-                self._membership.step(self.machine, now)
-            elif now >= self.upgrades.look_at:
-                self.upgrades.step(self.machine, now)
-                self._naming.step(self.machine)
-            elif now >= self._reconfiguration.look_at:
-                self._reconfiguration.step(self.machine, now)
-            self._batcher.flush(now)
-            if self._ticker.due(self.machine, self._clock.stamp_ms()):
-                self._batcher.tick(now)
+        if self._leading:
+            self._leading.propose(self._batcher, self.machine, now)
         if self._readers.waiting:
             self._readers.flush()
         is_led = self._leader is not None
@@ -491,6 +497,8 @@ class Replica:
         now = self.now()
         self._batcher.crowded = None  # set again soon, if the node is still overloaded
         expire(self._expiring, now)
+        if self._leading:
+            self._leading.upgrades.expire(now)
         self._forwarder.step(now)
 
     def stop_accepting(self) -> None:
@@ -546,14 +554,14 @@ class Replica:
                 self._heed_limits()
             elif isinstance(result, MarkerResult):
                 self._hashes.on_marker(machine, index, result.nonce)
-        if self._leading and self._ticker.overdue(machine):
+        if self._leading and self._leading.ticker.overdue(machine):
             self._environment.wake()  # more is due than one entry may end: propose the next at once
         self.timings.on_applied(index, begun, None if flight is None else flight.proposed_at)
         return AppliedBatch(results, machine.revisions)
 
     def begin_load(self, source: SnapshotSource) -> Loading:
         """Begin to build a state from a snapshot, beside the current one."""
-        return StateLoading(source, self.admission.memory.make_room)
+        return StateLoading(source, self._make_room)
 
     def adopt(self, loading: Loading, index: int) -> None:
         """Replace the state by a loaded one."""
@@ -569,26 +577,20 @@ class Replica:
 
     def on_leading(self, term: int) -> None:  # noqa: ARG002 - the port's signature
         """Begin to propose and to stamp entries: one of this leader's own term is applied."""
-        now = self.now()
-        self._leading, self._leader = True, self.name
+        self._leading, self._leader = self._build_leader_state(self.now()), self.name
         # Now, not within the next second: the smallest member could be filled until then.
         self._heed_limits()
-        self._clock.start(self.machine.cluster_time_ms, now)
-        self._membership.start(now)
-        self._reconfiguration.start()
         self._environment.wake()
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
         """Refuse the queued commands, which were not proposed: another node leads, or none."""
-        now = self.now()
-        self._leader, self._leading, self._has_accepted = leader, False, False
+        now, led = self.now(), self._leading
+        self._leader, self._leading, self._has_accepted = leader, None, False
         if leader is None:
             self._leader_lost_at = now
         self._forwarder.on_following(leader, now)
-        self._clock.stop()
-        self._membership.stop()
-        self._reconfiguration.stop()
-        self.upgrades.stop()
+        if led:
+            led.upgrades.stop()
         self._throttle.stop()
         text = f"this node does not lead any more: {reason}"
         self._batcher.refuse_queued(
@@ -597,12 +599,14 @@ class Replica:
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
         """Give members other identities, because a copy of a disk is in use."""
-        self._membership.renew(self.machine, disks)
+        if self._leading:
+            self._leading.members.renew(self.machine, disks)
         self._environment.wake()
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
         """Propose a member's new disk, on the leader."""
-        self._membership.join(name, disk_id, command_version, self.now())
+        if self._leading:
+            self._leading.members.join(name, disk_id, command_version, self.now())
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
         """Handle a message from another replica: a forwarded command, an answer, a hash."""
@@ -675,7 +679,11 @@ class Replica:
         """Queue a command on the leader, if there is space for what it writes."""
         machine, kind = self.machine, command.__class__
         if kind is Configure:
-            self._reconfiguration.request(machine, cast("Configure", command), deadline, done)
+            if self._leading:
+                wanted = cast("Configure", command)
+                self._leading.reconfiguration.request(machine, wanted, deadline, done)
+            else:
+                done(BUSY)
             return
         denied = self.admission.check(command, machine)
         if denied is not None:
@@ -690,7 +698,7 @@ class Replica:
 
     def _not_yet(self, command: Command) -> Denied:
         """Return the refusal of a command that some members do not know."""
-        waits = self.upgrades.waits_for(self.machine, version_of(command))
+        waits = waits_for(self.consensus, self.machine, version_of(command))
         text = f"the cluster cannot do this yet: {'; '.join(waits) or 'its upgrade is under way'}"
         return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
 

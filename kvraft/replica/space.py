@@ -1,6 +1,6 @@
 """Commands that are refused for want of disk space or memory."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
 from kvraft.core.commands import (
     Command,
@@ -121,11 +121,6 @@ class MemoryWatch:
         self._limits = limits
         self.smallest: tuple[int, str] | None = None
         """Bytes and name of the member with the lowest limit; None: unknown, refuses nothing."""
-        self.make_room: Callable[[], None] = lambda: None
-        """Called often while a second state is built beside the current one; may restart the
-        process."""
-        self._index = -1
-        self._shortage: Problem | None = None
 
     def update(self, limits: Mapping[str, int]) -> None:
         """Update the members' limits in bytes, as far as they are known."""

@@ -6,7 +6,7 @@ from kvraft.consensus.port import Consensus, Hello
 from kvraft.core.commands import EMPTY_SLOT, Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import HELD, RELEASES, known_version
-from kvraft.replica.leadership import Membership
+from kvraft.replica.leadership import MemberProposer
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied
 
@@ -27,7 +27,7 @@ class Upgrades:
         limits: ReplicaLimits,
         *,
         submit: Submit,
-        membership: Membership,
+        membership: MemberProposer,
     ) -> None:
         self._consensus = consensus
         self._pause_s = limits.upgrade_pause_ms / 1000
@@ -83,18 +83,9 @@ class Upgrades:
         self.look_at = 0.0
 
     def stop(self) -> None:
-        """Note that this node does not lead any more."""
+        """Answer the waiting callers, because this node steps down."""
         text = "this node does not lead any more; see `kvraft status`"
         self._settle(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text))
-
-    def waits_for(self, machine: StateMachine, version: int) -> list[str]:
-        """Return why the cluster does not use a version yet; on any node."""
-        if machine.version >= version or not machine.cluster_id:
-            return []
-        heard = {name: hello.command_version for name, hello in present(self._consensus).items()}
-        found = obstacles(machine.members, version, heard)
-        away = [name for name in machine.members if name not in heard]
-        return found or [f"{name} is not connected" for name in away]
 
     def expire(self, now: float) -> None:
         """Answer the callers whose deadline has passed."""
@@ -132,6 +123,16 @@ class Upgrades:
         if hello is None or hello.disk_id != member.disk_id:
             return known_version(member.command_version)
         return hello.command_version
+
+
+def waits_for(consensus: Consensus, machine: StateMachine, version: int) -> list[str]:
+    """Return why the cluster does not use a version yet; on any node."""
+    if machine.version >= version or not machine.cluster_id:
+        return []
+    heard = {name: hello.command_version for name, hello in present(consensus).items()}
+    found = obstacles(machine.members, version, heard)
+    away = [name for name in machine.members if name not in heard]
+    return found or [f"{name} is not connected" for name in away]
 
 
 def present(consensus: Consensus) -> dict[str, Hello]:

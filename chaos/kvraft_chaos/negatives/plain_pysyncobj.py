@@ -368,9 +368,9 @@ class NoPeerPlane:
 class PlainServer(kvraft.node.server.Server):
     """kvraft's server with two parts replaced."""
 
-    def _build_engine(self) -> RaftEngine:
+    def _build_engine(self, application: Application, _memory_limit: int) -> RaftEngine:
         config = self._config
-        engine = PlainEngine(config, config.advertise, self._driver, self._replica)
+        engine = PlainEngine(config, config.advertise, self._driver, application)
         return cast("RaftEngine", engine)  # it has every method that is used
 
     def _build_transport(self) -> PeerTransport:

@@ -7,11 +7,13 @@ import json
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from kvraft.consensus.port import (
+    Application,
     Applied,
     BarrierDone,
     Consensus,
@@ -416,7 +418,10 @@ class Store(Replica):
         self,
         name: str,
         environment: Environment,
+        build_consensus: Callable[[Application], Consensus],
         *,
+        make_room: Callable[[], None],
+        command_version: int,
         applied_log: AppliedLog,
         snapshot_bytes: int,
         bounds: Bounds = WIDE,
@@ -426,7 +431,10 @@ class Store(Replica):
         node runs too.
         """
         limits = replace(bounds.replica, snapshot_log_bytes=snapshot_bytes)
-        super().__init__(name, environment, election_ms=500, limits=limits)
+        super().__init__(
+            name, environment, build_consensus, election_ms=500, limits=limits, make_room=make_room
+        )
+        self._command_version = command_version
         self._apply_limits = bounds.apply
         self._applied_log = applied_log
         self._old = None if release is None else OldCore(release, name, applied_log)
@@ -489,6 +497,8 @@ class Store(Replica):
     def on_leading(self, term: int) -> None:
         """Note the term."""
         super().on_leading(term)
+        if self._leading and self._command_version < NEWEST_VERSION:
+            self._leading.upgrades.look_at = inf  # older nodes know no upgrades
         self.leading.append(term)
 
     def propose(self, command: Command, done: ProposeDone) -> None:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from math import inf
 from typing import NoReturn, Protocol, TypeVar
 
 from pysyncobj import syncobj
@@ -21,7 +20,7 @@ from kvraft.consensus.log.journal import (
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import Identity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
-from kvraft.consensus.port import Committed, Consensus, Hello, Role, TermStart
+from kvraft.consensus.port import Application, Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.commands import members_in
 from kvraft.core.members import voters
@@ -299,13 +298,11 @@ class Process:
         )
         self.writer = self._build_writer()
         self.ledger = self._build_application()
-        self.engine = self._build_engine(chance.below(_ID_BITS) | 1)
-        self.ledger.connect(self.engine)
         self._inside = self.engine._shared  # noqa: SLF001 - the checks look inside on every step
         self._journal = self._inside.journal
         self.log = LiveLog(self._journal, self._stored_index)
-        self.engine.start()
         self.turn = Turn(self.ledger, self.engine, self.now, self._housekeeping())
+        self.engine.start()
 
     def _stored_index(self) -> int:
         """Return where the log of a disk that was damaged would end after a power loss."""
@@ -316,12 +313,11 @@ class Process:
         return stored_log(twin, self._node.name).last_index
 
     def _housekeeping(self) -> Callable[[], None]:
-        """Return what to do once a second; called once the first state is loaded."""
+        """Return what to do once a second."""
         if isinstance(self.ledger, Ledger):
             return lambda: None
-        housekeeping = Housekeeping(self.ledger, self, self.memory_limit())
-        self.ledger.admission.memory.make_room = housekeeping.make_room
-        return housekeeping.look
+        self._keeper = Housekeeping(self.ledger, self, self.memory_limit())
+        return self._keeper.look
 
     def _build_writer(self) -> SimulatedWriter:
         return SimulatedWriter(
@@ -339,6 +335,9 @@ class Process:
             return Store(
                 node.name,
                 self,
+                self._build_engine,
+                make_room=lambda: self._keeper.make_room(),  # noqa: PLW0108 - built later
+                command_version=node.command_version,
                 applied_log=node.shared.applied_log,
                 snapshot_bytes=settings.snapshot_every * ENTRY_BYTES or 1 << 40,
                 bounds=settings.bounds,
@@ -347,14 +346,15 @@ class Process:
         ledger = Ledger(node.name, self._after, self.wake)
         ledger.snapshot_every = settings.snapshot_every
         ledger.new_cluster_id = node.chance.below(_ID_BITS) | 1
+        ledger.connect(self._build_engine(ledger))
         return ledger
 
-    def _build_engine(self, boot_id: int) -> RaftEngine:
+    def _build_engine(self, application: Application) -> RaftEngine:
         node, settings, mine = self._node, self._settings, self.directory.identity
         mark = self.directory.facts.committed
         identity = Identity(
             disk_id=mine.disk_id,
-            boot_id=boot_id,
+            boot_id=node.chance.below(_ID_BITS) | 1,
             cluster_id=mine.cluster_id,
             origin=mine.origin,
             rejoining=mine.rejoining,
@@ -366,7 +366,7 @@ class Process:
             term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
             addresses=node.addresses,
         )
-        return RaftEngine(
+        self.engine = RaftEngine(
             node.name,
             tuple(name for name in node.peers if name != node.name),
             identity=identity,
@@ -376,11 +376,12 @@ class Process:
                 self.wal, self._store, self.directory, self.writer, self._snapshot_begun
             ),
             doors=self,
-            application=self.ledger,
+            application=application,
             timing=settings.timing,
             flow=settings.flow,
             switches=node.switches,
         )
+        return self.engine
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a door
         """Save the cluster that this disk belongs to."""
@@ -433,8 +434,6 @@ class Process:
 
     def begin(self) -> None:
         """Run the first tick."""
-        if isinstance(self.ledger, Store) and self._node.command_version < NEWEST_VERSION:
-            self.ledger.upgrades.look_at = inf  # older nodes know no upgrades
         self.engine.tick()
 
     def crash(self) -> None:

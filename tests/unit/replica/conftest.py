@@ -181,16 +181,18 @@ class Rig:
         self, name: str = "n1", limits: ReplicaLimits | None = None, state_mib: int = 512
     ) -> None:
         self.doors = FakeDoors()
+        self.host_problems = []
         self.consensus = FakeConsensus(name, tuple({"n1", "n2", "n3"} - {name}))
         self.replica = Replica(
             name,
             self.doors,
+            lambda _: self.consensus,
+            host_problems=lambda: self.host_problems,
             election_ms=500,
             limits=limits,
             request_limits=RequestLimits(state_bytes=state_mib << 20),
         )
         self.consensus.application = self.replica
-        self.replica.connect(self.consensus)
 
     @property
     def deadline(self) -> float:

@@ -72,6 +72,12 @@ def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
 )
 def test_a_process_without_memory_for_a_second_state_starts_again(used, limit, starts_again):
     host = Host(limit=limit * MIB, used=used * MIB)
-    Housekeeping(Mock(), host, host.limit).make_room()
+    replica = Mock()
+    replica.handover.watch_disk.return_value = None
+    housekeeping = Housekeeping(replica, host, host.limit)
+    housekeeping.make_room()
+    assert not host.started_again, "the first state is loaded before the first look"
+    housekeeping.look()
+    housekeeping.make_room()
     assert host.started_again == starts_again
     assert len(host.lines) == starts_again

@@ -181,11 +181,11 @@ def test_a_late_commit_after_the_deposition_is_an_answer(rig):
 # -- forwarding
 
 
-def test_an_answer_to_an_earlier_start_of_this_node_fits_no_request(make_rig):
+def test_an_answer_to_an_earlier_start_of_this_node_fits_no_request(make_rig, monkeypatch):
     """The leader may hold a killed process' command, and answer it to the next one."""
-    before, after = make_rig("n1"), make_rig("n1")
-    after.doors.random = lambda: 0.75
-    after.replica.connect(after.consensus)
+    before = make_rig("n1")
+    monkeypatch.setattr(type(before.doors), "random", lambda _: 0.75)
+    after = make_rig("n1")
     ids = []
     for rig in (before, after):
         rig.bootstrap()

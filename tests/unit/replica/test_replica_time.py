@@ -91,9 +91,8 @@ def test_status_reports_the_term_of_its_role(rig):
     assert (rig.replica.term, rig.replica.status().consensus.term) == (10, 10)
 
 
-def test_the_ticker_without_a_stamp_or_a_deadline_has_nothing_to_do(rig):
+def test_the_ticker_without_a_deadline_has_nothing_to_do(rig):
     ticker = Ticker(10_000)
-    assert not ticker.due(rig.replica.machine, None)
     assert not ticker.due(rig.replica.machine, 10**9)
     assert not ticker.overdue(rig.replica.machine)
     keyless = type("Machine", (), {"cluster_time_ms": 5, "place_count": 0, "index": 1})()

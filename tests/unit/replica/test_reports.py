@@ -140,7 +140,7 @@ def test_a_report_stays_small():
 
 def test_a_warning_that_names_a_file_in_another_encoding_is_told(rig):
     know(rig, SINCE_VERSION, "n2")
-    rig.replica.host_problems = lambda: [Code.DATA_SET_ASIDE.of(path="caf\udce9")]
+    rig.host_problems = [Code.DATA_SET_ASIDE.of(path="caf\udce9")]
     rig.consensus.sent.clear()
     rig.replica.tell_peers(0)
 
@@ -152,7 +152,7 @@ def test_a_warning_that_names_a_file_in_another_encoding_is_told(rig):
 def test_only_peers_that_read_codes_get_them(rig):
     know(rig, SINCE_VERSION, "n2", "n3")
     rig.consensus.known["n2"] = replace(rig.consensus.known["n2"], reads_codes=True)
-    rig.replica.host_problems = lambda: [DISK_LOW]
+    rig.host_problems = [DISK_LOW]
     rig.consensus.sent.clear()
     rig.replica.tell_peers(0)
 

@@ -17,6 +17,7 @@ from kvraft.core.commands import (
 )
 from kvraft.core.results import LimitsResult
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, known_version
+from kvraft.replica.leadership import MemberProposer
 from kvraft.replica.outcomes import Denied
 
 DISKS = {"n1": 1, "n2": 2, "n3": 3}
@@ -193,7 +194,7 @@ def test_the_table_counts_before_the_nodes_are_asked(rig):
 
 @pytest.mark.parametrize("joins", [True, False])
 def test_no_row_is_written_while_a_disk_joins(rig, joins, monkeypatch):
-    monkeypatch.setattr(type(rig.replica._membership), "is_joining", property(lambda _: joins))
+    monkeypatch.setattr(MemberProposer, "is_joining", property(lambda _: joins))
     run(rig)
 
     assert bool(settle(rig)) is not joins

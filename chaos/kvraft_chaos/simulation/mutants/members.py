@@ -47,7 +47,7 @@ def two_changes_at_once() -> Patch:
     """A change is proposed before the last one is committed."""
 
     def may_change(self: Reconfiguration) -> bool:
-        return self._leading and not self._membership.is_joining
+        return not self._membership.is_joining
 
     return replaced(Reconfiguration, "_may_change", may_change)
 
@@ -57,7 +57,7 @@ def change_beside_a_new_disk() -> Patch:
     """A change is proposed before a member's new disk is committed."""
 
     def may_change(self: Reconfiguration) -> bool:
-        return self._leading and not self._membership.is_configuring
+        return not self._membership.is_configuring
 
     return replaced(Reconfiguration, "_may_change", may_change)
 
@@ -65,14 +65,14 @@ def change_beside_a_new_disk() -> Patch:
 @mutant("a_disk_comes_back_during_a_change", "both-taken")
 def new_disk_beside_a_change() -> Patch:
     """A member's new disk is proposed before a change is committed."""
-    join = leadership.Membership.join
+    join = leadership.MemberProposer.join
 
-    def regardless(self: leadership.Membership, *given: Any) -> None:
+    def regardless(self: leadership.MemberProposer, *given: Any) -> None:
         before, self.is_configuring = self.is_configuring, False
         join(self, *given)
         self.is_configuring = before
 
-    return replaced(leadership.Membership, "join", regardless)
+    return replaced(leadership.MemberProposer, "join", regardless)
 
 
 @mutant("the_leader_is_lost_while_it_removes_a_voter", "does-not-serve")

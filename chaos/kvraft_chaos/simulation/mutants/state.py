@@ -102,10 +102,10 @@ def keepalive_acknowledged_before_commit() -> Patch:
 @mutant("cluster_time_never_runs_backwards", "ran-backwards")
 def cluster_time_backwards_after_failover() -> Patch:
     """A new leader starts cluster time at zero, and stamps are applied as they are."""
-    start, apply = ClusterClock.start, StateMachine.apply
+    start, apply = ClusterClock.__init__, StateMachine.apply
 
-    def from_nothing(self: ClusterClock, _: int, now: float) -> None:
-        start(self, 0, now)
+    def from_nothing(self: ClusterClock, _: int, now: float, step_max_ms: int) -> None:
+        start(self, 0, now, step_max_ms)
 
     def as_it_comes(self: StateMachine, index: int, entry: Entry) -> list[Result]:
         if entry.stamp_ms is not None:
@@ -113,7 +113,8 @@ def cluster_time_backwards_after_failover() -> Patch:
         return apply(self, index, entry)
 
     return together(
-        replaced(ClusterClock, "start", from_nothing), replaced(StateMachine, "apply", as_it_comes)
+        replaced(ClusterClock, "__init__", from_nothing),
+        replaced(StateMachine, "apply", as_it_comes),
     )
 
 
