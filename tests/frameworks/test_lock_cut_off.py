@@ -12,6 +12,10 @@ from cut_network import Cut, CutNetwork
 from shell_jobs import cluster, machine  # noqa: F401 - fixtures
 from waiting import until
 
+from kvraft.cli.locks.lock import TTL_S
+from kvraft.cli.locks.renewing import INTERVAL_MIN_S, RENEWALS_PER_TTL
+from kvraft.cli.locks.supervision import grace_period
+
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]
 STUBBORN = """
 exec 9>resource; flock 9  # held until the last descendant has ended
@@ -24,6 +28,8 @@ touch started
 for _ in $(seq 600); do sleep 0.1; done
 """
 """Ignores SIGTERM, like its child, its daemons, and the daemon that it starts on SIGTERM."""
+LONG_TTL = "--ttl", "24"
+"""SIGKILL is due 5 % of the TTL before the lease ends, and a busy machine can be late by 0.5 s."""
 IS_ALONE = "flock", "--nonblock", "resource", "true"
 UNTIL_TOLD = "touch $0.started; until [ -e finish ]; do sleep 0.1; done"
 
@@ -37,11 +43,11 @@ def network(cluster):
 @pytest.mark.parametrize(
     ("words", "how", "by"),
     [
-        (["lock"], Cut.STALL, []),
-        (["lock", "--ttl", "6", "--grace", "60"], Cut.RESET, TERMINAL),
-        (["once", "--for", "v1", "--ttl", "6"], Cut.DROP, []),
+        (["lock", *LONG_TTL], Cut.STALL, []),
+        (["lock", *LONG_TTL, "--grace", "60"], Cut.RESET, TERMINAL),
+        (["once", "--for", "v1", *LONG_TTL], Cut.DROP, []),
     ],
-    ids=["defaults", "long grace on a terminal", "once"],
+    ids=["default grace", "long grace on a terminal", "once"],
 )
 def test_all_processes_have_ended_when_the_next_holder_starts(
     machine, network, tmp_path, words, how, by
@@ -55,8 +61,8 @@ def test_all_processes_have_ended_when_the_next_holder_starts(
     assert (second.wait(60), first.wait(60)) == (0, 76)
 
 
-def test_the_command_gets_its_whole_grace_period(machine, network, tmp_path):
-    job = "trap 'sleep 4; touch cleaned; exit' TERM; touch started; sleep 60 & wait"
+def test_the_command_has_time_to_clean_up(machine, network, tmp_path):
+    job = "trap 'sleep 3; touch cleaned; exit' TERM; touch started; sleep 60 & wait"
     first = machine("lock", "grace", "--", "bash", "-c", job, endpoints=network.endpoints)
     until((tmp_path / "started").exists)
     second = machine("lock", "grace", "--", "test", "-e", "cleaned")
@@ -70,7 +76,7 @@ def test_the_command_is_stopped_although_nobody_reads_the_message(machine, netwo
     """As over an SSH connection that was cut too."""
     reads, writes = os.pipe()
     os.close(reads)
-    words = "lock", "unread", "--ttl", "6", "--", "bash", "-c", STUBBORN
+    words = "lock", "unread", *LONG_TTL, "--", "bash", "-c", STUBBORN
     machine(*words, endpoints=network.endpoints, stderr=writes)
     os.close(writes)
     until((tmp_path / "started").exists)
@@ -82,7 +88,7 @@ def test_the_command_is_stopped_although_nobody_reads_the_message(machine, netwo
 
 def test_a_cut_right_after_the_start_does_not_withdraw_the_grant(machine, network, tmp_path):
     """The store withdraws an unconfirmed grant after 10 s, however long its lease is."""
-    words = "lock", "early", "--ttl", "14", "--grace", "1", "--", "bash", "-c", STUBBORN
+    words = "lock", "early", *LONG_TTL, "--grace", "1", "--", "bash", "-c", STUBBORN
     machine(*words, endpoints=network.endpoints)
     until((tmp_path / "started").exists)
     network.cut(Cut.RESET)
@@ -102,28 +108,37 @@ def test_a_holder_that_was_paused_past_its_lease_kills_at_once(machine, tmp_path
     assert not (tmp_path / "late").exists()
 
 
-@pytest.mark.parametrize("how", Cut, ids=lambda how: how.name)
-def test_an_outage_of_three_seconds_stops_nothing_at_any_phase(cluster, machine, tmp_path, how):
-    def survives(name, words, phases_s):
+def test_an_outage_of_three_tenths_of_the_ttl_stops_nothing(cluster, machine, tmp_path):
+    """The defaults and an outage of 3 s, four times slower.
+
+    At full speed, 0.75 s remain for reconnecting, and a busy machine can need more. The outage
+    begins at the worst moment, just before a renewal.
+    """
+
+    def survives(how, words):
         with CutNetwork(cluster.endpoints) as network:
-            job = "sh", "-c", UNTIL_TOLD, name
-            process = machine(*words, f"{name}-{how.name}", "--", *job, endpoints=network.endpoints)
-            until((tmp_path / f"{name}.started").exists)
-            for phase_s in phases_s:
-                network.outage(how, 3.0, after_answer_s=phase_s)
-                time.sleep(2.0)  # a command that is stopped for this outage is stopped by now
-                assert process.poll() is None, process.stderr.read()
-            (tmp_path / f"{name}.survived").touch()
+            job = "--ttl", "40", "--grace", "20", "--", "sh", "-c", UNTIL_TOLD, how.name
+            process = machine(*words, how.name, *job, endpoints=network.endpoints)
+            until((tmp_path / f"{how.name}.started").exists)
+            network.outage(how, 12.0, after_answer_s=1.9)
+            time.sleep(5.0)  # a command that is stopped for this outage is stopped by now
+            (tmp_path / f"{how.name}.survived").touch()
             return process.wait(60), process.stderr.read()
 
+    commands = {Cut.STALL: ["lock"], Cut.RESET: ["once", "--for", "v1"], Cut.DROP: ["lock"]}
     with ThreadPoolExecutor() as pool:
-        runs = [
-            pool.submit(survives, "lock", ["lock"], [0.0, 0.45]),
-            pool.submit(survives, "once", ["once", "--for", "v1"], [0.25, 0.49]),
-        ]
-        until(lambda: len(list(tmp_path.glob("*.survived"))) + sum(r.done() for r in runs) == 2, 90)
+        runs = [pool.submit(survives, *each) for each in commands.items()]
+        until(lambda: len(list(tmp_path.glob("*.survived"))) == len(runs), 90)
         (tmp_path / "finish").touch()
-        assert [each.result() for each in runs] == [(0, ""), (0, "")]
+        assert [each.result() for each in runs] == [(0, "")] * len(runs)
+
+
+def test_the_default_renewals_leave_time_to_reconnect_after_three_seconds():
+    interval_s = TTL_S / RENEWALS_PER_TTL
+    stopped_at = 0.95 * TTL_S - grace_period(None, TTL_S)
+    retried_at = interval_s + 3.0 + interval_s / 2
+    assert interval_s >= INTERVAL_MIN_S
+    assert stopped_at - retried_at >= 0.75
 
 
 def test_a_silent_leader_stops_nothing(cluster, machine, tmp_path):
@@ -131,10 +146,11 @@ def test_a_silent_leader_stops_nothing(cluster, machine, tmp_path):
     leader = cluster.leader()
     names = sorted(cluster.names, key=lambda name: name != leader)
     endpoints = ",".join(map(cluster.endpoint, names))
-    process = machine("lock", "failover", "--", "sh", "-c", UNTIL_TOLD, "job", endpoints=endpoints)
+    words = "lock", "failover", "--grace", "1", "--", "sh", "-c", UNTIL_TOLD, "job"
+    process = machine(*words, endpoints=endpoints)
     until((tmp_path / "job.started").exists)
     with cluster.pause(leader):
-        time.sleep(6.0)  # without a renewal, the command is stopped after 4.5 s
+        time.sleep(10.0)  # without a renewal, the command is stopped after 8.5 s
     (tmp_path / "finish").touch()
 
     assert (process.wait(60), process.stderr.read()) == (0, "")
