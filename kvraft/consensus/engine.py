@@ -29,12 +29,14 @@ from kvraft.consensus.port import (
 )
 from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.raft.dispatch import Inbox
-from kvraft.consensus.raft.elections import Elections, FollowerContact, LeaderContact, Transfer
-from kvraft.consensus.raft.log_retention import Laggards
+from kvraft.consensus.raft.elections import Elections, FollowerContact
+from kvraft.consensus.raft.leader import Leadership, LeaderState
+from kvraft.consensus.raft.log_retention import Laggards, LogRetention
 from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.repair import Repair
-from kvraft.consensus.raft.replication import AppendReceiver, CommitNotices, Proposals, Replication
-from kvraft.consensus.raft.snapshots import OwnSnapshot, SnapshotReceiver, SnapshotSender
+from kvraft.consensus.raft.replication import AppendReceiver
+from kvraft.consensus.raft.snapshots import OwnSnapshot, SnapshotReceiver
+from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
 from kvraft.problems import Code, Problem
@@ -86,8 +88,7 @@ class RaftEngine:
             application,
             journal,
         )
-        self._leading = False
-        """Whether this node may propose: it leads, and has applied an entry of its own term."""
+        self._leadership = Leadership()
         self._state_index = 0
         """Index of the entry being applied, or last applied."""
         self._written_to = 0  # sequence of the newest log record that was handed to the disk
@@ -102,6 +103,8 @@ class RaftEngine:
         self._could_vote = True
         self._align()
         self._build_parts(identity, directory)
+        self._peers_by_age = [*self._shared.peers]
+        """The other members in the order in which they were added; a leader serves them in it."""
 
     @entry_point
     def start(self) -> None:
@@ -135,12 +138,13 @@ class RaftEngine:
     @entry_point
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         """Propose an entry, on the leader; `done` is called exactly once."""
-        if not self._leading:
+        leader = self._leadership.current
+        if leader is None or not leader.may_propose:
             done(Failure.NOT_LEADER)
         elif not self.quorum_reachable():
             done(Failure.NO_QUORUM)
         else:
-            self._proposals.propose(payload, done)
+            leader.proposals.propose(payload, done)
 
     @entry_point
     def read_barrier(self, done: BarrierDone) -> None:
@@ -201,9 +205,8 @@ class RaftEngine:
         if not self._membership.permissions.may_vote:
             return False
         now, limit_ms = self._shared.doors.now(), self._shared.timing.election_max_ms
-        if self._shared.leads:
-            muted = self._replication.muted
-            return not muted and self._leader_contact.has_quorum(now, limit_ms)
+        if leader := self._leadership.current:
+            return not self._shared.disk_stalled and leader.contact.has_quorum(now, limit_ms)
         elections = self._elections
         return (
             elections.leader is not None
@@ -219,15 +222,19 @@ class RaftEngine:
         term = shared.journal.term_at(index)
         assert term is not None, "the log begins behind what is applied"
         sink = shared.disk.create(index, term)
-        return index, OwnSnapshot(shared, self._receiver, self._laggards.trim, index, sink)
+        return index, OwnSnapshot(shared, self._receiver, self._retention.trim, index, sink)
 
     def keep_log(self, limit_bytes: int) -> None:
         """Keep up to so much log on disk for a follower that is far behind."""
-        self._laggards.limit_bytes = limit_bytes
+        self._retention.limit_bytes = limit_bytes
 
     def laggards(self) -> Mapping[str, int]:
         """Return the bytes that each follower lacks that is far behind, and can catch up."""
-        return self._laggards.lacking()
+        leader = self._leadership.current
+        return leader.laggards.lacking() if leader else {}
+
+    def _current_laggards(self) -> Laggards | None:
+        return self._leadership.current.laggards if self._leadership.current else None
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; return False if the link did not take it."""
@@ -262,16 +269,16 @@ class RaftEngine:
                 *self._links.refusals().values(),
                 *self._handshake.outdated(),
                 *self._repair.problems(),
-                *self._laggards.problems(),
+                *(leading.laggards.problems() if (leading := self._leadership.current) else ()),
             ),
         )
 
     def _peer_status(self, peer: str, now: float) -> PeerStatus:
         is_learner = peer in self._shared.configuration.learners
-        if not self._shared.leads:
+        if (leader := self._leadership.current) is None:
             return PeerStatus(peer, self._links[peer].up, 0, None, is_learner)
-        age = self._leader_contact.age(peer, now)
-        match = self._replication.followers[peer].match
+        age = leader.contact.age(peer, now)
+        match = leader.replication.followers[peer].match
         age_ms = None if age is None else round(age * 1000)
         return PeerStatus(peer, self._links[peer].up, match, age_ms, is_learner)
 
@@ -374,8 +381,9 @@ class RaftEngine:
     @entry_point
     def on_writable(self, peer: str) -> None:
         """Resume appends and snapshots to a peer whose link was full."""
-        self._replication.on_writable(peer)
-        self._sender.pump(peer)
+        if leader := self._leadership.current:
+            leader.replication.on_writable(peer)
+            leader.sender.pump(peer)
 
     @entry_point
     def on_durable(self, sequence: int) -> None:
@@ -383,18 +391,17 @@ class RaftEngine:
         self._shared.journal.on_durable(sequence)
         self._writing = not self._shared.journal.durable
         self._links.release(sequence)
-        if self._shared.leads:
-            if self._replication.report_majority():
+        if leader := self._leadership.current:
+            if leader.replication.report_majority():
                 self._shared.doors.wake()
         elif self._shared.syncobj.behind:
             self._apply_soon()
 
     def _greet(self, peer: str, hello: Hello) -> bool:
         """Compare a HELLO with the peer's last one; True if the peer has restarted since."""
-        known = self._links[peer].hello
-        if known is not None and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
-            self._leader_contact.forget(peer)
-            self._replication.forget_match(peer)
+        known, leader = self._links[peer].hello, self._leadership.current
+        if leader and known and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
+            leader.forget(peer)
         return known is not None and known.boot_id != hello.boot_id
 
     # -- time
@@ -413,10 +420,11 @@ class RaftEngine:
             self._timers_at = now + shared.timing.tick_ms / 2000
             self._writing = False  # do not let applying wait any longer for the disk
             self._watch_time(now)
+        leader = self._leadership.current
         if self._rotation.pending:
-            self._rotation.poll(now, leading=self._leading)
-        if now >= self._commit_notices.check_at:  # never on a node that does not lead
-            self._commit_notices.send(now)
+            self._rotation.poll(now, leading=leader is not None and leader.may_propose)
+        if leader is not None and now >= leader.commit_notices.check_at:
+            leader.commit_notices.send(now)
         if self._transfer.current is not None:
             self._transfer.poll(now)
         if self._reads.waiting:
@@ -438,11 +446,10 @@ class RaftEngine:
     def _build_parts(self, identity: Identity, directory: Directory) -> None:
         shared = self._shared
         self._links = Links(shared, self._epoch_ended, self._disk_of)
-        self._membership = Membership(shared, self._links, identity, directory)
+        self._membership = Membership(shared, self._links, identity, directory, self._reconfigured)
         self._rotation = DiskIdRotation(shared, self._links, self._membership)
         self._handshake = Handshake(shared, self._links, self._membership, self._rotation)
         self._peer_set = PeerSet(shared, self._links, self._membership, self._handshake)
-        self._leader_contact = LeaderContact(shared, self._links, self._membership)
         self._follower_contact = FollowerContact(shared, self._links, self._membership)
         self._elections = Elections(shared, self._links, self._membership)
         self._append_receiver = AppendReceiver(shared, self._links, self._membership)
@@ -450,22 +457,13 @@ class RaftEngine:
         self._receiver = SnapshotReceiver(
             shared, self._links, self._membership, self._handshake, self._repair
         )
-        self._sender = SnapshotSender(shared, self._links, self._repair, self._snapshot_installed)
-        self._replication = Replication(
-            shared, self._links, self._membership, self._handshake, self._sender
-        )
-        self._laggards = Laggards(shared, self._links, self._replication, self._sender)
-        self._commit_notices = CommitNotices(shared, self._replication)
-        self._proposals = Proposals(shared)
-        self._reads = Reads(shared, self._links, self._leader_contact, identity.boot_id)
-        self._transfer = Transfer(
-            shared, self._links, self._leader_contact, self._replication, self._proposals
-        )
+        self._retention = LogRetention(shared, self._current_laggards)
+        self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
+        self._transfer = Transfer(shared, self._links, self._leadership)
         self._inbox = self._build_inbox()
         shared.journal.on_add = self._added
         shared.syncobj = self._build_syncobj()
         shared.journal.applied = lambda: shared.syncobj.applied
-        self._membership.configurations.on_change = self._reconfigured
 
     def _build_inbox(self) -> Inbox:
         return Inbox(
@@ -473,12 +471,10 @@ class RaftEngine:
             self._links,
             self._membership,
             elections=self._elections,
-            leader_contact=self._leader_contact,
+            leadership=self._leadership,
             follower_contact=self._follower_contact,
             append_receiver=self._append_receiver,
-            replication=self._replication,
             receiver=self._receiver,
-            sender=self._sender,
             reads=self._reads,
             rotation=self._rotation,
             handshake=self._handshake,
@@ -500,15 +496,19 @@ class RaftEngine:
 
     def _added(self, entry: Entry) -> None:
         self._membership.on_add(entry)
-        self._proposals.on_add(entry)
+        if leader := self._leadership.current:
+            leader.proposals.on_add(entry)
 
     def _reconfigured(self) -> None:
         """Have all parts follow the newest configuration."""
-        self._replication.reconfigure()
+        peers = self._shared.peers
+        self._peers_by_age = [p for p in dict.fromkeys([*self._peers_by_age, *peers]) if p in peers]
+        for peer in peers:
+            self._shared.syncobj.add(peer)
+            self._links.add(peer)
+        if leader := self._leadership.current:
+            leader.reconfigure()
         self._peer_set.reconfigure()
-        if self._shared.leads:
-            self._leader_contact.reconfigure()
-            self._laggards.reconfigure()
 
     def _align(self) -> None:
         """Make the log continue the newest snapshot, and drop what that covers."""
@@ -529,11 +529,14 @@ class RaftEngine:
 
     def _epoch_ended(self, peer: str) -> None:
         """Drop what waits for answers from a peer, after a connection to or from it has changed."""
+        leader = self._leadership.current
         if self._shared.switches.link_epochs:
-            self._replication.stop_snapshot(peer)
+            if leader:
+                leader.replication.stop_snapshot(peer)
             self._receiver.drop(peer)
             self._reads.restart()
-        self._replication.restart(peer)
+        if leader:
+            leader.replication.restart(peer)
 
     def _suspect(self, peer: str) -> None:
         """Suspect the leader of having died, if this peer, whose connection is lost, leads."""
@@ -567,15 +570,11 @@ class RaftEngine:
             ):
                 history.compare(hello)
 
-    def _snapshot_installed(self, peer: str, index: int, *, counts: bool) -> None:
-        self._replication.note_position(peer, index, counts=counts)
-        self._replication.snapshot_done(peer, index)
-
     # -- in each turn
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
-        if now >= self._laggards.look_at:
-            self._laggards.look(now)
+        if now >= self._retention.look_at:
+            self._retention.look(now)
         if now >= self._peer_set.look_at:
             self._peer_set.look(now, is_led=self._elections.leader is not None)
         if now >= self._repair.poll_at:
@@ -583,8 +582,8 @@ class RaftEngine:
         if self._membership.committed_history.keep(now):
             for peer in self._shared.peers:
                 self._compare_history(peer)
-        if self._shared.leads:
-            self._lead(now)
+        if leader := self._leadership.current:
+            self._lead(leader, now)
         else:
             self._follow(now)
 
@@ -596,36 +595,36 @@ class RaftEngine:
             self._append_receiver.announce()
         self._could_vote = may_vote
 
-    def _lead(self, now: float) -> None:
+    def _lead(self, leader: LeaderState, now: float) -> None:
         shared, limit_ms = self._shared, self._shared.timing.election_max_ms
         if not self._membership.permissions.may_replicate:
             self._elections.reason = "this node must not lead any more"
             shared.syncobj.resign()
             return
-        if shared.switches.check_quorum and not self._leader_contact.has_quorum(now, limit_ms):
+        if shared.switches.check_quorum and not leader.contact.has_quorum(now, limit_ms):
             self._elections.reason = f"no majority answered for {limit_ms} ms"
             shared.syncobj.resign()
             return
-        if not self._replication.muted:
-            self._leader_contact.beat_if_due(now)
-        self._replication.poll(now)
-        self._sender.poll(now)
-        self._replication.report_majority()
+        if not self._shared.disk_stalled:
+            leader.contact.beat_if_due(now)
+        leader.replication.poll(now)
+        leader.sender.poll(now)
+        leader.replication.report_majority()
 
     def _follow(self, now: float) -> None:
-        may_campaign = self._membership.may_campaign and not self._replication.muted
+        may_campaign = self._membership.may_campaign and not self._shared.disk_stalled
         if self._elections.poll(now, may_campaign=may_campaign):
             self._lost_leader()
 
     def _after_turn(self) -> None:
         """Act on what SyncObj's tick has changed: commit index, leadership, new log records."""
-        shared = self._shared
+        shared, leader = self._shared, self._leadership.current
         syncobj = shared.syncobj
-        if shared.leads:
-            if syncobj.commit > self._commit_notices.newest:
-                self._commit_notices.schedule()
-            if not self._leading and shared.journal.term_at(syncobj.applied) == shared.term:
-                self._leading = True
+        if leader is not None:
+            if syncobj.commit > leader.commit_notices.newest:
+                leader.commit_notices.schedule()
+            if not leader.may_propose and shared.journal.term_at(syncobj.applied) == shared.term:
+                leader.may_propose = True
                 shared.application.on_leading(shared.term)
         elif self._elections.leader is None and self._reported is not None:
             self._lost_leader()
@@ -671,22 +670,23 @@ class RaftEngine:
         """Silence a leader whose disk hangs, so that others take over."""
         journal = self._shared.journal
         if journal.durable:
-            self._stalled_since, self._replication.muted = None, False
+            self._stalled_since, self._shared.disk_stalled = None, False
             return
         if self._stalled_since is None or self._stalled_at <= journal.durable_sequence:
             self._stalled_since, self._stalled_at = now, journal.sequence
         limit = self._shared.timing.disk_stall_ms / 1000
         stalled = now - self._stalled_since > limit
-        if stalled and not self._replication.muted:
+        if stalled and not self._shared.disk_stalled:
             self._shared.counters["disk_stalls"] += 1
             self._shared.doors.event(f"its disk has not answered for {limit:.1f} s: goes silent")
-        self._replication.muted = stalled
+        self._shared.disk_stalled = stalled
 
     # -- SyncObj
     def _on_syncobj_message(self, peer: str, message: dict[str, Any]) -> bool:
         kind = message["type"]
         if kind == "append_entries":
-            return self._replication.on_append(peer, message)
+            leader = self._leadership.current
+            return leader is not None and leader.replication.on_append(peer, message)
         if kind == "request_vote":
             self._elections.request_votes()
         elif kind == "response_vote":
@@ -705,29 +705,31 @@ class RaftEngine:
             result = shared.application.apply(index, payload)
         except Exception as error:  # noqa: BLE001 - it ends the node
             shared.fatal(str(ApplyError(index, shared.journal.term_at(index), error)))
-        self._proposals.on_applied(index, result)
+        if leader := self._leadership.current:
+            leader.proposals.on_applied(index, result)
 
-    def _on_state(self, old: int, new: int) -> None:
-        shared = self._shared
-        shared.leads, self._leading = new == LEADER, False
+    def _on_state(self, _old: int, new: int) -> None:
+        shared, former = self._shared, self._leadership.current
+        shared.leads, self._leadership.current = new == LEADER, None
         self._timers_at = float("-inf")  # check the new role's timers now
-        self._commit_notices.reset()
         self._elections.changed_role()
         self._reads.restart()
         if new == LEADER:
-            self._leader_contact.begin()
-            self._replication.begin()
-            self._laggards.begin()
+            self._leadership.current = LeaderState(
+                shared,
+                self._links,
+                self._membership,
+                self._handshake,
+                self._repair,
+                peers=self._peers_by_age,
+            )
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
             shared.doors.event(f"leads term {shared.term}: {self._elections.reason}")
             for peer in shared.peers:
                 self._compare_history(peer)
-        elif old == LEADER:
-            self._sender.stop_all()
-            self._replication.end()
-            self._laggards.end()
-            self._proposals.fail()
+        elif former is not None:
+            former.close()
             self._lost_leader()
 
     def _follows(self, leader: str) -> None:

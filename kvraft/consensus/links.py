@@ -94,6 +94,10 @@ class Links:
     def __getitem__(self, peer: str) -> Link:
         return self._of[peer]
 
+    def add(self, peer: str) -> None:
+        """Track a new member. Its refusals are listed after those of older members."""
+        self._of.setdefault(peer, Link())
+
     def peek(self, name: str) -> Link:
         """Return the link for a name that may be a stranger's, without remembering the name."""
         return self._of.get(name) or Link()

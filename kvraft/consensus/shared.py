@@ -65,6 +65,11 @@ class Shared:
 
     leads: bool = False
     """Whether SyncObj is leader on this node."""
+    disk_stalled: bool = False
+    """Whether the disk hangs. The node then neither campaigns nor sends as the leader."""
+    last_heartbeat: int = 0
+    last_append: int = 0
+    """The numbers of the newest heartbeat round and append; they grow across terms."""
     dead: bool = False
     """Whether `fatal` was called: nothing may be sent after that."""
 

@@ -544,7 +544,8 @@ class Process:
     @property
     def holds(self) -> bool:
         """Whether its proposals wait for a leadership transfer."""
-        return self.engine._proposals.holding  # noqa: SLF001 - as `_inside`
+        leader = self.engine._leadership.current  # noqa: SLF001 - as `_inside`
+        return leader is not None and leader.proposals.holding
 
     @property
     def role(self) -> Role:

@@ -4,7 +4,7 @@ There is no record of it besides the log and the state. So an entry that is over
 for a snapshot, takes its configuration with it.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from kvraft.consensus.log.journal import Entry
@@ -38,7 +38,6 @@ class Configurations:
         """What the log says last of each of `names`."""
         self.names = shared.configuration.members
         """The members of all these configurations: any of them may be the next leader's."""
-        self.on_change: Callable[[], None] = lambda: None
 
     @property
     def applied(self) -> Configuration:
@@ -50,14 +49,15 @@ class Configurations:
         """Whether there was a configuration entry; until then, members are those of `--peers`."""
         return self._was_recorded or bool(self.unapplied)
 
-    def on_add(self, entry: Entry, members: Sequence[Listed]) -> None:
-        """Note a new entry, with the members that it lists, if any. It may replace others."""
+    def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:
+        """Note a new entry and the members that it lists; return whether anything has changed."""
         before = self.unapplied
         self.unapplied = [each for each in before if each.log_index < entry.log_index]
         if members:
             self.unapplied.append(_change(entry.log_index, entry.term, members))
-        if self.unapplied != before:
+        if has_changed := self.unapplied != before:
             self._update()
+        return has_changed
 
     def set_applied(self, members: Sequence[Listed], index: int, *, is_recorded: bool) -> None:
         """Take over the members of the state at `index`."""
@@ -76,4 +76,3 @@ class Configurations:
         self.names = frozenset().union(*(each.configuration.members for each in changes))
         newest = changes[-1 if shared.switches.members_on_append else 0].configuration
         shared.configuration, shared.peers = newest, newest.others(shared.name)
-        self.on_change()

@@ -6,7 +6,7 @@ log is durable, it becomes active, but without a vote in the present term: with 
 may have voted already.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NoReturn
 
@@ -32,9 +32,15 @@ class Membership:
     """This node's state in its cluster, and the permissions of this node and of its peers."""
 
     def __init__(
-        self, shared: Shared, links: Links, identity: Identity, directory: Directory
+        self,
+        shared: Shared,
+        links: Links,
+        identity: Identity,
+        directory: Directory,
+        reconfigured: Callable[[], None],
     ) -> None:
         self._shared = shared
+        self._reconfigured = reconfigured
         self._links = links
         self.local = local = LocalNode(identity, directory)
         self.cluster = ClusterName(identity.cluster_name, directory.save_name)
@@ -56,7 +62,7 @@ class Membership:
         """Disks that have lost entries in one process, each with the boot ID of the process whose
         log was found to be complete since."""
         for entry in shared.journal.entries:
-            self.on_add(entry)
+            self._read_entry(entry)
         disks.finish_rotation(disks.stored)
         if identity.rejoining and shared.journal.vote.rejoined:
             local.save_cluster(disks.stored.cluster_id, rejoining=False)
@@ -219,11 +225,16 @@ class Membership:
     # -- events
     def on_add(self, entry: Entry) -> None:
         """Note a new log entry, which may change the disks or the configuration."""
+        if self._read_entry(entry):
+            self._reconfigured()
+
+    def _read_entry(self, entry: Entry) -> bool:
         found = self._shared.application.members_in(payload_of(entry.command))
-        if found is not None or self.configurations.unapplied:
-            disks, listed = found or ({}, ())
-            self.disks.on_add(entry, disks)
-            self.configurations.on_add(entry, listed)
+        if found is None and not self.configurations.unapplied:
+            return False
+        disks, listed = found or ({}, ())
+        self.disks.on_add(entry, disks)
+        return self.configurations.on_add(entry, listed)
 
     def set_members(self, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
         """Adopt the member table of the state at `index`."""
@@ -235,6 +246,7 @@ class Membership:
     ) -> None:
         """Adopt the members of the state at `index`."""
         self.configurations.set_applied(members, index, is_recorded=is_recorded)
+        self._reconfigured()
         settings, standing = self.local.identity.addresses, self.local.identity.standing
         addresses = {each.name: each.address for each in members}
         is_at_home = addresses.get(self._shared.name) == settings.own

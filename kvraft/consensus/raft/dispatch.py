@@ -10,10 +10,11 @@ from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.port import ProtocolError
-from kvraft.consensus.raft.elections import Elections, FollowerContact, LeaderContact
+from kvraft.consensus.raft.elections import Elections, FollowerContact
+from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
-from kvraft.consensus.raft.replication import AppendReceiver, Replication
-from kvraft.consensus.raft.snapshots import SnapshotReceiver, SnapshotSender
+from kvraft.consensus.raft.replication import AppendReceiver
+from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.consensus.shared import Shared
 
 TERM_JUMP_MAX: Final = 1 << 20
@@ -45,12 +46,10 @@ class Inbox:
         membership: Membership,
         *,
         elections: Elections,
-        leader_contact: LeaderContact,
+        leadership: Leadership,
         follower_contact: FollowerContact,
         append_receiver: AppendReceiver,
-        replication: Replication,
         receiver: SnapshotReceiver,
-        sender: SnapshotSender,
         reads: Reads,
         rotation: DiskIdRotation,
         handshake: Handshake,
@@ -61,12 +60,10 @@ class Inbox:
         self._links = links
         self._membership = membership
         self._elections = elections
-        self._leader_contact = leader_contact
+        self._leadership = leadership
         self._follower_contact = follower_contact
         self._append_receiver = append_receiver
-        self._replication = replication
         self._receiver = receiver
-        self._sender = sender
         self._reads = reads
         self._follows = follows
         self._routes = self._route(rotation, handshake, peer_set)
@@ -160,49 +157,49 @@ class Inbox:
             self._elections.campaign_for_transfer()
 
     # -- to a leader
-    def _answers(self, peer: str, message: m.Message, request_term: int) -> bool:
-        """Return whether a message answers a request of this term.
+    def _answers(self, peer: str, message: m.Message, request_term: int) -> LeaderState | None:
+        """Return the leader state if a message answers a request of this term, or else None.
 
         An older ack proves nothing: entries may have been replaced since.
         """
-        shared, term = self._shared, self._shared.term
+        shared, term, leader = self._shared, self._shared.term, self._leadership.current
         if message.term > term:
             self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
-            return False
-        if not shared.leads or (shared.switches.term_on_acks and request_term != term):
+            return None
+        if leader is None or (shared.switches.term_on_acks and request_term != term):
             shared.counters["stale_acks"] += 1
-            return False
-        return peer in self._replication.followers
+            return None
+        return leader if peer in leader.replication.followers else None
 
     def _append_answer(self, peer: str, message: m.AppendAck | m.Progress) -> None:
-        if self._answers(peer, message, message.request_term):
+        if leader := self._answers(peer, message, message.request_term):
             if isinstance(message, m.Progress) and message.success:
-                self._sender.done(peer, message.index, counts=False)
-            self._replication.on_answer(peer, message)
+                leader.sender.done(peer, message.index, counts=False)
+            leader.replication.on_answer(peer, message)
 
     def _heartbeat_ack(self, peer: str, message: m.HeartbeatAck) -> None:
-        if self._answers(peer, message, message.term):
-            counts = self._leader_contact.on_ack(peer, message)
+        if leader := self._answers(peer, message, message.term):
+            counts = leader.contact.on_ack(peer, message)
             if counts and self._reads.waiting:
                 self._reads.finish()
 
     def _snapshot_ack(self, peer: str, message: m.SnapshotAck) -> None:
-        if self._answers(peer, message, message.request_term):
-            self._sender.on_ack(peer, message)
+        if leader := self._answers(peer, message, message.request_term):
+            leader.sender.on_ack(peer, message)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
         """Answer a follower's read request, unless this leader's disk hangs.
 
         The heartbeats that each read causes would keep a silenced leader in power.
         """
-        leads = self._shared.leads and not self._replication.muted
+        leads = self._shared.leads and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
             self._reads.on_ask(peer, message)
 
     def _join(self, peer: str, message: m.Join) -> None:
         """Pass on a request to register a new disk, and forget what the old one acknowledged."""
-        hello, shared = self._links[peer].hello, self._shared
-        if not shared.leads or hello is None or not hello.is_disk(message.disk_id):
+        hello, shared, leader = self._links[peer].hello, self._shared, self._leadership.current
+        if leader is None or hello is None or not hello.is_disk(message.disk_id):
             return
         if peer not in shared.peers:
             return  # it is being removed
@@ -211,17 +208,16 @@ class Inbox:
         if not self._membership.disks.stored.disks:
             return  # there is no cluster to join yet
         shared.counters["joins_asked"] += 1
-        self._leader_contact.forget(peer)
-        self._replication.forget_match(peer)
+        leader.forget(peer)
         shared.application.on_join_request(peer, message.disk_id, message.command_version)
 
     # -- elections
     @property
     def leader_alive(self) -> bool:
         """Whether a leader was heard a moment ago or, on a leader, a majority."""
-        if self._shared.leads:
+        if leader := self._leadership.current:
             now, limit = self._shared.doors.now(), self._shared.timing.election_min_ms
-            return self._leader_contact.has_quorum(now, limit)
+            return leader.contact.has_quorum(now, limit)
         return self._elections.leader_alive
 
     def _vote_request(self, peer: str, message: m.VoteRequest) -> None:

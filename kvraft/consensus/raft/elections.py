@@ -1,7 +1,6 @@
-"""Elections: heartbeats, votes, and the transfer of leadership."""
+"""Elections: heartbeats and votes."""
 
 from collections import deque
-from dataclasses import dataclass
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX
@@ -13,12 +12,9 @@ from kvraft.consensus.messages import (
     HigherTerm,
     PreVoteAnswer,
     PreVoteRequest,
-    TimeoutNow,
     VoteAnswer,
     VoteRequest,
 )
-from kvraft.consensus.port import NotHandedOver, TransferDone
-from kvraft.consensus.raft.replication import Proposals, Replication
 from kvraft.consensus.shared import Shared
 
 # -- Heartbeats
@@ -41,22 +37,14 @@ class LeaderContact:
         self._shared = shared
         self._links = links
         self._membership = membership
-        self.number = 0
-        """Number of the newest round sent; it grows across terms too."""
+        now = shared.doors.now()
         self._sent_at: dict[int, float] = {}
         self._echoed: dict[str, int] = {}
-        self._contact: dict[str, float] = {}
-        self._quorum_at = _NEVER
+        # The voters count as in contact, as they have just answered.
+        counting = filter(membership.counts, shared.peers)
+        self._contact = dict.fromkeys(counting, now) | {shared.name: _ALWAYS}
+        self._quorum_at = shared.configuration.reached(self._contact, _NEVER)
         """The latest time at which a majority was in contact."""
-        self._due = 0.0
-
-    def begin(self) -> None:
-        """Start a term as leader. The voters count as in contact, as they have just answered."""
-        now = self._shared.doors.now()
-        self._echoed.clear()
-        counting = filter(self._membership.counts, self._shared.peers)
-        self._contact = dict.fromkeys(counting, now) | {self._shared.name: _ALWAYS}
-        self._count()
         self._due = now
 
     def forget(self, peer: str) -> None:
@@ -79,17 +67,17 @@ class LeaderContact:
         """Send a round of heartbeats to all."""
         shared = self._shared
         self._due = now + shared.timing.heartbeat_ms / 1000
-        self.number += 1
-        self._sent_at[self.number] = now
-        self._sent_at.pop(self.number - _REMEMBERED, None)
+        shared.last_heartbeat += 1
+        self._sent_at[shared.last_heartbeat] = now
+        self._sent_at.pop(shared.last_heartbeat - _REMEMBERED, None)
         commit, term = shared.syncobj.commit, shared.term
         for peer in shared.peers:
             heard = self._echoed.get(peer, 0)
-            self._links.send(peer, Heartbeat(term, self.number, heard, commit))
+            self._links.send(peer, Heartbeat(term, shared.last_heartbeat, heard, commit))
 
     def on_ack(self, peer: str, message: HeartbeatAck) -> bool:
         """Record an answer of the present term; return False if it does not count."""
-        if message.number > self.number or not self._membership.counts(peer):
+        if message.number > self._shared.last_heartbeat or not self._membership.counts(peer):
             self._shared.counters["acks_uncounted"] += 1
             return False
         if message.number > self._echoed.get(peer, 0):
@@ -478,108 +466,3 @@ class Elections:
     def _is_up_to_date(self, index: int, term: int) -> bool:
         journal = self._shared.journal
         return (term, index) >= (journal.last_term, journal.last_index)
-
-
-# -- Leadership transfer (Raft thesis 3.10): the target catches up, then campaigns
-
-
-@dataclass(slots=True)
-class _Transfer:
-    to: str
-    deadline: float
-    done: TransferDone
-    told: bool = False
-
-
-class Transfer:
-    """The transfer of leadership, one at a time; new proposals wait while it lasts."""
-
-    def __init__(
-        self,
-        shared: Shared,
-        links: Links,
-        contact: LeaderContact,
-        replication: Replication,
-        proposals: Proposals,
-    ) -> None:
-        self._shared = shared
-        self._links = links
-        self._contact = contact
-        self._replication = replication
-        self._proposals = proposals
-        self.current: _Transfer | None = None
-        """The transfer under way."""
-
-    def start(self, to: str | None, done: TransferDone) -> None:
-        shared = self._shared
-        if not shared.leads:
-            done(NotHandedOver(f"{shared.name} does not lead"))
-        elif self.current is not None:
-            done(NotHandedOver(f"leadership is being handed to {self.current.to} already"))
-        elif to == shared.name:
-            done(None)
-        elif to is not None and to not in shared.peers:
-            done(NotHandedOver(f"{to} is no member of this cluster"))
-        elif to in shared.configuration.learners:
-            done(NotHandedOver(f"{to} is a learner, and cannot lead yet", silent=True))
-        elif not shared.peers:
-            done(NotHandedOver(f"{shared.name} is the only member of this cluster"))
-        else:
-            self._start(to or self._most_caught_up(), done)
-
-    def _start(self, to: str | None, done: TransferDone) -> None:
-        now = self._shared.doors.now()
-        if to is None or not self._in_contact(to, now):
-            who = "no follower answers" if to is None else f"{to} does not answer"
-            done(NotHandedOver(f"{who} as a voter; {self._shared.name} leads on", silent=True))
-            return
-        limit = self._shared.timing.election_max_ms / 1000
-        self.current = _Transfer(to, now + limit, done)
-        self._proposals.holding = True
-        self._shared.doors.event(f"hands leadership to {to}")
-        self._shared.doors.wake()
-
-    def _in_contact(self, peer: str, now: float) -> bool:
-        """Return whether a peer answers now; a silent one would keep proposals waiting."""
-        age = self._contact.age(peer, now)
-        limit = self._shared.timing.transfer_contact_ms / 1000
-        return self._links[peer].outbound and age is not None and age <= limit
-
-    def _most_caught_up(self) -> str | None:
-        now = self._shared.doors.now()
-        candidates = [
-            (self._replication.followers[peer].match, peer)
-            for peer in self._shared.configuration.voters - {self._shared.name}
-            if self._links[peer].up and self._in_contact(peer, now)
-        ]
-        return max(candidates)[1] if candidates else None
-
-    def poll(self, now: float) -> None:
-        transfer, shared = self.current, self._shared
-        if transfer is None:
-            return
-        if now > transfer.deadline:
-            missing = "did not take over" if transfer.told else "did not catch up"
-            why = f"{transfer.to} {missing} within {shared.timing.election_max_ms} ms"
-            self._end(NotHandedOver(why, may_yet=transfer.told))
-            self._proposals.release()
-        elif not transfer.told and shared.leads and self._proposals.in_log:
-            last = shared.journal.last_index
-            follower = self._replication.followers.get(transfer.to)  # it may have been removed
-            # Let pending proposals finish first, unless they wait for this node's hanging disk.
-            half = shared.timing.election_max_ms / 2000
-            answered = shared.syncobj.applied == last or now > transfer.deadline - half
-            if follower is not None and follower.match == last and answered:
-                transfer.told = self._links.send(transfer.to, TimeoutNow(shared.term))
-
-    def following(self, leader: str) -> None:
-        """End the transfer, as another node leads."""
-        if self.current is not None:
-            target = self.current.to
-            taken = leader == target
-            self._end(None if taken else NotHandedOver(f"{leader} leads instead of {target}"))
-
-    def _end(self, why_not: NotHandedOver | None) -> None:
-        transfer, self.current = self.current, None
-        if transfer is not None:
-            transfer.done(why_not)

@@ -6,7 +6,7 @@ disk for a follower that gets nearer, within a limit.
 """
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from math import inf
 from typing import Final, NamedTuple
@@ -54,7 +54,7 @@ class _Laggard:
 
 
 class Laggards:
-    """Watches the followers while this node leads, and trims the log as they allow."""
+    """Watches the followers in one term as leader."""
 
     def __init__(
         self, shared: Shared, links: Links, replication: Replication, sender: SnapshotSender
@@ -64,17 +64,8 @@ class Laggards:
         self._replication = replication
         self._sender = sender
         self._followers: dict[str, _Laggard] = {}
-        self._commits: deque[int] = deque(maxlen=BEHIND_LOOKS)  # the commit index at each look
-        self._untrimmed = 0  # index of the snapshot before which the log is kept for a follower
-        self.look_at = -inf
-        """When to call `look`."""
-        self.limit_bytes = 0
-        """Most log that is kept for a follower; the application knows how much room there is."""
-
-    def begin(self) -> None:
-        """Start a term as leader."""
+        self._commits = deque([0] * BEHIND_LOOKS, BEHIND_LOOKS)  # the commit index at each look
         self.reconfigure()
-        self._commits.extend([0] * BEHIND_LOOKS)
 
     def reconfigure(self) -> None:
         """Watch the current members."""
@@ -83,18 +74,13 @@ class Laggards:
             for peer in self._shared.peers
         }
 
-    def end(self) -> None:
-        """Keep the log for nobody; this node has lost leadership."""
-        self._followers = {}
-
     def look(self, now: float) -> None:
-        """Note who is behind, and who gets nearer."""
-        self.look_at = now + LOOK_S
-        self._watch_all(now)
+        """Update the followers' lag, and sample the commit index."""
+        self.watch_all(now)
         self._commits.append(self._shared.syncobj.commit)
-        self._trim_rest()
 
-    def _watch_all(self, now: float) -> None:
+    def watch_all(self, now: float) -> None:
+        """Note which followers lag, and which of them are catching up."""
         for peer, follower in self._followers.items():
             self._watch(peer, now)
             if follower.behind_looks == WARNED_LOOKS:
@@ -118,36 +104,16 @@ class Laggards:
         elif follower.lacks_bytes < follower.least_bytes:
             follower.least_bytes, follower.awaited_until = follower.lacks_bytes, now + patience_s
 
-    def trim(self, index: int) -> None:
-        """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
-        self._watch_all(self._shared.doors.now())
-        needed = self._needed(index)
-        self._untrimmed = index if needed < index else 0
-        self._drop(needed)
-
-    def _trim_rest(self) -> None:
-        """Drop what was kept once nobody needs it: there may be no next snapshot for long."""
-        index = self._untrimmed
-        if index and self._needed(index) == index:
-            self._untrimmed = 0
-            self._drop(index)
-
-    def _needed(self, index: int) -> int:
+    def needed(self, index: int, now: float, limit_bytes: int) -> int:
         """Return from which entry on the log must stay; `index` at most."""
-        now, journal = self._shared.doors.now(), self._shared.journal
+        journal = self._shared.journal
         for follower in self._followers.values():
             has = follower.position.log_index
             if now < follower.awaited_until and journal.first_index <= has < index:
                 size = journal.bytes_behind(has) + ENTRY_BYTES * (journal.last_index - has)
-                if size < self.limit_bytes:
+                if size < limit_bytes:
                     index = has
         return index
-
-    def _drop(self, index: int) -> None:
-        shared = self._shared
-        sequence = shared.journal.trim(index, shared.flow.log_tail_bytes)
-        shared.disk.keep_term_starts(shared.journal.older_starts)
-        shared.disk.drop_before(sequence)
 
     def lacking(self) -> dict[str, int]:
         """Return the bytes that each laggard lacks now, if the log still has what it needs."""
@@ -185,3 +151,45 @@ class Laggards:
     def _lacks(self, position: Position) -> int:
         in_log = self._shared.journal.bytes_behind(position.log_index)
         return in_log + position.snapshot_bytes - position.received_bytes
+
+
+class LogRetention:
+    """Trims the log behind snapshots; on a leader, only as far as lagging followers allow."""
+
+    def __init__(self, shared: Shared, laggards: Callable[[], Laggards | None]) -> None:
+        """`laggards` returns None unless this node leads."""
+        self._shared = shared
+        self._laggards = laggards
+        self._untrimmed = 0  # index of the snapshot before which the log is kept for a follower
+        self.look_at = -inf
+        """When to call `look`."""
+        self.limit_bytes = 0
+        """Most log that is kept for a follower; the application knows how much room there is."""
+
+    def look(self, now: float) -> None:
+        """Drop what was kept once no follower needs it: the next snapshot may be far off."""
+        self.look_at, index = now + LOOK_S, self._untrimmed
+        if laggards := self._laggards():
+            laggards.look(now)
+        if index and self._needed(index) == index:
+            self._untrimmed = 0
+            self._drop(index)
+
+    def trim(self, index: int) -> None:
+        """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
+        now = self._shared.doors.now()
+        if laggards := self._laggards():
+            laggards.watch_all(now)
+        needed = self._needed(index)
+        self._untrimmed = index if needed < index else 0
+        self._drop(needed)
+
+    def _needed(self, index: int) -> int:
+        now, laggards = self._shared.doors.now(), self._laggards()
+        return laggards.needed(index, now, self.limit_bytes) if laggards else index
+
+    def _drop(self, index: int) -> None:
+        shared = self._shared
+        sequence = shared.journal.trim(index, shared.flow.log_tail_bytes)
+        shared.disk.keep_term_starts(shared.journal.older_starts)
+        shared.disk.drop_before(sequence)

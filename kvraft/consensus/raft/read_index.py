@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from kvraft.consensus.links import Links
 from kvraft.consensus.messages import ReadAnswer, ReadAsk
 from kvraft.consensus.port import BarrierDone, Failure
-from kvraft.consensus.raft.elections import LeaderContact
+from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.shared import Shared
 
 
@@ -50,7 +50,7 @@ class Reads:
     """All read barriers of one node."""
 
     def __init__(
-        self, shared: Shared, links: Links, contact: LeaderContact, first_nonce: int
+        self, shared: Shared, links: Links, leadership: Leadership, first_nonce: int
     ) -> None:
         """`first_nonce` is random, so that an answer to this node's former process fits no request.
 
@@ -58,7 +58,7 @@ class Reads:
         """
         self._shared = shared
         self._links = links
-        self._contact = contact
+        self._leadership = leadership
         self._state = _State()
         self.waiting = False
         """Whether there may be something to do here; in most turns there is not."""
@@ -102,16 +102,16 @@ class Reads:
         if state.attempt is not None:
             self._repeat_if_overdue(state.attempt, now)
         if state.attempt is None and state.queued:
-            if self._shared.leads:
-                self._begin_round(now)
+            if (leading := self._leadership.current) is not None:
+                self._begin_round(leading, now)
             elif leader is not None:
                 self._ask_leader(now, leader)
 
     def finish(self) -> None:
         """Complete the barriers that are confirmed by now, and whose index is applied."""
         state, shared = self._state, self._shared
-        attempt = state.attempt
-        if attempt is not None and attempt.number and self._contact.has_answers(attempt.number):
+        attempt, leader = state.attempt, self._leadership.current
+        if attempt and attempt.number and leader and leader.contact.has_answers(attempt.number):
             state.attempt = None
             state.applying.append(attempt)
             if state.queued:
@@ -134,17 +134,17 @@ class Reads:
                 answer = ReadAnswer(self._shared.term, one.nonce, attempt.index)
                 self._links.send(one.peer, answer)
 
-    def _begin_round(self, now: float) -> None:
+    def _begin_round(self, leader: LeaderState, now: float) -> None:
         shared, commit = self._shared, self._shared.syncobj.commit
         own_term = shared.journal.term_at(commit) == shared.term
         if not own_term and shared.switches.own_term_barrier:
             return  # wait for this term's no-op to be committed; else the barriers expire
         if shared.switches.barrier_fresh_round:
-            self._contact.beat(now)
+            leader.contact.beat(now)
         barriers, self._state.queued = self._state.queued, []
         shared.counters["read_rounds"] += 1
         self._state.attempt = _Attempt(
-            barriers, now, number=max(self._contact.number, 1), index=commit
+            barriers, now, number=max(shared.last_heartbeat, 1), index=commit
         )
 
     def _ask_leader(self, now: float, leader: str) -> None:

@@ -60,7 +60,7 @@ class Proposals:
 
     def on_add(self, entry: Entry) -> None:
         """Match an appended entry with the oldest proposal that is not in the log yet."""
-        if not self._shared.leads or entry.command == log.NO_OP:
+        if entry.command == log.NO_OP:
             return
         command, done = self._queued.popleft() if self._queued else (b"", None)
         if done is None or command is not entry.command:
@@ -291,7 +291,7 @@ class Follower:
 
 
 class Replication:
-    """Sends appends to all followers while this node leads, and evaluates their answers."""
+    """Sends appends to all followers in one term as leader, and evaluates their answers."""
 
     def __init__(
         self,
@@ -300,34 +300,27 @@ class Replication:
         membership: Membership,
         handshake: Handshake,
         sender: SnapshotSender,
+        *,
+        peers: Sequence[str],
     ) -> None:
         self._shared = shared
         self._links = links
         self._membership = membership
         self._handshake = handshake
         self._sender = sender
-        self.followers = {peer: Follower() for peer in shared.peers}
-        self._sequence = 0
         self._reported = 0
         """Up to where SyncObj knows that a majority holds the log."""
-        self.muted = False
-        """Send nothing: this leader's disk hangs, and others should take over."""
-
-    # -- start and end of leadership
-    def begin(self) -> None:
-        """Start a term as leader, with no knowledge of the followers' logs."""
-        self._reported = 0
-        for peer in self._shared.peers:
-            self.followers[peer] = Follower(
-                stale_upto=self._sequence, resume_at=self._shared.journal.last_index + 1
-            )
+        self.followers = {
+            peer: Follower(stale_upto=shared.last_append, resume_at=shared.journal.last_index + 1)
+            for peer in peers
+        }
+        for peer in shared.peers:
             self.refresh(peer)
 
-    def end(self) -> None:
-        """Pause nobody any more; this node has lost leadership."""
-        for peer in self._shared.peers:
-            self.followers[peer].paused = None
-            self.refresh(peer)
+    def close(self) -> None:
+        """Have SyncObj send to no follower; this node has lost leadership."""
+        for peer in self.followers:
+            self._shared.syncobj.disconnected(peer)
 
     def reconfigure(self) -> None:
         """Replicate to the current members only.
@@ -340,7 +333,6 @@ class Replication:
             self._sender.stop(peer)
             shared.syncobj.disconnected(peer)
         for peer in [each for each in shared.peers if each not in self.followers]:
-            shared.syncobj.add(peer)
             self.followers[peer] = Follower(resume_at=shared.journal.last_index + 1)
             self.restart(peer)
 
@@ -354,7 +346,7 @@ class Replication:
             return
         if follower.paused is Pause.LINK:
             follower.paused = None
-        if self._shared.switches.link_epochs and self._shared.leads:
+        if self._shared.switches.link_epochs:
             follower.paused = None
             self._probe_from(peer, follower, follower.resume_at)
         else:
@@ -386,9 +378,9 @@ class Replication:
     def on_append(self, peer: str, message: dict[str, Any]) -> bool:
         """Send what SyncObj wants sent, where it may leave now; SyncObj assumes that it did."""
         shared, follower = self._shared, self.followers[peer]
-        if not shared.leads or message["term"] != shared.term:
+        if message["term"] != shared.term:
             return False
-        if self.muted:
+        if self._shared.disk_stalled:
             follower.missed = True
             return False
         if follower.paused is not None or not self._links[peer].outbound:
@@ -439,18 +431,18 @@ class Replication:
         shared = self._shared
         previous_term = shared.journal.term_at(previous)
         assert previous_term is not None, f"entry {previous} is sent and not in the log"
-        self._sequence += 1
+        shared.last_append += 1
         append = Append(
-            shared.term, self._sequence, previous, previous_term, shared.syncobj.commit, part
+            shared.term, shared.last_append, previous, previous_term, shared.syncobj.commit, part
         )
         if not self._links.send_bulk(peer, append):
             follower.next = previous + 1
             return Pause.LINK
         follower.next = previous + len(part) + 1
         follower.commit_sent = append.commit
-        follower.in_flight.append((self._sequence, now))
+        follower.in_flight.append((shared.last_append, now))
         if follower.state is State.PROBE and shared.switches.probe:
-            follower.probe_sequence, follower.probe_sent_at = self._sequence, now
+            follower.probe_sequence, follower.probe_sent_at = shared.last_append, now
             follower.probe_must_match = previous <= follower.match
             return Pause.PROBE
         follower.state = State.REPLICATE
@@ -540,7 +532,7 @@ class Replication:
         index = max(min(index, self._shared.journal.last_index + 1), follower.match + 1)
         follower.resume_at = index
         if follower.state is State.REPLICATE or not empty:  # else an earlier probe's answer is good
-            follower.stale_upto = self._sequence
+            follower.stale_upto = self._shared.last_append
         follower.state = State.PROBE
         follower.probe_sequence, follower.probe_empty = 0, empty
         follower.in_flight.clear()
@@ -578,7 +570,7 @@ class Replication:
     def on_writable(self, peer: str) -> None:
         """Resume a follower that was paused because its link was full."""
         follower = self.followers.get(peer)
-        if self._shared.leads and follower is not None and follower.paused is Pause.LINK:
+        if follower is not None and follower.paused is Pause.LINK:
             self._resume(peer, follower)
 
     # -- commit
@@ -604,7 +596,7 @@ class Replication:
         """Send the commit index to every follower that has not been sent `least` or more."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
-            if follower.commit_sent < least and not self.muted:
+            if follower.commit_sent < least and not self._shared.disk_stalled:
                 follower.commit_sent = commit
                 self._links.send(peer, Heartbeat(shared.term, 0, 0, commit))
 
@@ -621,7 +613,7 @@ class Replication:
                 # Acks wait for the follower's disk, which may be slow: allow them more time.
                 oldest = follower.in_flight[0][1] if follower.in_flight else now
                 overdue = now - oldest > 2 * timing.election_max_ms / 1000
-            missed = follower.missed and not self.muted
+            missed = follower.missed and not self._shared.disk_stalled
             if (overdue or missed) and follower.paused is not Pause.SNAPSHOT:
                 follower.missed = False
                 self._shared.counters["asked_again"] += 1
@@ -642,17 +634,12 @@ class CommitNotices:
     def __init__(self, shared: Shared, replication: Replication) -> None:
         self._shared = shared
         self._replication = replication
-        self.newest = 0
+        self.newest = shared.journal.commit
         """The newest commit index for which a notice was scheduled."""
         self.check_at = _NEVER
         """When to call `send`."""
         self._notify_at = _NEVER  # when followers must know of the newest commit
         self._due = 0  # the commit index that every follower must have been sent at `check_at`
-
-    def reset(self) -> None:
-        """Schedule nothing, as this node's role has changed."""
-        self.newest = self._shared.journal.commit
-        self._notify_at = self.check_at = _NEVER
 
     def schedule(self) -> None:
         """Note that the leader's commit index has grown."""

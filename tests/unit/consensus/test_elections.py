@@ -1,5 +1,8 @@
 """Who stands for election, and when not."""
 
+import gc
+import weakref
+
 from engines import engine_of, tell, write
 
 from kvraft.consensus.messages import PreVoteAnswer, VoteRequest
@@ -22,3 +25,16 @@ def test_who_votes_for_another_does_not_stand_itself(cluster):
     tell(cluster, "C", "B", PreVoteAnswer(term, asked, granted=True))
 
     assert node.term == term + 1
+
+
+def test_leader_state_is_dropped_on_stepping_down_and_created_again_on_election(cluster):
+    cluster.boot("A")
+    leadership = engine_of(cluster, "A")._leadership
+    first = weakref.ref(leadership.current)
+
+    cluster.lead("B")
+    gc.collect()
+    assert (leadership.current, first()) == (None, None)
+
+    cluster.lead("A")
+    assert leadership.current.may_propose

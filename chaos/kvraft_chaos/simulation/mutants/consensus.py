@@ -23,10 +23,11 @@ from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.port import BarrierDone, Committed, Failure
-from kvraft.consensus.raft.elections import LeaderContact, Transfer
+from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.replication import AppendReceiver, Follower, Proposals, Replication
 from kvraft.consensus.raft.snapshots import SnapshotReceiver
+from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.settings import Switches
 from kvraft.consensus.shared import Shared
 from kvraft.storage import record, recovery, segment, small_file, snapshot_file, snapshots, wal
@@ -225,8 +226,8 @@ def snapshot_newer_than_the_vote_refused() -> Patch:
 def leadership_handed_to_the_silent() -> Patch:
     """Leadership is transferred to any connected node, even a silent one."""
 
-    def is_connected(self: Transfer, peer: str, now: float) -> bool:
-        return self._links[peer].outbound and self._contact.age(peer, now) is not None
+    def is_connected(self: Transfer, leader: LeaderState, peer: str, now: float) -> bool:
+        return self._links[peer].outbound and leader.contact.age(peer, now) is not None
 
     return replaced(Transfer, "_in_contact", is_connected)
 
@@ -309,10 +310,10 @@ def read_questions_numbered_from_one() -> Patch:
     init = Reads.__init__
 
     def begin(
-        self: Reads, shared: Shared, links: Links, contact: LeaderContact, first_nonce: int
+        self: Reads, shared: Shared, links: Links, leadership: Leadership, first_nonce: int
     ) -> None:
         del first_nonce
-        init(self, shared, links, contact, 0)
+        init(self, shared, links, leadership, 0)
 
     return replaced(Reads, "__init__", begin)
 

@@ -32,10 +32,10 @@ def change_before_own_entry() -> Patch:
     after_turn = RaftEngine._after_turn  # noqa: SLF001 - the mistake is made there
 
     def at_once(self: RaftEngine) -> None:
-        shared = self._shared
+        shared, leader = self._shared, self._leadership.current
         has_applied_the_rest = shared.syncobj.applied >= shared.journal.last_index - 1
-        if shared.leads and not self._leading and has_applied_the_rest:
-            self._leading = True
+        if leader and not leader.may_propose and has_applied_the_rest:
+            leader.may_propose = True
             shared.application.on_leading(shared.term)
         after_turn(self)
 
@@ -93,9 +93,10 @@ def overwritten_change_stays() -> Patch:
     """A change stays in force when its entry is gone."""
     set_applied = Configurations.set_applied
 
-    def keeping(self: Configurations, entry: Entry, members: Sequence[Listed]) -> None:
+    def keeping(self: Configurations, entry: Entry, members: Sequence[Listed]) -> bool:
         if members:
             set_applied(self, members, entry.log_index + (1 << 20), is_recorded=True)
+        return bool(members)
 
     def unless_older(
         self: Configurations, members: Sequence[Listed], index: int, *, is_recorded: bool

@@ -1,0 +1,65 @@
+"""Leader-only state: created when this node wins an election, and dropped when it steps down."""
+
+from collections.abc import Sequence
+
+from kvraft.consensus.links import Links
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.raft.elections import LeaderContact
+from kvraft.consensus.raft.log_retention import Laggards
+from kvraft.consensus.raft.repair import Repair
+from kvraft.consensus.raft.replication import CommitNotices, Proposals, Replication
+from kvraft.consensus.raft.snapshots import SnapshotSender
+from kvraft.consensus.shared import Shared
+
+
+class LeaderState:
+    """Everything that this node knows only as the leader of one term."""
+
+    def __init__(
+        self,
+        shared: Shared,
+        links: Links,
+        membership: Membership,
+        handshake: Handshake,
+        repair: Repair,
+        *,
+        peers: Sequence[str],
+    ) -> None:
+        self.may_propose = False
+        """Whether an entry of this term has been applied."""
+        self.contact = LeaderContact(shared, links, membership)
+        self.sender = SnapshotSender(shared, links, repair, self._snapshot_installed)
+        self.replication = Replication(
+            shared, links, membership, handshake, self.sender, peers=peers
+        )
+        self.laggards = Laggards(shared, links, self.replication, self.sender)
+        self.commit_notices = CommitNotices(shared, self.replication)
+        self.proposals = Proposals(shared)
+
+    def reconfigure(self) -> None:
+        """Follow the newest configuration."""
+        self.replication.reconfigure()
+        self.contact.reconfigure()
+        self.laggards.reconfigure()
+
+    def forget(self, peer: str) -> None:
+        """Discard what the peer's former disk has answered."""
+        self.contact.forget(peer)
+        self.replication.forget_match(peer)
+
+    def close(self) -> None:
+        """Stop sending, and answer the pending proposals."""
+        self.sender.stop_all()
+        self.replication.close()
+        self.proposals.fail()
+
+    def _snapshot_installed(self, peer: str, index: int, *, counts: bool) -> None:
+        self.replication.note_position(peer, index, counts=counts)
+        self.replication.snapshot_done(peer, index)
+
+
+class Leadership:
+    """Gives the parts that outlive a term access to the current `LeaderState`."""
+
+    current: LeaderState | None = None
