@@ -9,6 +9,7 @@ For `AsyncIOScheduler` there is `AsyncIOOnceExecutor`.
 # APScheduler has no types.
 
 import asyncio
+import atexit
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -16,7 +17,7 @@ from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
 from math import inf
-from threading import Event, Thread, main_thread
+from threading import Event, Thread
 from time import monotonic
 from typing import Any
 
@@ -51,6 +52,10 @@ _SCHEDULER_EVENTS = (
     | events.EVENT_SCHEDULER_RESUMED
     | events.EVENT_JOBSTORE_ADDED
 )
+
+_exiting = Event()
+"""Set before the shared client is closed, so that no dispatcher opens another."""
+atexit.register(_exiting.set)
 
 
 class OnceExecutor(BaseExecutor):
@@ -90,6 +95,8 @@ class OnceExecutor(BaseExecutor):
         With `wait`, the jobs that are already due still run, and the call returns when they have
         ended. It stops waiting for jobs to start if the store does not answer for 3 s.
         """
+        if self._scheduler is None:  # it was removed before the scheduler started
+            return
         self._scheduler.remove_listener(self._on_job_event)
         self._scheduler.remove_listener(self._on_scheduler_event)
         dispatcher = self._dispatcher
@@ -297,7 +304,7 @@ def _key_of(job: Any) -> tuple[str, str]:
 
 def _dispatch(dispatcher: Dispatcher, wakeup: Event) -> None:
     """Run the dispatcher until it has stopped and no job is due."""
-    while main_thread().is_alive():  # afterwards, Python's thread pools accept no work
+    while not _exiting.is_set():
         wakeup.clear()
         is_stopping = dispatcher.stop_at != NEVER
         pause_s = dispatcher.step()

@@ -330,6 +330,12 @@ def test_a_job_that_an_outage_keeps_from_running_is_reported_at_shutdown(kvraft_
     assert 'Job "late" may not run here' in caplog.text
 
 
+def test_an_executor_can_be_removed_before_the_start():
+    one = scheduler()
+    one.remove_executor("default")
+    one.add_executor(OnceExecutor("other"))  # refused if the alias is still taken
+
+
 def dispatcher_of(one):
     return one._lookup_executor("default")._dispatcher
 
