@@ -14,6 +14,7 @@ from math import inf
 from typing import Any
 
 from celery import beat
+from celery.schedules import crontab
 
 from kvraft_client._scheduling.background import WAIT_S, in_background
 from kvraft_client._scheduling.roster import RENEW_S, Roster
@@ -131,10 +132,8 @@ class Scheduler(beat.Scheduler):
         try:
             is_due, next_s = self.is_due(entry)
             now = entry.default_now()
-            if is_due and next_s and entry.schedule.is_due(now)[0]:
-                # A custom schedule that is always due sets its pace by the second value alone.
-                next_s -= now.timestamp() - entry.last_run_at.timestamp()
-                is_due = next_s <= 0
+            if is_due and entry.schedule.is_due(now)[0]:  # it would be due again at once
+                return _pace(entry, now, next_s or 0)
         except Exception:  # noqa: BLE001 - a faulty schedule must not stop the other entries
             _LOG.exception("the next run of entry %r cannot be computed", entry.name)
             return False, inf
@@ -164,6 +163,20 @@ class Scheduler(beat.Scheduler):
             self._send_error = None
             self.apply_entry(entry, producer=producer)
             end(claim.run, self._send_error)
+
+
+def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
+    """Decide for a schedule that is due whatever its last run is; return what `_check` returns.
+
+    A custom schedule sets its pace by `pause_s`. A crontab gets into this state in the hour that is
+    repeated in autumn, where Celery's own scheduler sends the task without pause.
+    """
+    since_s, schedule = now.timestamp() - entry.last_run_at.timestamp(), entry.schedule
+    if not isinstance(schedule, crontab):
+        return since_s >= pause_s, pause_s - since_s
+    into_minute_s = now.second + now.microsecond / 1e6
+    matches = now.hour in schedule.hour and now.minute in schedule.minute
+    return matches and since_s > into_minute_s + 1e-3, 60 - into_minute_s
 
 
 def _set_last_run(entry: Any, last: datetime) -> None:

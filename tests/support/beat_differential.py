@@ -15,6 +15,8 @@ from kvraft_client.celery import Scheduler
 from kvraft_client.testing import MemoryStore
 
 HOUR = 3_600
+FLOOD = 50
+"""So many tasks within a second are a flood."""
 IS_OLD_CELERY = version_info < (5, 7)
 """These versions can loop for minutes, or send at random, with `beat_cron_starting_deadline`. After
 a clock change they can also hold a due entry back behind one that is not due."""
@@ -83,6 +85,10 @@ def draw(seed):
     return settings, deployments
 
 
+class Flood(BaseException):
+    """A task is sent without pause. Celery's own scheduler can do that in a repeated hour."""
+
+
 class Simulation:
     """Runs the deployments of a seed with one kind of scheduler."""
 
@@ -100,7 +106,10 @@ class Simulation:
                 return simulation.now.astimezone(self.timezone)
 
             def send_task(self, name, *_given, **_named):
-                simulation.sent.append((name, simulation.now))
+                sent = simulation.sent
+                sent.append((name, simulation.now))
+                if len(sent) > FLOOD and simulation.now - sent[-FLOOD][1] < timedelta(seconds=1):
+                    raise Flood
 
         # It becomes the current application, whose clock the entries in the original's file use.
         app = App("shop", broker="memory://", backend=f"file://{folder}")
@@ -130,27 +139,37 @@ class Simulation:
         self.now, restarts = deployment.start, [] if is_original else list(deployment.restarts)
         count = 1 if is_original else deployment.beats
         wake = {self.start(deployment, folder): self.now for _ in range(count)}
-        while (now := min(*wake.values(), *restarts, deployment.stop)) < deployment.stop:
-            self.now = now
-            if restarts and restarts[0] == self.now:
-                del restarts[0], wake[self.rng.choice(list(wake))]
-                wake[self.start(deployment, folder)] = self.now
-                continue
-            beat = self.rng.choice([each for each in wake if wake[each] == self.now])
-            pause_s = self.tick(beat)
-            # Celery wakes 10 ms early, and then spins.
-            wake[beat] = self.now + timedelta(seconds=max(pause_s, 0.002))
-        self.now = deployment.stop
-        for beat in wake:
-            beat.close()
+        try:
+            while (now := min(*wake.values(), *restarts, deployment.stop)) < deployment.stop:
+                self.now = now
+                if restarts and restarts[0] == self.now:
+                    del restarts[0], wake[self.rng.choice(list(wake))]
+                    wake[self.start(deployment, folder)] = self.now
+                    continue
+                beat = self.rng.choice([each for each in wake if wake[each] == self.now])
+                # Celery wakes 10 ms early, and then spins.
+                wake[beat] = self.now + timedelta(seconds=max(self.tick(beat), 0.002))
+            self.now = deployment.stop
+        finally:
+            for beat in wake:
+                beat.close()
 
 
 def difference(seed, kind=Scheduler):
-    """Return the number of tasks that the original sent, and the first difference or None."""
-    original = Simulation(seed, PersistentScheduler).run()
+    """Return the number of tasks that the original sent, and the first difference or None.
+
+    If the original floods, the comparison ends there; kvraft must still finish without a flood.
+    """
+    simulation, end = Simulation(seed, PersistentScheduler), datetime.max.replace(tzinfo=UTC)
+    try:
+        simulation.run()
+    except Flood:
+        end = simulation.now - timedelta(seconds=5)
     with MemoryStore() as store:
-        ours = Simulation(seed, kind, kvraft_endpoints=store.endpoints).run()
+        sent = Simulation(seed, kind, kvraft_endpoints=store.endpoints).run()
         shared.close()
+    original = sorted(each for each in simulation.sent if each[1] < end)
+    ours = [each for each in sent if each[1] < end]
     for one, other in zip([*original, None], [*ours, None], strict=False):
         is_equal = one == other or (
             one and other and one[0] == other[0] and abs(one[1] - other[1]).total_seconds() < 1

@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 from beat_differential import difference
@@ -213,6 +214,22 @@ def test_a_schedule_that_is_always_due_is_sent_at_the_pace_that_it_returns(beats
     for each in every:
         each.add(name="poll", task="poll", schedule=Always())
     assert [beats.at(seconds, *every) for seconds in (0, 29, 30)] == [["poll"], [], ["poll"]]
+
+
+def test_a_crontab_is_not_sent_without_pause_in_the_repeated_hour(beats):
+    """Celery 5.7's own scheduler does that if it starts within the second pass."""
+    zone, start = ZoneInfo("Europe/Berlin"), datetime(2026, 10, 25, 1, 10, tzinfo=UTC)
+    beats.now = start
+    app = beats.app(timezone=zone.key)
+    app.conf.beat_schedule = {"poll": {"task": "poll", "schedule": crontab("*/15")}}
+    app.now = lambda: beats.now.astimezone(zone)
+    one, sent = Scheduler(app), []
+    for minute in range(60):
+        beats.now = start + timedelta(minutes=minute, seconds=1)
+        for _ in range(3):
+            one.tick()
+        sent += [beats.now.minute] * len(beats.at((beats.now - NOON).total_seconds()))
+    assert sent == [15, 30, 45, 0]
 
 
 def test_a_task_that_cannot_be_sent_is_listed(beats, kv):
