@@ -71,7 +71,7 @@ class CutNetwork:
         host, _, port = node.rpartition(":")
 
         async def accept(reader, writer):
-            with closing(writer), suppress(OSError, asyncio.CancelledError):
+            with closing(writer), suppress(OSError):
                 node_reader, node_writer = await asyncio.open_connection(host, int(port))
                 with closing(node_writer):
                     await self._relay(reader, writer, node_reader, node_writer)
@@ -101,9 +101,14 @@ class CutNetwork:
                         self._has_answer.set()
 
     async def _close(self):
+        """Let every connection end by itself: one that is cancelled while it is being accepted, or
+        whose server closes meanwhile, leaves its socket open."""
+        for server in self._servers:
+            for listener in server.sockets:
+                self._loop.remove_reader(listener.fileno())
+        await self._begin(Cut.RESET)
+        self._is_up.set()
+        while left := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.wait(left)
         for server in self._servers:
             server.close()
-        left = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in left:
-            task.cancel()
-        await asyncio.gather(*left, return_exceptions=True)
