@@ -163,7 +163,9 @@ class Timeline:
             # Adding the jitter moves a time from the second pass of the repeated hour to the first.
             plain = copy(self.trigger)
             plain.jitter = None
-            at = at.replace(fold=plain.get_next_fire_time(*given).fold)
+            slot = plain.get_next_fire_time(*given)
+            is_new = previous is None or slot.timestamp() > previous.timestamp()
+            at = at.replace(fold=slot.fold) if is_new else slot  # new jitter makes no new run
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:
