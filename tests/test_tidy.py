@@ -54,9 +54,13 @@ class Outline(NamedTuple):
 
     purpose: str | None
     functions: dict[str, int]
-    """The longest of each name, with its lines."""
+    """The length of the longest function of each name, without its docstring."""
     docstrings: list[str]
     """Those of modules, classes and functions, and those below attributes."""
+
+
+def lines_of(node: ast.stmt) -> int:
+    return (node.end_lineno or node.lineno) - node.lineno + 1
 
 
 def outline(source: str) -> Outline:
@@ -65,7 +69,7 @@ def outline(source: str) -> Outline:
     for node in statements(tree):
         match node:
             case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
-                lines = (node.end_lineno or node.lineno) - node.lineno + 1
+                lines = lines_of(node) - (lines_of(node.body[0]) if ast.get_docstring(node) else 0)
                 found.functions[name] = max(lines, found.functions.get(name, 0))
             case ast.Expr(value=ast.Constant(value=str(text))):
                 found.docstrings.append(text.strip())
@@ -103,7 +107,8 @@ def test_functions_are_short_and_docstrings_stand_alone() -> None:
 def test_long_functions_are_found() -> None:
     body = "\n".join(f"    x{number} = 0" for number in range(FUNCTION_LINES_MAX))
 
-    assert too_long_functions(outline(f"def f():\n{body}\n")) == [("f", FUNCTION_LINES_MAX + 1)]
+    for start in ("def f():", 'def f():\n    """A docstring."""'):
+        assert too_long_functions(outline(f"{start}\n{body}\n")) == [("f", FUNCTION_LINES_MAX + 1)]
 
 
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:
