@@ -183,15 +183,19 @@ def test_the_page_on_guards_names_all_switches_and_tests_that_exist() -> None:
     assert shown - switches - tests == set()
 
 
+def anchors_of(page: Path) -> set[str]:
+    text = page.read_text()
+    headings = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
+    slugs = {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}
+    return slugs | set(re.findall(r'<a id="([^"]+)">', text))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_every_link_to_a_section_has_its_heading(page: Path) -> None:
-    text = page.read_text()
-    for name, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", text):
-        target = (page.parent / name).read_text() if name else text
-        headings = re.findall(r"^#+ (.+)$", target, flags=re.MULTILINE)
-        assert anchor in {
-            re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings
-        }
+    links = re.findall(r"\]\(([^)#:]*)#([^)]+)\)", page.read_text())
+    anchors = {name: anchors_of(page.parent / name if name else page) for name, _ in links}
+
+    assert [(name, anchor) for name, anchor in links if anchor not in anchors[name]] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
