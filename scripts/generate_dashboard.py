@@ -25,7 +25,7 @@ def targets(metric: Metric) -> Iterator[tuple[str, str]]:
     match metric.kind:
         case Kind.HISTOGRAM:
             rate = f"sum by (le, {by}) (rate({name}_bucket{chosen}{RATE}))"
-            for share, title in ((0.5, "median"), (0.99, "99 %")):
+            for share, title in ((0.5, "median"), (0.99, "p99")):
                 yield f"histogram_quantile({share}, {rate})", f"{legend} {title}"
         case Kind.COUNTER if metric.labels:  # most combinations never occur
             yield f"sum by ({by}) (rate({name}{chosen}{RATE})) > 0", legend
