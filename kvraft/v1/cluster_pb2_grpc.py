@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ClusterServiceStub(object):
-    """Status and operation of the cluster.
+    """Reports the cluster's status and administers the cluster.
     """
 
     def __init__(self, channel):
@@ -118,116 +118,123 @@ class ClusterServiceStub(object):
 
 
 class ClusterServiceServicer(object):
-    """Status and operation of the cluster.
+    """Reports the cluster's status and administers the cluster.
     """
 
     def Status(self, request, context):
-        """The status seen by this node; needs no quorum.
+        """Returns the status of the responding node. The call needs no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Members(self, request, context):
-        """The member table with client endpoints; serializable.
+        """Lists the members with their addresses. The read is serializable unless `linearizable` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddMembers(self, request, context):
-        """Add learners. The leader makes each a voter once it has caught up. A member that has this name and
-        address already is left as it is. Needs version 4 (`StatusResponse.command_version`).
+        """Adds members as learners. The leader promotes each learner to voter once it has caught up. An existing
+        member with the same name and address is left unchanged. Requires `StatusResponse.command_version` 4 or
+        later.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Remove a voter or a learner; a leader hands over first. Needs version 4.
+        """Removes a voter or a learner. If that member is the leader, it transfers leadership first. Requires
+        `StatusResponse.command_version` 4 or later.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Only the leader can: others answer NOT_LEADER, with its name.
+        """Transfers leadership to another voter. Call the leader: other nodes return NOT_LEADER with the leader's
+        name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Snapshot(self, request, context):
-        """Take a snapshot and stream it: a backup for `kvraft serve --restore`.
+        """Takes a snapshot and streams it as a backup file for `kvraft serve --restore`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def StateHash(self, request, context):
-        """Hash the state of every node that answers, at the same log index.
+        """Returns a hash of the state of every responding node, computed at the same log index.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetInvariant(self, request, context):
-        """Set a rule for all later values of a key or a prefix; checked inside apply.
+        """Sets or removes a rule that all future values of a key or prefix must satisfy.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListInvariants(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists all invariants.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GuardPrefix(self, request, context):
-        """Refuse mutations under a prefix without the fence of the lock's exclusive holder.
+        """Sets or removes a guard. A mutation under a guarded prefix must carry the fencing token of the lock's
+        exclusive holder.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListGuards(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists all guarded prefixes.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Contention(self, request, context):
-        """The most contended keys and locks, as this node has seen them since it started.
+        """Returns the most contended keys and locks that the responding node has seen since it started.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Begin(self, request, context):
-        """Begin a new cluster now, where this node waits for members that will not come. Refused while a member
-        that is heard has data.
+        """Bootstraps a new, empty cluster, optionally without members that are absent. The call is rejected if a
+        reachable member already has data.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Limits(self, request, context):
-        """The limits of the store, with their values now.
+        """Returns the current values of the store's adjustable limits.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetLimits(self, request, context):
-        """Change some of them, for all nodes at once. Needs version 3 (`StatusResponse.command_version`).
+        """Changes limits for the whole cluster. Requires `StatusResponse.command_version` 3 or later.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HoldUpgrade(self, request, context):
-        """Keep the cluster from using a newer version, or let it; only the leader can.
+        """Prevents or allows the switch to a newer format version after a rolling upgrade. Only the leader accepts
+        this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -325,7 +332,7 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ClusterService(object):
-    """Status and operation of the cluster.
+    """Reports the cluster's status and administers the cluster.
     """
 
     @staticmethod

@@ -27,8 +27,9 @@ if _version_not_supported:
 
 
 class KVServiceStub(object):
-    """Keys and values. Every mutation is linearizable and durable on a majority when it is answered OK.
-    "Unset" is expressed by field presence, never by 0. A condition that fails is an answer, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
+    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
+    normal response, not an error.
     """
 
     def __init__(self, channel):
@@ -80,63 +81,64 @@ class KVServiceStub(object):
 
 
 class KVServiceServicer(object):
-    """Keys and values. Every mutation is linearizable and durable on a majority when it is answered OK.
-    "Unset" is expressed by field presence, never by 0. A condition that fails is an answer, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
+    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
+    normal response, not an error.
     """
 
     def Get(self, request, context):
-        """Read one key.
+        """Reads one key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Read a prefix or a range, a page at a time, in key order.
+        """Reads one page of a prefix or range, in key order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Write one key.
+        """Writes one key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Delete a key, a prefix or a range, in one revision.
+        """Deletes a key, a prefix or a range in one revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CompareAndSet(self, request, context):
-        """Write one key if its current entry is as expected.
+        """Writes one key if its current entry matches the expectation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Update(self, request, context):
-        """Apply actions (add, append, set a JSON member, ...) to one key, atomically.
+        """Atomically applies actions to one key, such as adding a number or setting a JSON member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Txn(self, request, context):
-        """Evaluate a condition, then read and write several keys at one revision: all or nothing.
+        """Evaluates a condition, then reads and writes several keys atomically at one revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Pipeline(self, request_iterator, context):
-        """Many calls on one stream, for much less than separate calls cost; one stream per connection is enough.
-        The calls of a message start in order and run concurrently: they can be answered in any order, and a read
-        may miss an earlier write that is not answered yet.
+        """Carries many calls on one stream, which costs much less than separate calls. One stream per connection is
+        enough. The calls in a message start in order but run concurrently: responses can arrive in any order,
+        and a read may miss an earlier write that has no response yet.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -194,8 +196,9 @@ def add_KVServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KVService(object):
-    """Keys and values. Every mutation is linearizable and durable on a majority when it is answered OK.
-    "Unset" is expressed by field presence, never by 0. A condition that fails is an answer, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
+    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
+    normal response, not an error.
     """
 
     @staticmethod

@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class LeaseServiceStub(object):
-    """Leases. Grant, keepalive, revoke and expiry are log entries, so a minority can do none of them. Time is
-    cluster time, which is part of the log; wall clocks are never used.
+    """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
+    quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
+    used.
     """
 
     def __init__(self, channel):
@@ -64,38 +65,42 @@ class LeaseServiceStub(object):
 
 
 class LeaseServiceServicer(object):
-    """Leases. Grant, keepalive, revoke and expiry are log entries, so a minority can do none of them. Time is
-    cluster time, which is part of the log; wall clocks are never used.
+    """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
+    quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
+    used.
     """
 
     def Grant(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Creates a lease.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def KeepAlive(self, request_iterator, context):
-        """One response per request, in order; ttl_ms = 0 means that the lease has ended.
+        """Renews leases. The server sends one response per request, in order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Revoke(self, request, context):
-        """End a lease; its keys are deleted in the same revision.
+        """Revokes a lease and deletes its keys in the same revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Describe(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns a lease's TTL, remaining time and keys.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists one page of leases, ordered by ID.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -137,8 +142,9 @@ def add_LeaseServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LeaseService(object):
-    """Leases. Grant, keepalive, revoke and expiry are log entries, so a minority can do none of them. Time is
-    cluster time, which is part of the log; wall clocks are never used.
+    """Manages leases. Grants, keepalives, revocations and expiry all go through the Raft log, so they need a
+    quorum. TTLs are measured in cluster time, a clock that is replicated in the log; wall clocks are never
+    used.
     """
 
     @staticmethod

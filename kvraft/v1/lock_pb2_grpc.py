@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class LockServiceStub(object):
-    """Locks: each is a replicated first-in, first-out queue. A grant is a log entry with a fencing token, which
-    the store itself checks (`fences` of every mutation, guarded prefixes).
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
+    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
     """
 
     def __init__(self, channel):
@@ -69,49 +69,53 @@ class LockServiceStub(object):
 
 
 class LockServiceServicer(object):
-    """Locks: each is a replicated first-in, first-out queue. A grant is a log entry with a fencing token, which
-    the store itself checks (`fences` of every mutation, guarded prefixes).
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
+    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
     """
 
     def Acquire(self, request, context):
-        """Join the queue of each lock and follow the place in it: QUEUED from time to time, finally GRANTED or
-        ENDED. A repeated request with the same key, at any node, follows the same place. If the stream breaks or
-        is cancelled, the place is given up after a second, unless the request is repeated or the grant
-        confirmed.
+        """Queues a lock request and streams its state: `queued` periodically, and finally `granted` or `ended`. A
+        repeated call with the same key, on any node, resumes the same lock request. If the stream breaks or is
+        cancelled, the lock request is dropped after one second, unless the client repeats the call or has
+        confirmed the grant.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Confirm(self, request, context):
-        """A grant that is not confirmed within 10 s is withdrawn, because its holder may never have heard of it.
+        """Confirms that the client has received a grant. The store withdraws a grant that is not confirmed within
+        10 seconds.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Release a lock, or leave its queue.
+        """Releases a lock, or removes a waiting request from the queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckFence(self, request, context):
-        """Whether this is the token of a current holder. Linearizable, for resources outside the store.
+        """Checks whether a fencing token belongs to a current holder. The check is linearizable, and is meant for
+        resources outside the store.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Describe(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns the holders and waiters of one lock.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Lists one page of the locks that have holders or waiters.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -158,8 +162,8 @@ def add_LockServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LockService(object):
-    """Locks: each is a replicated first-in, first-out queue. A grant is a log entry with a fencing token, which
-    the store itself checks (`fences` of every mutation, guarded prefixes).
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
+    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
     """
 
     @staticmethod

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class SessionServiceStub(object):
-    """Exactly-once mutations. A session keeps the outcome of each mutation until the client confirms that it has
-    it; an idempotency key works without a session, for ten minutes.
+    """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
+    it. An idempotency key gives the same protection for ten minutes without a session.
     """
 
     def __init__(self, channel):
@@ -54,25 +54,27 @@ class SessionServiceStub(object):
 
 
 class SessionServiceServicer(object):
-    """Exactly-once mutations. A session keeps the outcome of each mutation until the client confirms that it has
-    it; an idempotency key works without a session, for ten minutes.
+    """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
+    it. An idempotency key gives the same protection for ten minutes without a session.
     """
 
     def Open(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Opens a session.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Close(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Closes a session and discards its stored results.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Resolve(self, request, context):
-        """The final outcome of a mutation: its reply, or that it was never applied and never will be. For an
-        idempotency key, ask within ten minutes after the mutation.
+        """Returns the final outcome of a mutation: either its stored response, or the guarantee that it was not
+        applied and never will be. For an idempotency key, call this method within ten minutes of the mutation.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -105,8 +107,8 @@ def add_SessionServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class SessionService(object):
-    """Exactly-once mutations. A session keeps the outcome of each mutation until the client confirms that it has
-    it; an idempotency key works without a session, for ten minutes.
+    """Provides exactly-once mutations. A session stores the result of each mutation until the client acknowledges
+    it. An idempotency key gives the same protection for ten minutes without a session.
     """
 
     @staticmethod

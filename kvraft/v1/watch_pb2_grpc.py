@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class WatchServiceStub(object):
-    """Changes of keys: ordered, unique, reliable, atomic (the events of one revision arrive together), resumable
-    and bookmarkable. Not linearizable: a node may lag.
+    """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
+    arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
+    serving node may lag.
     """
 
     def __init__(self, channel):
@@ -44,13 +45,14 @@ class WatchServiceStub(object):
 
 
 class WatchServiceServicer(object):
-    """Changes of keys: ordered, unique, reliable, atomic (the events of one revision arrive together), resumable
-    and bookmarkable. Not linearizable: a node may lag.
+    """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
+    arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
+    serving node may lag.
     """
 
     def Watch(self, request, context):
-        """One watch per stream. It ends with an error that has the revision to resume from (metadata
-        `resume_revision`).
+        """Opens one watch. If the server closes the stream, the error's metadata field `resume_revision` gives the
+        revision to resume from.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -73,8 +75,9 @@ def add_WatchServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class WatchService(object):
-    """Changes of keys: ordered, unique, reliable, atomic (the events of one revision arrive together), resumable
-    and bookmarkable. Not linearizable: a node may lag.
+    """Streams changes of keys. Each event is delivered once and in revision order, and the events of one revision
+    arrive together. A watch can resume from a revision on any node. Watches are not linearizable, because the
+    serving node may lag.
     """
 
     @staticmethod
