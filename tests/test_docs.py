@@ -15,7 +15,7 @@ from kvraft.core.commands import Reason
 from kvraft.core.limits import JSON_DEPTH, Amounts, ApplyLimits, RequestLimits
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits, limits_within
-from kvraft.replica.space import MemoryWatch
+from kvraft.replica.space import MemoryMonitor
 from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY
@@ -109,7 +109,7 @@ def most_that_fits(allowed: int, value_bytes: int) -> int:
     def fits(keys: int) -> bool:
         amounts = Amounts(keys, keys * value_bytes, 0, 0, 0, 0, 0, 0)
         state = SimpleNamespace(amounts=lambda: amounts, limits=ApplyLimits())
-        return MemoryWatch(limits_within(allowed)).needed_bytes(state, allowed) <= allowed
+        return MemoryMonitor(limits_within(allowed)).needed_bytes(state, allowed) <= allowed
 
     most = bisect_left(range(allowed), True, key=lambda keys: not fits(keys)) - 1
     return min(most * value_bytes, RequestLimits().state_bytes)

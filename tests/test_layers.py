@@ -48,7 +48,7 @@ def test_replica_imports_nothing_that_does_io(path: Path) -> None:
     own = (
         "kvraft.core",
         "kvraft.replica",
-        "kvraft.consensus.port",
+        "kvraft.consensus.interface",
         "kvraft.formats.printable",
         "kvraft.problems",
     )

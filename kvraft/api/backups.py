@@ -13,7 +13,7 @@ from kvraft.api.health import READ_S
 from kvraft.api.requests import ReadOptions, is_serializable
 from kvraft.api.traffic import Traffic
 from kvraft.core.commands import Outcome, Reason
-from kvraft.replica.port import BackupReader, Node
+from kvraft.replica.interface import BackupReader, Node
 from kvraft.v1 import cluster_pb2
 
 

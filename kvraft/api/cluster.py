@@ -15,7 +15,7 @@ from kvraft.api.locks import fill_place
 from kvraft.api.members import peer_addresses, reconfigure
 from kvraft.api.requests import identified, page_limit
 from kvraft.api.traffic import Traffic
-from kvraft.consensus.port import Role
+from kvraft.consensus.interface import Role
 from kvraft.core.commands import (
     EMPTY_SLOT,
     GuardPrefix,
@@ -35,7 +35,7 @@ from kvraft.problems import Problem
 from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
-from kvraft.replica.port import Node, StateHash
+from kvraft.replica.interface import Node, StateHash
 from kvraft.v1 import cluster_pb2
 
 # -- Invariants and guards

@@ -17,9 +17,9 @@ from kvraft.api.requests import LINEARIZABLE, ReadOptions
 from kvraft.core.commands import Acquire, Command, Outcome, Reason
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
+from kvraft.replica.interface import Node
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Denied, Done
-from kvraft.replica.port import Node
 from kvraft.replica.watches import WatchEnd, Watcher, WatchSpec
 from kvraft.v1 import kv_pb2
 
@@ -160,7 +160,7 @@ class Gateway:
     @property
     def overload(self) -> Denied | None:
         """The refusal that all new work gets now; None unless the node is overloaded."""
-        return self._node.crowded
+        return self._node.overloaded
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
         """Fill the header with the answering node and the store's revision."""

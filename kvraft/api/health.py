@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from kvraft.api.errors import CallError
 from kvraft.api.limits import ServiceLimits
 from kvraft.core.commands import Outcome, Reason
+from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Denied
-from kvraft.replica.port import Node
 
 READ_S = 1.0
 """Timeout of the read that tells whether a node has caught up, and its interval for watches."""

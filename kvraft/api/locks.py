@@ -28,9 +28,9 @@ from kvraft.core.results import (
     AcquireResult,
     Ending,
     LockDescription,
-    PlaceDescription,
+    LockRequestDescription,
+    LockRequestState,
     ReleaseResult,
-    Standing,
 )
 from kvraft.core.validation import fence_refusal, name_refusal, not_within, too_large
 from kvraft.replica.locks import Waiter
@@ -94,18 +94,18 @@ def fill_acquisition(
 ) -> None:
     """Write the state of an acquisition; `attach_ms` is the cluster's."""
     match result.standing:
-        case Standing.QUEUED:
+        case LockRequestState.QUEUED:
             queued = response.queued
             queued.place, queued.position = result.place, result.position
             queued.holders.extend(result.holders)
             queued.lease_id = result.lease_id
-        case Standing.GRANTED:
+        case LockRequestState.GRANTED:
             granted = response.granted
             granted.place, granted.lease_id = result.place, result.lease_id
             granted.attach_ms = attach_ms
             for fence in result.fences:
                 granted.fences.add(lock=fence.lock, token=fence.token)
-        case Standing.ENDED:
+        case LockRequestState.ENDED:
             assert result.ending is not None, "what ended has a reason"
             response.ended = ENDINGS[result.ending]
 
@@ -119,7 +119,7 @@ def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int
             fill_place(places.add(), each, now_ms)
 
 
-def fill_place(into: lock_pb2.Place, place: PlaceDescription, now_ms: int) -> None:
+def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
     """Write one place."""
     into.place, into.owner, into.lease_id = place.place, place.owner, place.lease_id
     into.mode = SHOWN_MODES[place.mode]
@@ -205,7 +205,7 @@ class LockService:
         gateway = self._gateway
         gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
-        is_last = standing.standing is not Standing.QUEUED
+        is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
             waiter.finish()  # before sending: even if that fails, the answer may arrive
         return is_last
@@ -213,7 +213,7 @@ class LockService:
     def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
         result, revision = expect_result(answer, AcquireResult)
         self._gateway.fill_header(response.header, revision)
-        response.held = result.standing is Standing.GRANTED
+        response.held = result.standing is LockRequestState.GRANTED
 
     def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
         reply = expect_reply(answer, ReleaseResult)

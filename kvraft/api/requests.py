@@ -6,7 +6,7 @@ from typing import Final, Literal, NamedTuple, Protocol
 from google.protobuf.descriptor import EnumDescriptor
 
 from kvraft.api.errors import CallError, invalid, require
-from kvraft.core.commands import Fence, Identity, KeyIdentity, Mutation, Request, SessionIdentity
+from kvraft.core.commands import Fence, KeyRequestId, Mutation, Request, RequestId, SessionRequestId
 from kvraft.core.conditions import All, AnyOf, Clause, Condition, Not, Operator, Target
 from kvraft.core.conditions import Literal as Operand
 from kvraft.core.limits import RequestLimits
@@ -169,14 +169,14 @@ class Conditional(Identified, Protocol):
     def HasField(self, field_name: Literal["identity", "condition"], /) -> bool: ...
 
 
-def identity_of(given: kv_pb2.Identity) -> Identity:
+def identity_of(given: kv_pb2.Identity) -> RequestId:
     """Return an identity; CallError if there is none."""
     match given.WhichOneof("kind"):
         case "session":
             session = given.session
-            return SessionIdentity(session.session_id, session.sequence, session.first_unacked)
+            return SessionRequestId(session.session_id, session.sequence, session.first_unacked)
         case "idempotency_key":
-            return KeyIdentity(given.idempotency_key)
+            return KeyRequestId(given.idempotency_key)
         case _:
             raise invalid("identity: one of session, idempotency_key must be set, got none")
 

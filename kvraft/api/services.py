@@ -30,7 +30,7 @@ from kvraft.api.watches import WatchService
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.replica.contention import Contention
-from kvraft.replica.port import Node, NodeStatus
+from kvraft.replica.interface import Node, NodeStatus
 from kvraft.replica.timings import Timings
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2, watch_pb2
 

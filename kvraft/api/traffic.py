@@ -15,8 +15,8 @@ from google.protobuf.message_factory import GetMessageClass
 from kvraft.api.errors import CallError
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.contention import Histogram
+from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.replica.port import Node
 from kvraft.replica.timings import BOUNDS_S, PARTS
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 

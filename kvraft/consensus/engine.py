@@ -4,34 +4,34 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from kvraft.consensus import messages as m
-from kvraft.consensus.links import Links
-from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
-from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
-from kvraft.consensus.membership.handshake import Handshake
-from kvraft.consensus.membership.id_rotation import DiskIdRotation
-from kvraft.consensus.membership.identity import Directory, Identity
-from kvraft.consensus.membership.lifecycle import Membership
-from kvraft.consensus.membership.peer_set import PeerSet
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Application,
     ApplyError,
     BarrierDone,
     ConsensusStatus,
-    Doors,
     Failure,
     Hello,
     Listed,
     PeerStatus,
     ProposeDone,
     Role,
+    Runtime,
     SnapshotSink,
     TransferDone,
 )
+from kvraft.consensus.links import Links
+from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
+from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
+from kvraft.consensus.membership.handshake import Handshake
+from kvraft.consensus.membership.id_rotation import DiskIdRotation
+from kvraft.consensus.membership.identity import Directory, NodeIdentity
+from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.membership.peer_set import PeerSet
 from kvraft.consensus.quorum import Configuration
-from kvraft.consensus.raft.dispatch import Inbox
+from kvraft.consensus.raft.dispatch import Dispatcher
 from kvraft.consensus.raft.elections import Elections, FollowerContact
 from kvraft.consensus.raft.leader import Leadership, LeaderState
-from kvraft.consensus.raft.log_retention import Laggards, LogRetention
+from kvraft.consensus.raft.log_retention import LaggingFollowers, LogRetention
 from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.raft.replication import AppendReceiver
@@ -60,11 +60,11 @@ class RaftEngine:
         name: str,
         peers: tuple[str, ...],
         *,
-        identity: Identity,
+        identity: NodeIdentity,
         directory: Directory,
         log: Log,
         disk: NodeDisk,
-        doors: Doors,
+        runtime: Runtime,
         application: Application,
         timing: Timing | None = None,
         flow: Flow | None = None,
@@ -73,7 +73,7 @@ class RaftEngine:
         """`peers`: the other members to begin with, until the log names them."""
         if name in peers or len(set(peers)) != len(peers):
             raise ValueError(f"members have different names; these are {name}, {', '.join(peers)}")
-        by_the_log = identity.addresses.join or identity.standing.addresses
+        by_the_log = identity.addresses.join or identity.metadata.addresses
         switches = switches or Switches()
         journal = Journal(log, flow, distrust_stored_commit=switches.distrust_stored_commit)
         journal.older_starts = identity.term_starts
@@ -83,7 +83,7 @@ class RaftEngine:
             timing or Timing(),
             flow or Flow(),
             switches,
-            doors,
+            runtime,
             disk,
             application,
             journal,
@@ -189,7 +189,7 @@ class RaftEngine:
         self._membership.set_members(cluster_id, disks, index)
         self._links.update_disk_ids()
         self._handshake.recheck_peers()
-        self._shared.doors.wake()
+        self._shared.runtime.wake()
 
     @entry_point
     def begin(self, without: Collection[str]) -> str | None:
@@ -204,7 +204,7 @@ class RaftEngine:
         """Return whether a majority is in contact; if not, requests are answered NO_QUORUM."""
         if not self._membership.permissions.may_vote:
             return False
-        now, limit_ms = self._shared.doors.now(), self._shared.timing.election_max_ms
+        now, limit_ms = self._shared.runtime.now(), self._shared.timing.election_max_ms
         if leader := self._leadership.current:
             return not self._shared.disk_stalled and leader.contact.has_quorum(now, limit_ms)
         elections = self._elections
@@ -233,7 +233,7 @@ class RaftEngine:
         leader = self._leadership.current
         return leader.laggards.lacking() if leader else {}
 
-    def _current_laggards(self) -> Laggards | None:
+    def _current_laggards(self) -> LaggingFollowers | None:
         return self._leadership.current.laggards if self._leadership.current else None
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
@@ -244,7 +244,7 @@ class RaftEngine:
     def status(self) -> ConsensusStatus:
         """Return the present state; cheap."""
         shared, current = self._shared, self._shared.disk.current
-        now, leader = shared.doors.now(), self._elections.leader
+        now, leader = shared.runtime.now(), self._elections.leader
         membership, identity = self._membership, self._membership.local.identity
         return ConsensusStatus(
             name=shared.name,
@@ -343,7 +343,7 @@ class RaftEngine:
         self._links.inbound_up(peer, hello)
         self._peer_set.on_dialled_by(hello)
         if not link.is_reached:
-            self._shared.doors.dial_now(peer)
+            self._shared.runtime.dial_now(peer)
         self._compare_history(peer)
 
     @entry_point
@@ -376,7 +376,7 @@ class RaftEngine:
         """Count part of a message as a sign of life: a slow link must not look dead."""
         hears = self._links[peer].is_reached and not self._shared.leads
         if hears and peer == self._elections.leader:
-            self._elections.hear(peer, self._shared.doors.now())
+            self._elections.hear(peer, self._shared.runtime.now())
 
     @entry_point
     def on_writable(self, peer: str) -> None:
@@ -393,7 +393,7 @@ class RaftEngine:
         self._links.release(sequence)
         if leader := self._leadership.current:
             if leader.replication.report_majority():
-                self._shared.doors.wake()
+                self._shared.runtime.wake()
         elif self._shared.syncobj.behind:
             self._apply_soon()
 
@@ -413,7 +413,7 @@ class RaftEngine:
         each of them took a third of the processor time of consensus.
         """
         shared = self._shared
-        now = shared.doors.now()
+        now = shared.runtime.now()
         if self._membership.unsettled or not self._could_vote:
             self._watch_membership(now)
         if now >= self._timers_at:
@@ -430,7 +430,7 @@ class RaftEngine:
         if self._reads.waiting:
             self._reads.poll(now, self._elections.leader)
         if self._receiver.incoming is not None and self._receiver.poll():
-            shared.doors.wake()
+            shared.runtime.wake()
         if self._writing and shared.syncobj.behind and not shared.leads:
             return  # the ack is urgent, applying is not: it follows in `on_durable`
         self._turn(now)
@@ -440,10 +440,10 @@ class RaftEngine:
         left = self._shared.syncobj.turn(now)
         self._after_turn()
         if left:
-            self._shared.doors.wake()
+            self._shared.runtime.wake()
 
     # -- the parts
-    def _build_parts(self, identity: Identity, directory: Directory) -> None:
+    def _build_parts(self, identity: NodeIdentity, directory: Directory) -> None:
         shared = self._shared
         self._links = Links(shared, self._epoch_ended, self._disk_of)
         self._membership = Membership(shared, self._links, identity, directory, self._reconfigured)
@@ -465,8 +465,8 @@ class RaftEngine:
         shared.syncobj = self._build_syncobj()
         shared.journal.applied = lambda: shared.syncobj.applied
 
-    def _build_inbox(self) -> Inbox:
-        return Inbox(
+    def _build_inbox(self) -> Dispatcher:
+        return Dispatcher(
             self._shared,
             self._links,
             self._membership,
@@ -547,7 +547,7 @@ class RaftEngine:
         """Give the leader up, if it is this peer and was suspected already."""
         if peer == self._elections.leader and self._elections.leader_unreachable(why):
             self._lost_leader()
-            self._shared.doors.wake()
+            self._shared.runtime.wake()
 
     def _leader_restarted(self, peer: str) -> None:
         """Give the leader up, because its process has restarted and no longer leads."""
@@ -632,7 +632,7 @@ class RaftEngine:
             self._reads.finish()
         if shared.journal.sequence > self._written_to:
             if shared.leads:
-                shared.doors.flush()  # send first, so that followers write at the same time
+                shared.runtime.flush()  # send first, so that followers write at the same time
             self._write_log()
 
     def _write_log(self) -> None:
@@ -650,21 +650,21 @@ class RaftEngine:
         shared = self._shared
         if shared.leads:
             if shared.syncobj.pressing:
-                self._turn(shared.doors.now())
+                self._turn(shared.runtime.now())
         elif shared.journal.sequence > self._written_to:
             self._write_log()
-            shared.doors.flush()
+            shared.runtime.flush()
         elif shared.syncobj.behind:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
         """Have a follower apply what is committed: after a pause, unless a read waits for it."""
-        doors = self._shared.doors
+        runtime = self._shared.runtime
         if self._reads.waiting:
-            doors.wake()
-        elif (now := doors.now()) >= self._apply_at:
+            runtime.wake()
+        elif (now := runtime.now()) >= self._apply_at:
             self._apply_at = now + APPLY_PAUSE_S
-            doors.wake_in(APPLY_PAUSE_S)
+            runtime.wake_in(APPLY_PAUSE_S)
 
     def _watch_disk(self, now: float) -> None:
         """Silence a leader whose disk hangs, so that others take over."""
@@ -678,7 +678,7 @@ class RaftEngine:
         stalled = now - self._stalled_since > limit
         if stalled and not self._shared.disk_stalled:
             self._shared.counters["disk_stalls"] += 1
-            self._shared.doors.event(f"its disk has not answered for {limit:.1f} s: goes silent")
+            self._shared.runtime.event(f"its disk has not answered for {limit:.1f} s: goes silent")
         self._shared.disk_stalled = stalled
 
     # -- SyncObj
@@ -725,7 +725,7 @@ class RaftEngine:
             )
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
-            shared.doors.event(f"leads term {shared.term}: {self._elections.reason}")
+            shared.runtime.event(f"leads term {shared.term}: {self._elections.reason}")
             for peer in shared.peers:
                 self._compare_history(peer)
         elif former is not None:
@@ -739,12 +739,12 @@ class RaftEngine:
         shared.counters["leader_changes"] += 1
         self._follower_contact.begin()
         self._reads.restart()
-        shared.doors.event(f"follows {leader} in term {shared.term}")
+        shared.runtime.event(f"follows {leader} in term {shared.term}")
         shared.application.on_following(leader, shared.term, f"{leader} leads")
         self._transfer.following(leader)
 
     def _lost_leader(self) -> None:
         reason = self._elections.reason
         self._reported = None
-        self._shared.doors.event(f"has no leader in term {self._shared.term}: {reason}")
+        self._shared.runtime.event(f"has no leader in term {self._shared.term}: {reason}")
         self._shared.application.on_following(None, self._shared.term, reason)

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from kvraft.consensus import messages
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.messages import Message
-from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Problem
 
@@ -131,13 +131,13 @@ class Links:
     # -- sending
     def send(self, peer: str, message: Message) -> bool:
         """Send ahead of bulk messages; return False if the peer is not up."""
-        return self._of[peer].outbound and self._shared.doors.send(
+        return self._of[peer].outbound and self._shared.runtime.send(
             peer, messages.encode(message), bulk=False
         )
 
     def send_bulk(self, peer: str, message: Message) -> bool:
         """Send behind other bulk messages; return False if the link is down or full."""
-        return self._of[peer].outbound and self._shared.doors.send(
+        return self._of[peer].outbound and self._shared.runtime.send(
             peer, messages.encode(message), bulk=True
         )
 
@@ -148,7 +148,7 @@ class Links:
             return
         data = messages.encode(message)
         if journal.durable or not hold:
-            self._shared.doors.send(peer, data, bulk=False)
+            self._shared.runtime.send(peer, data, bulk=False)
         else:
             self._held.append(_Held(journal.sequence, peer, link.epoch, data))
 
@@ -158,7 +158,7 @@ class Links:
             held = self._held.popleft()
             link = self._of[held.peer]
             if link.outbound and link.epoch == held.epoch:
-                self._shared.doors.send(held.peer, held.data, bulk=False)
+                self._shared.runtime.send(held.peer, held.data, bulk=False)
 
     # -- connections
     def outbound_up(self, peer: str, ack: Hello, address: str) -> list[bytes]:
@@ -194,7 +194,7 @@ class Links:
         link = self._of[peer]
         link.hello = link.inbound_hello = link.refusal = None
         link.outbound = link.inbound = False
-        self._shared.doors.forget(peer)
+        self._shared.runtime.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
         """Return whether a message comes from the peer; keep it if that is not known yet."""
@@ -206,7 +206,7 @@ class Links:
         return False
 
     def _next_epoch(self, peer: str, link: Link) -> None:
-        link.changed_at = self._shared.doors.now()
+        link.changed_at = self._shared.runtime.now()
         link.asked_at, link.answered_at = None, float("-inf")
         if self._shared.switches.link_epochs:
             link.epoch += 1

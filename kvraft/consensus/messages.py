@@ -7,9 +7,9 @@ from struct import Struct
 from struct import error as struct_error
 from typing import Final, TypeVar, dataclass_transform
 
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.interface import ProtocolError
+from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import Entry
-from kvraft.consensus.port import ProtocolError
 
 # -- The messages
 
@@ -317,8 +317,8 @@ def _encode_append(message: Append) -> bytes:
         ),
     ]
     for command, _, term in message.entries:
-        payload = log.payload_of(command)
-        kind = _NO_OP if command == log.NO_OP else _COMMAND
+        payload = journal.payload_of(command)
+        kind = _NO_OP if command == journal.NO_OP else _COMMAND
         parts.append(_ENTRY.pack(term, kind, len(payload)))
         parts.append(payload)
     return b"".join(parts)
@@ -356,7 +356,7 @@ def _decode_append(data: bytes, term: int) -> Append:
             if not newest <= entry_term <= term:
                 raise ProtocolError(f"append of term {term} with an entry of term {entry_term}")
             newest = entry_term
-            command = log.NO_OP if kind else log.wrap(view[at : at + size])
+            command = journal.NO_OP if kind else journal.wrap(view[at : at + size])
             entries.append(Entry(command, index, entry_term))
             at += size
     except struct_error:

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Concatenate, NoReturn, ParamSpec, Protocol, TypeVar
 
+from kvraft.consensus.interface import (
+    Application,
+    ProtocolError,
+    Runtime,
+)
 from kvraft.consensus.log.journal import Journal, NodeDisk
 from kvraft.consensus.log.syncobj import SyncObjNode
-from kvraft.consensus.port import (
-    Application,
-    Doors,
-    ProtocolError,
-)
 from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.settings import Flow, Switches, Timing
 
@@ -54,7 +54,7 @@ class Shared:
     timing: Timing
     flow: Flow
     switches: Switches
-    doors: Doors
+    runtime: Runtime
     disk: NodeDisk
     application: Application
     journal: Journal
@@ -79,7 +79,7 @@ class Shared:
     def fatal(self, reason: str) -> NoReturn:
         """Stop the node, because going on could do damage."""
         self.dead = True
-        self.doors.fatal(reason)
+        self.runtime.fatal(reason)
 
     @property
     def term(self) -> int:
@@ -87,7 +87,7 @@ class Shared:
 
     def random_seconds(self, low_ms: int, high_ms: int) -> float:
         """Return a random duration between two."""
-        return (low_ms + (high_ms - low_ms) * self.doors.random()) / 1000
+        return (low_ms + (high_ms - low_ms) * self.runtime.random()) / 1000
 
 
 # -- A failure inside the engine stops the node; SyncObj alone would go on

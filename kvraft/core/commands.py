@@ -406,7 +406,7 @@ class SessionClose:
 
 
 @value
-class SessionIdentity:
+class SessionRequestId:
     """The identity of a session's mutation: its number, and the first one without an answer."""
 
     session_id: int
@@ -415,20 +415,20 @@ class SessionIdentity:
 
 
 @value
-class KeyIdentity:
+class KeyRequestId:
     """An identity that the caller chose, kept for `key_retention_ms` after the mutation."""
 
     key: bytes
 
 
-Identity = SessionIdentity | KeyIdentity
+RequestId = SessionRequestId | KeyRequestId
 
 
 @value
 class Resolve:
     """Ask for the final outcome of an identity; if there is none, the identity is invalidated."""
 
-    identity: Identity
+    identity: RequestId
 
 
 @value
@@ -537,7 +537,7 @@ class Request:
 
     mutation: Mutation
     condition: Condition | None = None
-    identity: Identity | None = None
+    identity: RequestId | None = None
     fences: tuple[Fence, ...] = ()
     """All must be valid when the command begins."""
     digest: bytes | None = field(default=None, compare=False, repr=False)
@@ -592,11 +592,11 @@ def _read_expect(reader: Reader) -> Expect:
 
 
 _IDENTITIES: dict[int, Form[Any]] = {
-    1: layout(SessionIdentity, session_id=INT64, sequence=INT64, first_unacked=INT64),
-    2: layout(KeyIdentity, key=BYTES_8),
+    1: layout(SessionRequestId, session_id=INT64, sequence=INT64, first_unacked=INT64),
+    2: layout(KeyRequestId, key=BYTES_8),
 }
-_IDENTITY: Form[Identity] = tagged("is no identity", _IDENTITIES)
-_MAYBE_IDENTITY: Form[Identity | None] = tagged(
+_IDENTITY: Form[RequestId] = tagged("is no identity", _IDENTITIES)
+_MAYBE_IDENTITY: Form[RequestId | None] = tagged(
     "is no identity", {0: constant(None), **_IDENTITIES}
 )
 _FENCE = layout(Fence, lock=BYTES_16, token=INT64)
@@ -735,7 +735,7 @@ def _read_request(reader: Reader) -> Request:
         by, session_id, sequence, first_unacked, plain, kind = _USUAL.unpack_from(data, start)
         if by == _BY_SESSION and plain == _PLAIN and kind in _MUTATIONS:
             reader.offset = start + _USUAL.size
-            session = SessionIdentity(session_id, sequence, first_unacked)
+            session = SessionRequestId(session_id, sequence, first_unacked)
             asked = memoryview(data)[start + _SESSION_BYTES : end]
             return Request(_MUTATIONS[kind].read(reader), None, session, (), _hash(asked).digest())
     identity = _MAYBE_IDENTITY.read(reader)

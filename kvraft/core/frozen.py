@@ -18,13 +18,13 @@ from kvraft.core.commands import (
     Member,
     SetInvariant,
 )
+from kvraft.core.deduplication import Deduplication, split_sequence
 from kvraft.core.history import History
-from kvraft.core.identities import Identities, split_sequence
 from kvraft.core.keyspace import Keyspace, Table
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.leases import LeaseRecord
 from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
-from kvraft.core.locks import EndedRecord, PlaceRecord, encode_ended, encode_place
+from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_place
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
@@ -188,10 +188,10 @@ class FrozenState:
         limits: ApplyLimits,
         leases: Table[int, LeaseRecord],
         keyspace: Keyspace,
-        identities: Identities,
+        identities: Deduplication,
         invariants: tuple[SetInvariant, ...],
         history: History,
-        places: Table[int, PlaceRecord],
+        places: Table[int, LockRequest],
         ended: Table[int, EndedRecord],
         guards: tuple[GuardPrefix, ...],
     ) -> None:

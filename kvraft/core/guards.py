@@ -7,7 +7,7 @@ from kvraft.core.commands import Fence, GuardPrefix, LockMode, Reason, SetInvari
 from kvraft.core.conditions import number
 from kvraft.core.keyspace import prefix_end
 from kvraft.core.limits import ApplyLimits, RequestLimits
-from kvraft.core.locks import Places
+from kvraft.core.locks import LockRequests
 from kvraft.core.results import Refused
 from kvraft.core.validation import shown
 
@@ -20,7 +20,7 @@ from kvraft.core.validation import shown
 _TOKENS_SHOWN = 4
 
 
-def refuse_fences(places: Places, fences: tuple[Fence, ...]) -> Refused | None:
+def refuse_fences(places: LockRequests, fences: tuple[Fence, ...]) -> Refused | None:
     """Return the refusal for the first invalid fence, or None."""
     for fence in fences:
         if places.holder(fence) is None:
@@ -28,7 +28,7 @@ def refuse_fences(places: Places, fences: tuple[Fence, ...]) -> Refused | None:
     return None
 
 
-def exclusive_locks(places: Places, fences: tuple[Fence, ...]) -> frozenset[bytes]:
+def exclusive_locks(places: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
     """Return the locks that these fences hold exclusively."""
     return frozenset(
         fence.lock
@@ -37,7 +37,7 @@ def exclusive_locks(places: Places, fences: tuple[Fence, ...]) -> frozenset[byte
     )
 
 
-def _stale(places: Places, fence: Fence) -> Refused:
+def _stale(places: LockRequests, fence: Fence) -> Refused:
     tokens = places.tokens_of(fence.lock, _TOKENS_SHOWN + 1)
     held = "nobody holds it"
     if tokens:

@@ -18,9 +18,9 @@ from kvraft.core.results import (
     AcquireResult,
     Ending,
     LockDescription,
-    PlaceDescription,
+    LockRequestDescription,
+    LockRequestState,
     Refused,
-    Standing,
 )
 from kvraft.core.validation import shown
 
@@ -40,7 +40,7 @@ _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 
 
-class PlaceRecord(NamedTuple):
+class LockRequest(NamedTuple):
     """One acquisition, queued or granted."""
 
     key: bytes
@@ -86,7 +86,7 @@ class LockChange(NamedTuple):
     """A change of one place by one entry, for streams, statistics and checks."""
 
     revision: int
-    kind: Standing
+    kind: LockRequestState
     """Its new state."""
     key: bytes
     place_id: int
@@ -129,7 +129,7 @@ class Lock:
         return bisect_left(self.queue, place_id)
 
 
-class Places:
+class LockRequests:
     """All places, the counter for their ids, and the indexes that follow from them."""
 
     __slots__ = (
@@ -149,7 +149,7 @@ class Places:
 
     def __init__(self, next_id: int = 1) -> None:
         """Make an empty table."""
-        self.table: Table[int, PlaceRecord] = Table()
+        self.table: Table[int, LockRequest] = Table()
         self.next_id = next_id
         """The next id to use; ids grow, and none is used twice."""
         self.locks: dict[bytes, Lock] = {}
@@ -171,7 +171,7 @@ class Places:
 
     # -- reading
 
-    def live(self, place_id: int) -> PlaceRecord:
+    def live(self, place_id: int) -> LockRequest:
         """Return a place that must exist."""
         record = self.table.get(place_id)
         assert record is not None, place_id
@@ -245,7 +245,7 @@ class Places:
         self.next_id = chosen + 1
         return chosen
 
-    def add(self, place_id: int, record: PlaceRecord) -> None:
+    def add(self, place_id: int, record: LockRequest) -> None:
         """Add a place, queued or granted, behind all others."""
         assert record.key not in self._by_key, record.key
         self.table.put(place_id, record)
@@ -269,7 +269,7 @@ class Places:
             else:
                 lock.queue.append(place_id)
 
-    def replace(self, place_id: int, record: PlaceRecord) -> None:
+    def replace(self, place_id: int, record: LockRequest) -> None:
         """Change the deadlines of a place."""
         old = self.live(place_id)
         if record != old:
@@ -277,7 +277,7 @@ class Places:
             self.table.put(place_id, record)
             self._schedule(place_id, record)
 
-    def grant(self, place_id: int, record: PlaceRecord) -> None:
+    def grant(self, place_id: int, record: LockRequest) -> None:
         """Make a queued place a holder; `record` has the tokens."""
         self.replace(place_id, record)
         for name, token in zip(record.names, record.tokens, strict=True):
@@ -286,7 +286,7 @@ class Places:
             lock.held = record.mode
             lock.holders[token] = place_id
 
-    def remove(self, place_id: int) -> PlaceRecord:
+    def remove(self, place_id: int) -> LockRequest:
         """Remove a place, and return its record."""
         record = self.table.remove(place_id)
         self._unschedule(place_id, record)
@@ -313,11 +313,11 @@ class Places:
                 self._names.remove(name)
         return record
 
-    def _schedule(self, place_id: int, record: PlaceRecord) -> None:
+    def _schedule(self, place_id: int, record: LockRequest) -> None:
         if record.deadline_ms is not None:
             self._due.add(record.deadline_ms << _ID_BITS | place_id)
 
-    def _unschedule(self, place_id: int, record: PlaceRecord) -> None:
+    def _unschedule(self, place_id: int, record: LockRequest) -> None:
         if record.deadline_ms is not None:
             self._due.remove(record.deadline_ms << _ID_BITS | place_id)
 
@@ -333,7 +333,9 @@ def _discard(index: dict[K, set[int]], key: K, place_id: int) -> None:
 # way
 
 
-def heads_all(places: Places, place_id: int, record: PlaceRecord, limits: ApplyLimits) -> bool:
+def heads_all(
+    places: LockRequests, place_id: int, record: LockRequest, limits: ApplyLimits
+) -> bool:
     """Return whether a queued place can be granted now."""
     for name in record.names:
         lock = places.locks[name]
@@ -342,7 +344,7 @@ def heads_all(places: Places, place_id: int, record: PlaceRecord, limits: ApplyL
     return True
 
 
-def admits(lock: Lock, record: PlaceRecord, limits: ApplyLimits) -> bool:
+def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
     """Return whether a lock's holders leave room for a place."""
     count = len(lock.holders)
     if not count:
@@ -354,7 +356,7 @@ def admits(lock: Lock, record: PlaceRecord, limits: ApplyLimits) -> bool:
 
 
 def pending_locks(
-    places: Places, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
+    places: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
     """Return the locks among `names` whose first place could be granted, one for each place.
 
@@ -376,7 +378,7 @@ def pending_locks(
 # acquisition ended. An ending without a place has an id of its own.
 
 
-class EndedPlaces:
+class EndedLockRequests:
     """All remembered endings, by key."""
 
     __slots__ = ("_next_ms", "_numbers", "table")
@@ -429,31 +431,31 @@ _PLACES_LISTED = 4  # holders, and waiters, of each lock in a list
 _BLOCKERS_SHOWN = 16  # most owners in one chain
 
 
-def standing(places: Places, place_id: int) -> AcquireResult:
+def standing(places: LockRequests, place_id: int) -> AcquireResult:
     """Return the state of an existing place."""
     record = places.live(place_id)
     if record.tokens:
         fences = tuple(map(Fence, record.names, record.tokens))
-        return AcquireResult(place_id, Standing.GRANTED, record.lease_id, fences)
+        return AcquireResult(place_id, LockRequestState.GRANTED, record.lease_id, fences)
     locks = [places.locks[name] for name in record.names]
     tokens = (token for lock in locks for token in lock.holders)
     return AcquireResult(
         place_id,
-        Standing.QUEUED,
+        LockRequestState.QUEUED,
         record.lease_id,
         position=max(lock.position(place_id) for lock in locks),
         holders=tuple(islice(tokens, _HOLDERS_SHOWN)),
     )
 
 
-def describe_lock(places: Places, name: bytes, limit: int) -> LockDescription | None:
+def describe_lock(places: LockRequests, name: bytes, limit: int) -> LockDescription | None:
     """Return a lock with its first holders and waiters; None if it is not in use."""
     lock = places.locks.get(name)
     return None if lock is None else _described(places, name, lock, limit)
 
 
 def list_locks(
-    places: Places, after: bytes | None, prefix: bytes, limit: int
+    places: LockRequests, after: bytes | None, prefix: bytes, limit: int
 ) -> tuple[list[LockDescription], bool]:
     """Return locks after `after`, each with its first few places, and whether more follow."""
     start = prefix if after is None else max(prefix, after + b"\0")
@@ -463,7 +465,7 @@ def list_locks(
     return found, len(names) > limit
 
 
-def _described(places: Places, name: bytes, lock: Lock, limit: int) -> LockDescription:
+def _described(places: LockRequests, name: bytes, lock: Lock, limit: int) -> LockDescription:
     holders = [
         _place(places, place_id, token) for token, place_id in islice(lock.holders.items(), limit)
     ]
@@ -478,14 +480,14 @@ def _described(places: Places, name: bytes, lock: Lock, limit: int) -> LockDescr
     )
 
 
-def _place(places: Places, place_id: int, token: int) -> PlaceDescription:
+def _place(places: LockRequests, place_id: int, token: int) -> LockRequestDescription:
     record = places.live(place_id)
-    return PlaceDescription(
+    return LockRequestDescription(
         place_id, record.owner, record.lease_id, record.mode, token, record.since_ms
     )
 
 
-def blockers(places: Places, name: bytes) -> list[str]:
+def blockers(places: LockRequests, name: bytes) -> list[str]:
     """Return the chain of owners in each other's way, from the first waiter for a lock on."""
     lock = places.locks.get(name)
     if lock is None or not lock.queue:
@@ -503,12 +505,12 @@ def blockers(places: Places, name: bytes) -> list[str]:
     return found
 
 
-def _who(places: Places, place_id: int) -> str:
+def _who(places: LockRequests, place_id: int) -> str:
     owner = places.live(place_id).owner
     return owner.decode(errors="backslashreplace") if owner else f"place {place_id}"
 
 
-def _obstacle(places: Places, place_id: int) -> int | None:
+def _obstacle(places: LockRequests, place_id: int) -> int | None:
     """Return the place that a waiting one waits for: a holder or, without one, the first waiter."""
     for name in places.live(place_id).names:
         lock = places.locks[name]
@@ -518,7 +520,7 @@ def _obstacle(places: Places, place_id: int) -> int | None:
     return None
 
 
-def _waiting_of(places: Places, place_id: int) -> int | None:
+def _waiting_of(places: LockRequests, place_id: int) -> int | None:
     """Return the place at which a place's owner waits itself, or None."""
     record = places.live(place_id)
     if not record.tokens:
@@ -545,9 +547,9 @@ _FEW_PLACES = 16  # up to so many places of an owner are checked before a search
 class Step(NamedTuple):
     """One edge of the graph: an owner waits for a lock, which another place holds or will hold."""
 
-    waiting: PlaceRecord
+    waiting: LockRequest
     lock: bytes
-    other: PlaceRecord
+    other: LockRequest
 
 
 class SearchTooLongError(Exception):
@@ -557,7 +559,7 @@ class SearchTooLongError(Exception):
 class Search:
     """One search, for a place that is not in the table yet."""
 
-    def __init__(self, places: Places, record: PlaceRecord, steps: int) -> None:
+    def __init__(self, places: LockRequests, record: LockRequest, steps: int) -> None:
         self._places = places
         self._steps_left = steps
         self._record = record
@@ -567,7 +569,7 @@ class Search:
         self._owners: set[bytes] = set()
         # (queue, for a reader) -> id up to which it was visited
         self._walked: dict[tuple[bytes, bool], int] = {}
-        self._open: deque[tuple[int, PlaceRecord]] = deque([(0, record)])
+        self._open: deque[tuple[int, LockRequest]] = deque([(0, record)])
 
     def cycle(self) -> list[Step] | None:
         """Return the shortest cycle that the new place would close, or None."""
@@ -585,8 +587,8 @@ class Search:
         return None
 
     def _obstacles(
-        self, place_id: int, record: PlaceRecord, name: bytes
-    ) -> list[tuple[int, PlaceRecord]]:
+        self, place_id: int, record: LockRequest, name: bytes
+    ) -> list[tuple[int, LockRequest]]:
         """Return the places in the way in one queue that were not visited yet."""
         lock = self._places.locks.get(name)
         if lock is None or (lock.mode == LockMode.COUNTED and lock.capacity > 1):
@@ -605,7 +607,7 @@ class Search:
             return found
         return [each for each in found if each[1].mode != LockMode.SHARED]
 
-    def _follow(self, place_id: int, record: PlaceRecord) -> None:
+    def _follow(self, place_id: int, record: LockRequest) -> None:
         """Continue with what the owner of a place in the way waits for."""
         if not record.owner:
             if not record.tokens:
@@ -637,7 +639,9 @@ class Search:
             raise SearchTooLongError
 
 
-def refuse_deadlock(places: Places, record: PlaceRecord, limits: ApplyLimits) -> Refused | None:
+def refuse_deadlock(
+    places: LockRequests, record: LockRequest, limits: ApplyLimits
+) -> Refused | None:
     """Return the refusal of a wait that would deadlock, or None.
 
     An owner with no other place cannot close a cycle.
@@ -649,7 +653,7 @@ def refuse_deadlock(places: Places, record: PlaceRecord, limits: ApplyLimits) ->
     return search_deadlock(places, record, limits)
 
 
-def _is_short(places: Places, limits: ApplyLimits) -> bool:
+def _is_short(places: LockRequests, limits: ApplyLimits) -> bool:
     """Return whether any search must stay within its limit.
 
     A search that exceeds the limit is refused, so it must not be skipped. Each search visits each
@@ -658,7 +662,7 @@ def _is_short(places: Places, limits: ApplyLimits) -> bool:
     return 2 * places.entry_count + len(places) <= limits.deadlock_steps
 
 
-def _is_awaited_by_nobody(places: Places, record: PlaceRecord) -> bool:
+def _is_awaited_by_nobody(places: LockRequests, record: LockRequest) -> bool:
     """Return whether nobody waits, or would wait, for another place of the owner, who has few."""
     if places.owner_count(record.owner) > _FEW_PLACES:
         return False
@@ -670,7 +674,9 @@ def _is_awaited_by_nobody(places: Places, record: PlaceRecord) -> bool:
     return True
 
 
-def search_deadlock(places: Places, record: PlaceRecord, limits: ApplyLimits) -> Refused | None:
+def search_deadlock(
+    places: LockRequests, record: LockRequest, limits: ApplyLimits
+) -> Refused | None:
     """Search for a cycle that a wait would close; return the refusal, or None."""
     try:
         cycle = Search(places, record, limits.deadlock_steps).cycle()
@@ -693,7 +699,7 @@ def _step_in_words(step: Step) -> str:
     return f"{_whose(step.waiting)} waits for lock {shown(step.lock)} {way} {_whose(step.other)}"
 
 
-def _whose(record: PlaceRecord) -> str:
+def _whose(record: LockRequest) -> str:
     return shown(record.owner) if record.owner else f"acquisition {shown(record.key)}"
 
 
@@ -712,7 +718,7 @@ _ENDED = Struct("<2qB")  # forget_ms, place_id, ending
 _SIZED_ENDED = Struct("<I2qB")  # the same, after the size of all that follows
 
 
-def encode_place(place_id: int, record: PlaceRecord) -> bytes:
+def encode_place(place_id: int, record: LockRequest) -> bytes:
     """Encode a place."""
     options = (
         (bool(record.tokens) and _GRANTED)
@@ -737,7 +743,7 @@ def encode_place(place_id: int, record: PlaceRecord) -> bytes:
     return b"".join((head, both, NAMES.encode(record.names), *tokens))
 
 
-def read_place(reader: Reader) -> tuple[int, PlaceRecord]:
+def read_place(reader: Reader) -> tuple[int, LockRequest]:
     """Read a place and its id; a granted one has a token for each of its names."""
     place_id, options, mode, capacity, lease_id, *numbers, since_ms = reader.unpack(_PLACE)
     if options & ~(_GRANTED | _OWN_LEASE | _WAIT | _ATTACH | _MAX_HOLD):
@@ -750,7 +756,7 @@ def read_place(reader: Reader) -> tuple[int, PlaceRecord]:
     ]
     key, owner = BYTES_8.read(reader), BYTES_8.read(reader)
     names = NAMES.read(reader)
-    return place_id, PlaceRecord(
+    return place_id, LockRequest(
         key,
         names,
         mode,

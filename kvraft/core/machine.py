@@ -41,15 +41,15 @@ from kvraft.core.commands import (
     Upgrade,
     request_hash,
 )
+from kvraft.core.deduplication import named
 from kvraft.core.guards import exclusive_locks, refuse_fences
 from kvraft.core.history import Cause, Event, Revision
-from kvraft.core.identities import named
 from kvraft.core.keyspace import lease_of
 from kvraft.core.leases import lease_is_implicit, lease_not_found
 from kvraft.core.limits import DISCARDED_PER_APPLY, PLACE_ENTRIES
 from kvraft.core.locks import (
     LockChange,
-    PlaceRecord,
+    LockRequest,
     admits,
     heads_all,
     pending_locks,
@@ -64,6 +64,7 @@ from kvraft.core.results import (
     InvariantResult,
     LeaseResult,
     LimitsResult,
+    LockRequestState,
     MarkerResult,
     MemberResult,
     NameResult,
@@ -71,7 +72,6 @@ from kvraft.core.results import (
     ReleaseResult,
     Result,
     RevokeResult,
-    Standing,
     UpgradeResult,
     bounded_unmet,
 )
@@ -408,9 +408,9 @@ class StateMachine(State):
             self._grants_left -= len(record.names)
             held = self._with_tokens(record)
             places.grant(place_id, held)
-            self._note(Standing.GRANTED, place_id, held, record.since_ms)
+            self._note(LockRequestState.GRANTED, place_id, held, record.since_ms)
 
-    def _with_tokens(self, record: PlaceRecord) -> PlaceRecord:
+    def _with_tokens(self, record: LockRequest) -> LockRequest:
         """Return a place as granted, with the next tokens."""
         first = self.next_token
         self.next_token = first + len(record.names)
@@ -446,7 +446,7 @@ class StateMachine(State):
         self._unsettled.update(record.names)
         released = bool(record.tokens) and ending is Ending.RELEASED
         self._remember(place_id, record.key, ending, short=released)
-        self._note(Standing.ENDED, place_id, record, record.since_ms, ending)
+        self._note(LockRequestState.ENDED, place_id, record, record.since_ms, ending)
 
     def _remember(self, place_id: int, key: bytes, ending: Ending, *, short: bool = False) -> None:
         """Remember how an acquisition ended; `short`: its caller knows, and will not ask again."""
@@ -455,9 +455,9 @@ class StateMachine(State):
 
     def _note(
         self,
-        kind: Standing,
+        kind: LockRequestState,
         place_id: int,
-        record: PlaceRecord,
+        record: LockRequest,
         since_ms: int,
         ending: Ending | None = None,
     ) -> None:
@@ -614,7 +614,7 @@ class StateMachine(State):
         if command.wait_ms == 0:
             place_id = self._places.choose_id()
             self._remember(place_id, command.key, Ending.TIMED_OUT, short=True)
-            return AcquireResult(place_id, Standing.ENDED, ending=Ending.TIMED_OUT)
+            return AcquireResult(place_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
         refused = self._refuse_queue(record) or refuse_deadlock(self._places, record, self.limits)
         return self._enqueue(command, record) if refused is None else refused
 
@@ -632,10 +632,10 @@ class StateMachine(State):
         self._attach_place(place_id)
         return self._standing(place_id)
 
-    def _wanted(self, command: Acquire) -> PlaceRecord:
+    def _wanted(self, command: Acquire) -> LockRequest:
         """Return the place for a command as if queued, without its own lease."""
         now_ms = self.cluster_time_ms
-        return PlaceRecord(
+        return LockRequest(
             command.key,
             command.names,
             int(command.mode),
@@ -657,29 +657,29 @@ class StateMachine(State):
             return not self._places.live(place_id).tokens
         return self._ended.get(command.key) is None and not self._is_free(self._wanted(command))
 
-    def _is_free(self, record: PlaceRecord) -> bool:
+    def _is_free(self, record: LockRequest) -> bool:
         """Return whether all locks can be granted at once: no waiter or holder is in the way."""
         locks = [self._places.locks.get(name) for name in record.names]
         return all(
             lock is None or (not lock.queue and admits(lock, record, self.limits)) for lock in locks
         )
 
-    def _grant_at_once(self, command: Acquire, record: PlaceRecord) -> AcquireResult:
+    def _grant_at_once(self, command: Acquire, record: LockRequest) -> AcquireResult:
         """Grant at once, not counted in `grants_per_entry`: each command grants one at most."""
         record = self._with_tokens(self._with_lease(command, record))
-        return self._enter(record, Standing.GRANTED)
+        return self._enter(record, LockRequestState.GRANTED)
 
-    def _enqueue(self, command: Acquire, record: PlaceRecord) -> AcquireResult:
-        return self._enter(self._with_lease(command, record), Standing.QUEUED)
+    def _enqueue(self, command: Acquire, record: LockRequest) -> AcquireResult:
+        return self._enter(self._with_lease(command, record), LockRequestState.QUEUED)
 
-    def _with_lease(self, command: Acquire, record: PlaceRecord) -> PlaceRecord:
+    def _with_lease(self, command: Acquire, record: LockRequest) -> LockRequest:
         if command.ttl_ms is None:
             return record
         lease_id = self._leases.choose_id()
         self._leases.add(lease_id, command.ttl_ms, self.cluster_time_ms + command.ttl_ms)
         return record._replace(lease_id=lease_id)
 
-    def _enter(self, record: PlaceRecord, kind: Standing) -> AcquireResult:
+    def _enter(self, record: LockRequest, kind: LockRequestState) -> AcquireResult:
         place_id = self._places.choose_id()
         self._places.add(place_id, record)
         self._note(kind, place_id, record, record.since_ms)
@@ -732,7 +732,7 @@ class StateMachine(State):
                 return Refused(Reason.LOCK_MODE, f"lock {shown(name)} is in use {use}")
         return None
 
-    def _refuse_queue(self, record: PlaceRecord) -> Refused | None:
+    def _refuse_queue(self, record: LockRequest) -> Refused | None:
         limit = self.limits.waiters_per_lock
         for name in record.names:
             lock = self._places.locks.get(name)

@@ -133,7 +133,7 @@ class SessionResult:
 class Resolved:
     """The final answer to an identity's mutation; None: it was not applied, and never will be.
 
-    `omitted`: part of the answer was too large to keep (see `outline`); read that at `revision`.
+    `omitted`: part of the answer was too large to keep (see `truncate`); read that at `revision`.
     """
 
     result: "Result | None"
@@ -148,7 +148,7 @@ class Replayed:
     result: "Result"
     revision: int
     omitted: bool = False
-    """Whether part of it was too large to keep (see `outline`); read that at `revision`."""
+    """Whether part of it was too large to keep (see `truncate`); read that at `revision`."""
 
 
 @value
@@ -168,7 +168,7 @@ class RevokeResult:
     deleted: int
 
 
-class Standing(IntEnum):
+class LockRequestState(IntEnum):
     """The state of an acquisition."""
 
     QUEUED = 1
@@ -195,7 +195,7 @@ class AcquireResult:
 
     place: int
     """Its id; lower ones came first."""
-    standing: Standing
+    standing: LockRequestState
     lease_id: int = 0
     fences: tuple[Fence, ...] = ()
     """If granted, each lock with its token."""
@@ -335,7 +335,7 @@ class LeaseDescription:
 
 
 @value
-class PlaceDescription:
+class LockRequestDescription:
     """One holder or waiter of a lock, as shown to people."""
 
     place: int
@@ -354,8 +354,8 @@ class LockDescription:
 
     name: bytes
     capacity: int
-    holders: tuple[PlaceDescription, ...]
-    waiters: tuple[PlaceDescription, ...]
+    holders: tuple[LockRequestDescription, ...]
+    waiters: tuple[LockRequestDescription, ...]
     holder_count: int
     waiter_count: int
 
@@ -512,7 +512,7 @@ _LAYOUTS: dict[int, Form[Any]] = {
     15: layout(Replayed, revision=INT64, omitted=FLAG, result=tagged("cannot be kept", _KEPT)),
     18: layout(
         AcquireResult,
-        standing=one_of(Standing),
+        standing=one_of(LockRequestState),
         ending=one_or_none(Ending),
         place=INT64,
         lease_id=INT64,
@@ -566,7 +566,7 @@ def decode_result(data: bytes) -> Result:
 _MISMATCH_BYTES = 4  # of one index, encoded
 
 
-def outline(result: Result, limit: int) -> Result:
+def truncate(result: Result, limit: int) -> Result:
     """Return an answer whose encoding has at most `limit` bytes, the same one if it has.
 
     Values in reading order stay as far as they fit. Where not even their keys do, an `Unmet` loses
@@ -622,6 +622,6 @@ def _shortest(bare: Result, limit: int) -> Result:
 def _missed(missed: Unmet, limit: int) -> Unmet:
     """Return a transaction's `Unmet` as an outline that fits into the transaction's."""
     others = len(encode_result(TxnResult(missed, ()))) - len(encode_result(missed))
-    kept = outline(missed, limit - others)
+    kept = truncate(missed, limit - others)
     assert isinstance(kept, Unmet)
     return kept

@@ -16,6 +16,7 @@ from kvraft.core.commands import (
     Member,
     SetInvariant,
 )
+from kvraft.core.deduplication import Deduplication, sequence_number, unpack_outcome
 from kvraft.core.frozen import (
     ABSENT,
     BEFORE,
@@ -40,7 +41,6 @@ from kvraft.core.frozen import (
     state_hash,
 )
 from kvraft.core.history import Cause, Chunk, Event, History
-from kvraft.core.identities import Identities, sequence_number, unpack_outcome
 from kvraft.core.keyspace import Keyspace, Record
 from kvraft.core.layouts import (
     I64,
@@ -54,11 +54,11 @@ from kvraft.core.layouts import (
 from kvraft.core.leases import Leases
 from kvraft.core.limits import ENCODED_VALUE_BYTES, OF_ALL_VERSIONS, REVISION_LEAP, ApplyLimits
 from kvraft.core.locks import (
-    EndedPlaces,
+    EndedLockRequests,
     EndedRecord,
     Lock,
-    PlaceRecord,
-    Places,
+    LockRequest,
+    LockRequests,
     read_ended,
     read_place,
 )
@@ -111,11 +111,11 @@ class LoadedLeases:
             raise CodecError(f"state: lease {min(self._waiting)} misses its key")
 
 
-class LoadedIdentities:
+class LoadedDeduplication:
     """The sessions and outcomes of a state."""
 
     def __init__(self, counters: Counters) -> None:
-        self.identities = Identities(counters.next_session_id)
+        self.identities = Deduplication(counters.next_session_id)
         self._counters = counters
         self._last_session = 0
         self._last_number = 0
@@ -257,18 +257,18 @@ def _place(invariant: SetInvariant) -> tuple[bytes, bool]:
 _ENDINGS = frozenset(Ending)
 
 
-class LoadedPlaces:
+class LoadedLockRequests:
     """The places of a state, after its leases were loaded, and then the endings."""
 
     def __init__(self, counters: Counters, leases: Leases) -> None:
-        self.places = Places(counters.next_place_id)
-        self.ended = EndedPlaces()
+        self.places = LockRequests(counters.next_place_id)
+        self.ended = EndedLockRequests()
         self._counters = counters
         self._leases = leases
         self._last_place = 0
         self._last_ended = (0, 0)
 
-    def load(self, place_id: int, record: PlaceRecord) -> None:
+    def load(self, place_id: int, record: LockRequest) -> None:
         """Add the next place."""
         if not self._last_place < place_id < self._counters.next_place_id:
             raise CodecError(f"state: place {place_id} behind {self._last_place}, or odd")
@@ -297,7 +297,7 @@ class LoadedPlaces:
             raise CodecError(f"state: the ending of place {place_id} is impossible")
         self.ended.add(*record)
 
-    def _is_timed_well(self, record: PlaceRecord) -> bool:
+    def _is_timed_well(self, record: LockRequest) -> bool:
         wait_ms, attach_ms = record.wait_deadline_ms, record.attach_deadline_ms
         tokens = record.tokens
         if tokens:
@@ -309,7 +309,7 @@ class LoadedPlaces:
         now_ms = self._counters.cluster_time_ms
         return times and ascending and handed_out and 0 <= record.since_ms <= now_ms
 
-    def _check_lease(self, place_id: int, record: PlaceRecord) -> None:
+    def _check_lease(self, place_id: int, record: LockRequest) -> None:
         leases, lease_id = self._leases, record.lease_id
         if leases.get(lease_id) is None or leases.is_implicit(lease_id):
             raise CodecError(
@@ -334,7 +334,7 @@ class LoadedGuards:
         self.guards.append(guard)
 
 
-def _is_asked_well(record: PlaceRecord) -> bool:
+def _is_asked_well(record: LockRequest) -> bool:
     names = record.names
     ordered = all(low < high for low, high in zip((b"", *names), names, strict=False))
     single = len(names) == 1 or record.mode == LockMode.EXCLUSIVE
@@ -343,7 +343,7 @@ def _is_asked_well(record: PlaceRecord) -> bool:
     return bool(names) and ordered and single and sized and held
 
 
-def _follows(lock: Lock, record: PlaceRecord, number: int) -> bool:
+def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
     """Return whether a place can come after all others of a lock, the `number`-th of its own."""
     counted = record.mode == LockMode.COUNTED
     if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != record.capacity:
@@ -431,7 +431,7 @@ class StateLoader:
         identities = yield from self._identities(counters)
         invariants = yield from self._invariants()
         history = yield from self._history(LoadedHistory(counters, keyspace, recent))
-        locks = yield from self._places(LoadedPlaces(counters, leases.leases))
+        locks = yield from self._places(LoadedLockRequests(counters, leases.leases))
         guards = yield from self._guards()
         (yield from self._section(Section.END)).finish()
         self._loaded = StateMachine(
@@ -507,8 +507,8 @@ class StateLoader:
         leases.finish()
         return keyspace, recent
 
-    def _identities(self, counters: Counters) -> Generator[int, None, Identities]:
-        loaded = LoadedIdentities(counters)
+    def _identities(self, counters: Counters) -> Generator[int, None, Deduplication]:
+        loaded = LoadedDeduplication(counters)
         for _ in (yield from self._count(Section.SESSIONS, U32)):
             loaded.load_session(*SESSION.unpack((yield from self._take(SESSION.size))))
         for _ in (yield from self._count(Section.SESSION_OUTCOMES, I64)):
@@ -549,7 +549,7 @@ class StateLoader:
         loaded.finish()
         return loaded.history
 
-    def _places(self, loaded: LoadedPlaces) -> Generator[int, None, LoadedPlaces]:
+    def _places(self, loaded: LoadedLockRequests) -> Generator[int, None, LoadedLockRequests]:
         for _ in (yield from self._count(Section.PLACES, I64)):
             reader = yield from self._item("place")
             place_id, record = read_place(reader)

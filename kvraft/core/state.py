@@ -14,18 +14,18 @@ from kvraft.core.commands import (
     Release,
     SetInvariant,
 )
+from kvraft.core.deduplication import Deduplication
 from kvraft.core.frozen import Counters, FrozenState
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History, PastPage, Revision
-from kvraft.core.identities import Identities
 from kvraft.core.keyspace import Keyspace
 from kvraft.core.leases import Leases
 from kvraft.core.limits import PAST_READ_STEPS, Amounts, ApplyLimits
 from kvraft.core.locks import (
-    EndedPlaces,
+    EndedLockRequests,
     LockChange,
-    PlaceRecord,
-    Places,
+    LockRequest,
+    LockRequests,
     blockers,
     describe_lock,
     list_locks,
@@ -38,8 +38,8 @@ from kvraft.core.results import (
     KeyValue,
     LeaseDescription,
     LockDescription,
+    LockRequestState,
     Page,
-    Standing,
 )
 from kvraft.core.versions import FIRST_VERSION
 
@@ -90,11 +90,11 @@ class State:
         limits: ApplyLimits | None = None,
         leases: Leases | None = None,
         keyspace: Keyspace | None = None,
-        identities: Identities | None = None,
+        identities: Deduplication | None = None,
         invariants: Sequence[SetInvariant] = (),
         history: History | None = None,
-        places: Places | None = None,
-        ended: EndedPlaces | None = None,
+        places: LockRequests | None = None,
+        ended: EndedLockRequests | None = None,
         guards: Sequence[GuardPrefix] = (),
         version: int = FIRST_VERSION,
     ) -> None:
@@ -115,11 +115,11 @@ class State:
         self._members, self._configuration = dict(members or {}), configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
-        self._identities = identities or Identities(counters.next_session_id)
+        self._identities = identities or Deduplication(counters.next_session_id)
         self._invariants = Invariants(invariants)
         self._history = History(counters.compacted_revision) if history is None else history
-        self._places = Places(counters.next_place_id) if places is None else places
-        self._ended = EndedPlaces() if ended is None else ended
+        self._places = LockRequests(counters.next_place_id) if places is None else places
+        self._ended = EndedLockRequests() if ended is None else ended
         self._guards = Guards(guards)
         self._unsettled = pending_locks(
             self._places, self._places.locks, self.limits, self.cluster_time_ms
@@ -284,7 +284,7 @@ class State:
         """Return the number of acquisitions that hold a lock or wait for one."""
         return len(self._places)
 
-    def places(self) -> Iterator[tuple[int, PlaceRecord]]:
+    def places(self) -> Iterator[tuple[int, LockRequest]]:
         """Yield every acquisition's place with its id, the oldest first."""
         places = self._places
         return ((place_id, places.live(place_id)) for place_id in places.table.between(0, None))
@@ -301,7 +301,7 @@ class State:
         ended = self._ended.get(key)
         if ended is None:
             return None
-        return AcquireResult(ended[1], Standing.ENDED, ending=Ending(ended[3]))
+        return AcquireResult(ended[1], LockRequestState.ENDED, ending=Ending(ended[3]))
 
     def describe_lock(self, name: bytes, limit: int) -> LockDescription | None:
         """Return a lock with its first holders and waiters; None if it is not in use."""

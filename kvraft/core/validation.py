@@ -26,8 +26,7 @@ from kvraft.core.commands import (
     GetRange,
     GuardPrefix,
     HashMarker,
-    Identity,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -41,6 +40,7 @@ from kvraft.core.commands import (
     Reason,
     Release,
     Request,
+    RequestId,
     Resolve,
     SessionClose,
     SessionOpen,
@@ -844,8 +844,8 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
     return refused or _mutation(mutation, limits, others)
 
 
-def _identity(identity: Identity, limits: RequestLimits) -> Refused | None:
-    if isinstance(identity, KeyIdentity):
+def _identity(identity: RequestId, limits: RequestLimits) -> Refused | None:
+    if isinstance(identity, KeyRequestId):
         most = limits.idempotency_key_bytes
         return not_within("identity.idempotency_key", len(identity.key), most, " bytes")
     session_id, sequence = identity.session_id, identity.sequence

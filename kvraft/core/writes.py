@@ -46,7 +46,7 @@ from kvraft.core.keyspace import Keyspace, Record, lease_of, prefix_end
 from kvraft.core.layouts import INT64_MAX, INT64_MIN
 from kvraft.core.leases import Attachments, Leases
 from kvraft.core.limits import JSON_DEPTH, ApplyLimits
-from kvraft.core.locks import Places
+from kvraft.core.locks import LockRequests
 from kvraft.core.results import (
     CasResult,
     DeleteResult,
@@ -138,7 +138,7 @@ class Plan:
     """Bytes of the keys that ranges have read."""
     written_bytes = 0
     """Bytes of the values that updates have produced."""
-    places: Places
+    places: LockRequests
     """The places, for conditions on locks."""
     guards: Guards | None = None
     """The guards; None if there are none."""

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 
+from kvraft.consensus.interface import ApplyError
 from kvraft.consensus.log.journal import (
     FIRST_INDEX,
     NO_OP,
@@ -17,7 +18,6 @@ from kvraft.consensus.log.journal import (
     RecordError,
     payload_of,
 )
-from kvraft.consensus.port import ApplyError
 from kvraft.core.commands import decode_entry
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine

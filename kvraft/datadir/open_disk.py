@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvraft.config import ServerConfig
+from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.log.journal import (
     FIRST_INDEX,
     NO_OP,
@@ -20,7 +21,6 @@ from kvraft.consensus.log.journal import (
     payload_of,
 )
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE
-from kvraft.consensus.port import Committed, TermStart
 from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
@@ -36,9 +36,9 @@ from kvraft.storage.errors import (
     StorageError,
     WrongDirectory,
 )
+from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.snapshot_file import SnapshotFile, verify_backup
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft.storage.standing import Standing
 from kvraft.storage.wal import WriteAheadLog
 
 logger = logging.getLogger("kvraft")
@@ -121,9 +121,9 @@ class OpenDisk:
             dataclasses.replace(identity, cluster_id=cluster_id, rejoining=rejoining)
         )
 
-    def save_standing(self, standing: Standing) -> None:
+    def save_metadata(self, metadata: NodeMetadata) -> None:
         """Save what this disk may do, before it does that."""
-        self.directory.facts.save(standing)
+        self.directory.facts.save(metadata)
 
     def save_name(self, name: str) -> None:
         """Save the name that the members of its cluster have agreed on."""
@@ -203,9 +203,9 @@ def refuse_stopped(directory: DataDirectory) -> None:
 
     That of a removed node is refused for good.
     """
-    if directory.facts.standing.is_removed:
+    if directory.facts.metadata.is_removed:
         raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
-    name, reason = directory.identity.node_name, directory.facts.standing.stopped
+    name, reason = directory.identity.node_name, directory.facts.metadata.stopped
     if reason:
         raise StorageError(f"{directory.path}: {name} stopped because {reason}", STOPPED_ADVICE)
 
@@ -225,12 +225,12 @@ def resume(path: str) -> str:
     WrongDirectory if it had not stopped.
     """
     with closing(open_idle(OsDisk(), path, "there is nothing to resume")) as directory:
-        standing = directory.facts.standing
-        if not standing.stopped:
+        metadata = directory.facts.metadata
+        if not metadata.stopped:
             name = directory.identity.node_name
             raise WrongDirectory(f"{path}: {name} has not stopped to protect its data")
-        directory.facts.save(dataclasses.replace(standing, stopped=""))
-        return standing.stopped
+        directory.facts.save(dataclasses.replace(metadata, stopped=""))
+        return metadata.stopped
 
 
 def check_name(directory: DataDirectory, cluster: str) -> None:
@@ -253,15 +253,15 @@ def check_members(
     `has_port`: whether the node listens for peers.
     """
     facts = directory.facts
-    if directory.identity.cluster_id and not facts.standing.members:
+    if directory.identity.cluster_id and not facts.metadata.members:
         # A disk of version 0.1 has no list of its own.
         found = _members_on_disk(open_contents(disk, directory))
-        facts.save(dataclasses.replace(facts.standing, members=found))
-    recorded, rejoins = facts.standing.addresses, directory.identity.rejoining
-    has_had_peers = recorded and max(len(recorded), len(facts.standing.members)) > 1
+        facts.save(dataclasses.replace(facts.metadata, members=found))
+    recorded, rejoins = facts.metadata.addresses, directory.identity.rejoining
+    has_had_peers = recorded and max(len(recorded), len(facts.metadata.members)) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
         return  # a rejoining node may have replayed the log only to an older list
-    members = recorded or facts.standing.members
+    members = recorded or facts.metadata.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
         raise WrongDirectory(
@@ -287,10 +287,10 @@ def check_members(
 
 def refuse_single(directory: DataDirectory) -> None:
     """Refuse to join with the data of a store of one node, which would go on serving by itself."""
-    standing = directory.facts.standing
+    metadata = directory.facts.metadata
     if (
-        len(standing.members) == 1
-        and len(standing.addresses) <= 1
+        len(metadata.members) == 1
+        and len(metadata.addresses) <= 1
         and not directory.identity.rejoining
     ):
         raise WrongDirectory(
@@ -325,7 +325,7 @@ def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
     identity = directory.identity
     if identity.rejoining:
         return
-    if not (identity.cluster_id or identity.origin or directory.facts.standing.members):
+    if not (identity.cluster_id or identity.origin or directory.facts.metadata.members):
         log = Journal(open_contents(disk, directory).wal)
         if log.last_index == FIRST_INDEX:
             directory.save_identity(dataclasses.replace(identity, rejoining=True))

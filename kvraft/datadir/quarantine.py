@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from kvraft.config import ServerConfig
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.lifecycle import PROTOCOL_MAX, PROTOCOL_MIN
-from kvraft.consensus.port import Hello
 from kvraft.consensus.transport.framing import Address, read_address
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
@@ -24,8 +24,8 @@ from kvraft.problems import Problem
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import StorageError
+from kvraft.storage.node_metadata import NodeMetadata, read_metadata
 from kvraft.storage.set_aside import is_set_aside
-from kvraft.storage.standing import Standing, read_standing
 
 logger = logging.getLogger("kvraft")
 
@@ -37,12 +37,12 @@ LEFT_ADVICE: Final = (
 )
 
 
-def standing_of(config: ServerConfig) -> Standing:
+def metadata_of(config: ServerConfig) -> NodeMetadata:
     """Return what a directory has noted of its cluster; nothing if that cannot be read."""
     try:
-        return read_standing(OsDisk(), str(config.data_dir))
+        return read_metadata(OsDisk(), str(config.data_dir))
     except StorageError:
-        return Standing()
+        return NodeMetadata()
 
 
 def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
@@ -83,14 +83,14 @@ def _no_voter(hello: Hello | None) -> str | None:
     return None if counts else "has no data that counts"
 
 
-class _RollCall:
+class _PeerProbe:
     """A `LinkListener` that only collects HELLOs, as a node with an empty disk."""
 
     def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
         self._transport = transport
-        standing = standing_of(config)
-        self._book = AddressBook(config.name, config.addresses, standing.given)
-        self._book.recorded = standing.addresses
+        metadata = metadata_of(config)
+        self._book = AddressBook(config.name, config.addresses, metadata.given)
+        self._book.recorded = metadata.addresses
         self._known = self._book.recorded or config.peers
         self._hello = Hello(
             cluster_id=0,
@@ -162,7 +162,7 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
 
     Returns the settings to go on with: the members that they name may all have gone.
     """
-    roll_call = _RollCall(config, transport)
+    roll_call = _PeerProbe(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:
         await transport.start(roll_call)
         with suppress(TimeoutError):

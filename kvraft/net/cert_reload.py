@@ -15,7 +15,7 @@ POLL_S: Final = 0.5
 """Pause between two looks at the TLS files."""
 
 
-class Renewal:
+class CertificateReloader:
     """The certificates of one node, by their use: for clients or for peers."""
 
     def __init__(self, used: Mapping[str, Certificates | None]) -> None:

@@ -22,7 +22,7 @@ LOOK_S: Final = 3.0
 """Pause between two looks."""
 
 
-class _Place(NamedTuple):
+class _HostAddress(NamedTuple):
     """One address of a host."""
 
     family: int
@@ -39,7 +39,7 @@ class _Place(NamedTuple):
         return True
 
 
-class ServedAddresses:
+class AddressMonitor:
     """The addresses of one node for its clients."""
 
     def __init__(self, listeners: Iterable[Address], moved: Callable[[], None]) -> None:
@@ -75,6 +75,6 @@ class ServedAddresses:
                     logger.warning("%s", problem)
 
 
-def _places(address: Address) -> tuple[_Place, ...]:
+def _places(address: Address) -> tuple[_HostAddress, ...]:
     found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    return tuple(dict.fromkeys(_Place(family, where) for family, *_, where in found))
+    return tuple(dict.fromkeys(_HostAddress(family, where) for family, *_, where in found))

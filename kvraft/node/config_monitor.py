@@ -14,7 +14,7 @@ LOOK_S: Final = 10.0
 """Pause between two looks: nobody restarts a node within seconds of a mistake."""
 
 
-class SettingsWatch:
+class ConfigMonitor:
     """Warns of settings with which the node could not start again."""
 
     def __init__(self, read: Callable[[], object]) -> None:

@@ -18,10 +18,10 @@ from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.machine import StateMachine
 from kvraft.node.event_loop import LoopLoad
+from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
-from kvraft.node.turn import Turn
 from kvraft.replica.housekeeping import Housekeeping
-from kvraft.replica.port import BackupReader
+from kvraft.replica.interface import BackupReader
 from kvraft.replica.replica import Replica
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
@@ -58,7 +58,7 @@ def log_event(text: str, *, warning: bool = False) -> None:
 
 
 class Driver:
-    """The consensus `Doors` and the replica's `Environment`, on one asyncio loop."""
+    """The consensus `Runtime` and the replica's `Environment`, on one asyncio loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, tick_ms: int) -> None:
         self.now = partial(time.clock_gettime, _CLOCK)
@@ -94,7 +94,7 @@ class Driver:
         self._writer = writer
         self._transport = transport
         self._housekeeping = housekeeping
-        self._work = Turn(replica, engine, self.now, self._housekeep)
+        self._work = LoopIteration(replica, engine, self.now, self._housekeep)
         writer.on_written = replica.timings.on_written
         self.send = transport.send
         self.flush = transport.flush
@@ -111,19 +111,19 @@ class Driver:
     # -- for consensus and replica
 
     def dial_at(self, peer: str, address: str) -> None:
-        """See `consensus.port.Doors`."""
+        """See `consensus.port.Runtime`."""
         self._transport.dial_at(peer, address)
 
     def forget(self, peer: str) -> None:
-        """See `consensus.port.Doors`."""
+        """See `consensus.port.Runtime`."""
         self._transport.forget(peer)
 
     def dial_now(self, peer: str) -> None:
-        """See `consensus.port.Doors`."""
+        """See `consensus.port.Runtime`."""
         self._transport.dial_now(peer)
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
-        """See `consensus.port.Doors`."""
+        """See `consensus.port.Runtime`."""
         self._transport.reset(peer, reason, warning=warning)
 
     def wake(self) -> None:

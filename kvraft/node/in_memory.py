@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, Final, cast
 
 from kvraft.api.services import Services
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Applied,
     BarrierDone,
     Consensus,
@@ -48,7 +48,7 @@ from kvraft.core.commands import (
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.frontends.in_process import InProcessCall
-from kvraft.node.turn import Turn
+from kvraft.node.iteration import LoopIteration
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied, Done
 from kvraft.replica.replica import Replica
@@ -173,7 +173,7 @@ class Log:
         return False
 
 
-class Turns:
+class InMemoryEnvironment:
     """The environment of the replica: clock and loop."""
 
     def __init__(self, log: Log) -> None:
@@ -184,7 +184,7 @@ class Turns:
         """Its time, and the machine's, as of the last poll."""
         self._awake = self._stopped = False
         self.replica: Replica
-        self.work: Turn
+        self.work: LoopIteration
 
     def now(self) -> float:
         """Return monotonic seconds; callable from any thread."""
@@ -241,13 +241,13 @@ class MemoryNode(Replica):
 
     def __init__(self) -> None:
         log = Log()
-        self.turns = turns = Turns(log)
+        self.turns = turns = InMemoryEnvironment(log)
         consensus = cast("Consensus", log)
         super().__init__(
             NAME, turns, lambda _: consensus, election_ms=DAY_MS, limits=LIMITS, version="in memory"
         )
         turns.replica = log.replica = self
-        turns.work = Turn(self, log, turns.now, housekeep=lambda: None)
+        turns.work = LoopIteration(self, log, turns.now, housekeep=lambda: None)
         self.loses_answer = False
         """Whether the answer to the next change gets lost."""
         members = (Member(NAME, 1, NEWEST_VERSION),)

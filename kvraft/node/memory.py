@@ -90,7 +90,7 @@ def resident_bytes() -> int:
     return 0
 
 
-class Ceiling:
+class MemoryWatchdog:
     """Ends the process before the system does, while the node reads its data.
 
     A store may have grown on larger machines, or the limit may have been lowered since. The kernel

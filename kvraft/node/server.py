@@ -23,10 +23,10 @@ from kvraft.api.limits import ServiceLimits
 from kvraft.api.services import Services
 from kvraft.config import ServerConfig, parse_address
 from kvraft.consensus.engine import RaftEngine
+from kvraft.consensus.interface import Application, NotHandedOver, Role
 from kvraft.consensus.log.journal import JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import UntestedLibraryError
-from kvraft.consensus.membership.identity import Identity
-from kvraft.consensus.port import Application, NotHandedOver, Role
+from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import Address, PeerListenError
 from kvraft.consensus.transport.tcp import PeerTransport
@@ -34,17 +34,17 @@ from kvraft.core.layouts import CodecError
 from kvraft.core.limits import RequestLimits
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import OpenDisk, open_disk
-from kvraft.datadir.quarantine import give_up, standing_of
+from kvraft.datadir.quarantine import give_up, metadata_of
 from kvraft.frontends.grpc.server import GrpcServer
-from kvraft.net.cert_reload import Renewal
+from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsError
-from kvraft.node.address_monitor import ServedAddresses
-from kvraft.node.config_monitor import SettingsWatch
+from kvraft.node.address_monitor import AddressMonitor
+from kvraft.node.config_monitor import ConfigMonitor
 from kvraft.node.driver import GOES_ON, Driver, log_event, start_again
 from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_clients
 from kvraft.node.grpc_polling import is_slow
-from kvraft.node.memory import Ceiling, allowed_bytes, return_what_is_free
+from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
@@ -113,7 +113,7 @@ class Server:
         on_loaded: Callable[[], None],
     ) -> None:
         """`read_again` reads the settings; `on_loaded` is called once the data is in memory."""
-        self._settings = SettingsWatch(read_again)
+        self._settings = ConfigMonitor(read_again)
         self._on_loaded = on_loaded
         self._config = config
         self._disk = disk
@@ -132,7 +132,7 @@ class Server:
             )
         if config.peer_tls is not None:
             self._peer_tls = Certificates(config.peer_tls)
-        self._renewal = Renewal({"client": self._client_tls, "peer": self._peer_tls})
+        self._renewal = CertificateReloader({"client": self._client_tls, "peer": self._peer_tls})
         self._timing = Timing()
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
@@ -145,7 +145,7 @@ class Server:
         for_http = [*filter(None, (config.http_listen, config.metrics_listen))]
         for where in for_http:
             listeners += require_free(without_ipv6(where), "HTTP")
-        self._served = ServedAddresses((listen, *for_http), self._move)
+        self._served = AddressMonitor((listen, *for_http), self._move)
         self._compose(loop)
         services = Services(
             self._replica,
@@ -278,7 +278,7 @@ class Server:
     def _build_engine(self, application: Application, memory_limit: int) -> RaftEngine:
         config, disk = self._config, self._disk
         on_disk = disk.directory.identity
-        identity = Identity(
+        identity = NodeIdentity(
             disk_id=on_disk.disk_id,
             boot_id=secrets.randbits(63) | 1,
             cluster_id=on_disk.cluster_id,
@@ -287,7 +287,7 @@ class Server:
             command_version=NEWEST_VERSION,
             endpoint=config.advertise,
             cluster_name=config.cluster or disk.directory.cluster_name,
-            standing=disk.directory.facts.standing,
+            metadata=disk.directory.facts.metadata,
             committed=disk.committed,
             term_starts=disk.term_starts,
             memory_limit=memory_limit,
@@ -300,7 +300,7 @@ class Server:
             directory=disk,
             log=disk.wal,
             disk=NodeDisk(disk.wal, disk.snapshots, disk.directory, self._writer),
-            doors=self._driver,
+            runtime=self._driver,
             application=application,
             timing=self._timing,
             flow=Flow(log_tail_bytes=log_tail_bytes(memory_limit)),
@@ -355,7 +355,7 @@ class Server:
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
         self._disk.close()
         logger.info("stopped")
-        if self._disk.directory.facts.standing.is_removed:
+        if self._disk.directory.facts.metadata.is_removed:
             os._exit(REMOVED_STATUS)
         if self._starts_again:
             start_again(has_data=bool(self._replica.machine.cluster_id))
@@ -495,7 +495,7 @@ def _serve(
 
 def _is_alone(config: ServerConfig) -> bool:
     """Return whether this node is the whole cluster, as far as its directory tells."""
-    has_grown = config.peer_listen is not None and len(standing_of(config).addresses) > 1
+    has_grown = config.peer_listen is not None and len(metadata_of(config).addresses) > 1
     return config.is_single and not has_grown
 
 
@@ -521,7 +521,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     # A restarted process has data, with which this option is refused.
     if os.environ.pop(GOES_ON, None):
         config = replace(config, restore=None)
-    ceiling = Ceiling(_does_not_fit)
+    ceiling = MemoryWatchdog(_does_not_fit)
     ceiling.start()
     try:
         try:

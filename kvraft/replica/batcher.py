@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence, Sized
 from math import inf
 from typing import NamedTuple
 
-from kvraft.consensus.port import Applied, Consensus, Failure
+from kvraft.consensus.interface import Applied, Consensus, Failure
 from kvraft.core.commands import (
     Acquire,
     Command,
@@ -127,7 +127,7 @@ class _Waiting(Caller[Answer | Denied]):
         self.size = len(encoded) + OVERHEAD_BYTES
 
 
-class Flight(NamedTuple):
+class InFlightEntry(NamedTuple):
     """A proposed entry, and the callers that wait for it."""
 
     payload: bytes
@@ -172,12 +172,12 @@ class Batcher:
         """Commands that go before those in `_queue`."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
-        self.crowded: Denied | None = None
+        self.overloaded: Denied | None = None
         """The refusal for new work, until the next entry or poll; None: nothing was refused
         since."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self._queue_bytes = 0
-        self._in_flight: list[Flight] = []
+        self._in_flight: list[InFlightEntry] = []
         self._may_gather = True
         """Whether all queued commands may wait for others to share their entry."""
         self._gather_until = 0.0
@@ -231,7 +231,7 @@ class Batcher:
             return
         while (self._first or self._queue) and self._may_propose():
             batch = self._take(now)
-            self.crowded = None
+            self.overloaded = None
             is_left = bool(self._first or self._queue)
             self._may_gather = not is_left  # a command that did not fit has waited long enough
             if batch:
@@ -262,7 +262,7 @@ class Batcher:
         if not self._in_flight:
             self._propose(stamp_ms, [], now)
 
-    def known(self, payload: bytes) -> Flight | None:
+    def known(self, payload: bytes) -> InFlightEntry | None:
         """Return the entry with this payload if it was proposed here."""
         for flight in self._in_flight:
             if flight.payload == payload:
@@ -290,7 +290,7 @@ class Batcher:
         refused = (*self._first, *self._queue)
         self._first, self._queue, self._queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
-        self._may_gather, self.crowded = True, None
+        self._may_gather, self.overloaded = True, None
         for waiting in refused:
             self._finish(waiting, denied)
 
@@ -300,7 +300,7 @@ class Batcher:
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         if ahead >= self._congestion.room:
-            self.crowded = denied
+            self.overloaded = denied
         return denied
 
     def _take(self, now: float) -> list[_Waiting]:
@@ -327,7 +327,7 @@ class Batcher:
         encoded = [waiting.encoded for waiting in batch]
         payload = assemble_entry(stamp_ms, encoded, rebinds=rebinds(commands))
         entry = Entry(stamp_ms, commands)
-        flight = Flight(payload, entry, batch, now)
+        flight = InFlightEntry(payload, entry, batch, now)
         self._in_flight.append(flight)
         self.entries += 1
         self.commands += len(batch)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
 
-from kvraft.consensus.port import Consensus
+from kvraft.consensus.interface import Consensus
 from kvraft.core.commands import Command, LeaseGrant, Outcome, Reason
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits

@@ -8,15 +8,15 @@ from typing import Generic, Protocol, TypeVar
 
 from kvraft.core.commands import Acquire, Command, CompareAndSet, Request, Txn
 from kvraft.core.conditions import Condition, Target, clauses_of
-from kvraft.core.locks import LockChange, PlaceRecord
+from kvraft.core.locks import LockChange, LockRequest
 from kvraft.core.results import (
     AcquireResult,
     CasResult,
     Ending,
+    LockRequestState,
     Refused,
     Replayed,
     Result,
-    Standing,
     TxnResult,
     Unmet,
 )
@@ -179,14 +179,14 @@ class Contention:
                 self._observe(asked, result)
         for change in changes:
             match change.kind:
-                case Standing.QUEUED:
+                case LockRequestState.QUEUED:
                     self._observe_queued(change)
-                case Standing.GRANTED:
+                case LockRequestState.GRANTED:
                     self._observe_granted(change)
-                case Standing.ENDED:
+                case LockRequestState.ENDED:
                     self._observe_ended(change)
 
-    def replaced(self, places: Iterable[tuple[int, PlaceRecord]]) -> None:
+    def replaced(self, places: Iterable[tuple[int, LockRequest]]) -> None:
         """Go on with the places of a replaced state."""
         self._queued.clear()
         self._holds.clear()

@@ -7,7 +7,7 @@ from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
-from kvraft.consensus.port import Consensus
+from kvraft.consensus.interface import Consensus
 from kvraft.core.commands import Command, Outcome, Reason, decode_command, encode_command
 from kvraft.core.layouts import CodecError, value
 from kvraft.core.results import decode_result, encode_result

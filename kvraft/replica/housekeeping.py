@@ -11,7 +11,7 @@ NEWS_SHARE = 64
 """A change of the memory limit by less than this part is none: limits of addresses always vary."""
 
 
-class EventDoor(Protocol):
+class EventSink(Protocol):
     """Where lines for people go."""
 
     def __call__(self, text: str, *, warning: bool = False) -> None:
@@ -23,7 +23,7 @@ class Host(Protocol):
     """The machine and the process that a node runs in."""
 
     @property
-    def event(self) -> EventDoor:
+    def event(self) -> EventSink:
         """Reports a line for people."""
         ...
 

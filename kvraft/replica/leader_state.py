@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 from kvraft.core.machine import StateMachine
 from kvraft.replica.batcher import Batcher
+from kvraft.replica.cluster_name import ClusterNameProposer
 from kvraft.replica.leadership import ClusterClock, MemberProposer, Ticker
-from kvraft.replica.naming import Naming
 from kvraft.replica.reconfiguration import Reconfiguration
 from kvraft.replica.upgrades import Upgrades
 
@@ -21,7 +21,7 @@ class LeaderState:
     ticker: Ticker
     members: MemberProposer
     upgrades: Upgrades
-    naming: Naming
+    naming: ClusterNameProposer
     reconfiguration: Reconfiguration
 
     def propose(self, batcher: Batcher, machine: StateMachine, now: float) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
-from kvraft.consensus.port import Consensus, Hello, NotHandedOver, Role
+from kvraft.consensus.interface import Consensus, Hello, NotHandedOver, Role
 from kvraft.core.commands import EMPTY_SLOT, Bootstrap, Member, MemberDisk, Outcome, Reason
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
@@ -176,7 +176,7 @@ def _member(name: str, hello: Hello | None) -> Member:
 # Consensus limits a transfer to one election timeout, but a caller may have a shorter deadline.
 
 
-class Handover:
+class LeadershipTransfer:
     """Callers that wait for a transfer of leadership, and the peers with room on their disks."""
 
     def __init__(

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from kvraft.core.commands import Acquire, Attach, Command, Outcome, Reason, Release
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AcquireResult, Standing
+from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Deadlines, Denied, Done
 from kvraft.replica.watches import Alarm
@@ -73,7 +73,7 @@ class Waiter:
     @property
     def is_queued(self) -> bool:
         """Whether the place is queued, as far as this node knows."""
-        return self.standing is not None and self.standing.standing is Standing.QUEUED
+        return self.standing is not None and self.standing.standing is LockRequestState.QUEUED
 
     def lives_by_its_lease(self, attach_ms: int) -> bool:
         """Return whether the place has a lease of its own, whose renewals keep it alive.
@@ -184,7 +184,7 @@ class PendingReleases:
             key = pending.command.key
             assert key is not None, "made with a key"
             found = self._machine().acquisition(key)
-            is_over = found is not None and found.standing is Standing.ENDED
+            is_over = found is not None and found.standing is LockRequestState.ENDED
             if is_over or now >= pending.give_up_at:
                 del self.by_key[key]
             else:
@@ -289,7 +289,7 @@ class LockHub:
                 self._on_asked(command.key, machine.index)
         for change in machine.lock_changes:
             for waiter in self._by_key.get(change.key, ()):
-                waiter.has_entered |= change.kind is not Standing.ENDED
+                waiter.has_entered |= change.kind is not LockRequestState.ENDED
                 self._look(waiter)
         for command in commands:
             if isinstance(command, Acquire):
@@ -363,7 +363,7 @@ class LockHub:
 
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
         """Take the leader's answer, which may be older or newer than the state here."""
-        queued = result.standing is Standing.QUEUED
+        queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
             result = self._machine().acquisition(waiter.key) or result
@@ -394,7 +394,7 @@ class LockHub:
             return False
         if waiter.standing is None:
             return True  # it is unknown whether it was applied
-        is_over = waiter.standing.standing is Standing.ENDED
+        is_over = waiter.standing.standing is LockRequestState.ENDED
         return waiter.has_entered and not is_over and waiter.asked_again <= waiter.index
 
     def _on_asked(self, key: bytes, index: int) -> None:

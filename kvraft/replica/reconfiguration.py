@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from kvraft.consensus.port import Consensus, ConsensusStatus
+from kvraft.consensus.interface import Consensus, ConsensusStatus
 from kvraft.core.commands import EMPTY_SLOT, Configure, Outcome, Reason, version_of
 from kvraft.core.machine import StateMachine
 from kvraft.core.members import successor, voters
 from kvraft.problems import Code, Problem
-from kvraft.replica.leadership import Handover, MemberProposer
+from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.outcomes import Answer, Denied, Done
 
 LOOK_S: Final = 0.1
@@ -44,7 +44,7 @@ class Reconfiguration:
         *,
         submit: Callable[[Configure, Done], None],
         membership: MemberProposer,
-        handover: Handover,
+        handover: LeadershipTransfer,
         too_small: Callable[[str], str | None],
         event: Callable[[str], None],
     ) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from typing import Protocol, cast
 
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Application,
     Consensus,
     Failure,
@@ -44,6 +44,7 @@ from kvraft.replica.batcher import (
     will_queue,
 )
 from kvraft.replica.catch_up import Throttle, log_room
+from kvraft.replica.cluster_name import ClusterNameProposer
 from kvraft.replica.contention import Contention
 from kvraft.replica.forwarding import (
     Forward,
@@ -54,11 +55,11 @@ from kvraft.replica.forwarding import (
     Report,
     decode,
 )
+from kvraft.replica.interface import BackupReader, NodeStatus, StateHash
 from kvraft.replica.leader_state import LeaderState
-from kvraft.replica.leadership import ClusterClock, Handover, MemberProposer, Ticker
+from kvraft.replica.leadership import ClusterClock, LeadershipTransfer, MemberProposer, Ticker
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
-from kvraft.replica.naming import Naming
 from kvraft.replica.outcomes import (
     Answer,
     BarrierDone,
@@ -69,7 +70,6 @@ from kvraft.replica.outcomes import (
     Expiring,
     expire,
 )
-from kvraft.replica.port import BackupReader, NodeStatus, StateHash
 from kvraft.replica.reconfiguration import BUSY, Reconfiguration
 from kvraft.replica.reports import Reports
 from kvraft.replica.snapshots import Hashes, Snapshotter, StateLoading
@@ -260,7 +260,7 @@ class Replica:
         )
         self._readers = Readers(consensus, limits, self.timings)
         self._forwarder = Forwarder(consensus, limits, first_id)
-        self.handover = Handover(consensus, lambda: self._leader, limits.free_disk_bytes)
+        self.handover = LeadershipTransfer(consensus, lambda: self._leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
         self.reports = Reports(consensus, self.name)
@@ -283,7 +283,7 @@ class Replica:
             Ticker(limits.tick_max_ms),
             members,
             Upgrades(consensus, limits, submit=submit, membership=members),
-            Naming(consensus, submit),
+            ClusterNameProposer(consensus, submit),
             Reconfiguration(
                 consensus,
                 submit=submit,
@@ -373,10 +373,10 @@ class Replica:
         return self._environment.open_backup()
 
     @property
-    def crowded(self) -> Denied | None:
+    def overloaded(self) -> Denied | None:
         """The refusal for new commands, if one is known without checking; else None."""
-        crowded = self._batcher.crowded
-        return crowded if crowded is None or self._denied() is None else None
+        overloaded = self._batcher.overloaded
+        return overloaded if overloaded is None or self._denied() is None else None
 
     @property
     def leader(self) -> str | None:
@@ -495,7 +495,7 @@ class Replica:
     def expire(self) -> None:
         """Answer the callers whose deadline has passed; called every few milliseconds."""
         now = self.now()
-        self._batcher.crowded = None  # set again soon, if the node is still overloaded
+        self._batcher.overloaded = None  # set again soon, if the node is still overloaded
         expire(self._expiring, now)
         if self._leading:
             self._leading.upgrades.expire(now)

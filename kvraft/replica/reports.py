@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from kvraft.consensus.port import Consensus, Hello
+from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.limits import RequestLimits
 from kvraft.replica.forwarding import Report, encode
 
@@ -13,7 +13,7 @@ TEXT_BYTES = 4_096
 """Most bytes of warnings in a report."""
 
 
-class Heard(NamedTuple):
+class PeerReport(NamedTuple):
     """The newest report of a peer."""
 
     age_ms: int
@@ -53,11 +53,11 @@ class Reports:
         """Keep what a peer says."""
         self._newest[peer] = (now, report)
 
-    def heard(self, now: float) -> Mapping[str, Heard]:
+    def heard(self, now: float) -> Mapping[str, PeerReport]:
         """Return what each peer said last, and how long ago."""
         silent = {peer: (since, Report()) for peer, since in self._known_since.items()}
         return {
-            peer: Heard(round((now - at) * 1000), report)
+            peer: PeerReport(round((now - at) * 1000), report)
             for peer, (at, report) in (silent | self._newest).items()
             if peer != self._name
         }

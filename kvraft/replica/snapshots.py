@@ -3,16 +3,16 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from kvraft.consensus.port import Consensus, SnapshotSink, SnapshotSource
+from kvraft.consensus.interface import Consensus, SnapshotSink, SnapshotSource
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.frozen import FrozenState, state_hash
 from kvraft.core.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader
 from kvraft.replica.forwarding import HashReport, encode
+from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied
-from kvraft.replica.port import StateHash
 
 # -- Taking snapshots
 #

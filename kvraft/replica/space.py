@@ -31,7 +31,7 @@ class Admission:
         self.free_disk_bytes: int | None = None
         """Free bytes on this node's disk, measured by the driver; None: unknown, refuses
         nothing."""
-        self.memory = MemoryWatch(limits)
+        self.memory = MemoryMonitor(limits)
 
     def check(self, command: Command, machine: StateMachine) -> Denied | None:
         """Return the refusal for a command that needs space which is not there, or None."""
@@ -114,7 +114,7 @@ SPARE_SHARE = 16
 """This part (one in 16) of the memory is left for the kernel's share and for fragmentation."""
 
 
-class MemoryWatch:
+class MemoryMonitor:
     """The memory limits of the members, and what their state needs."""
 
     def __init__(self, limits: ReplicaLimits) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
-from kvraft.consensus.port import Consensus, Hello
+from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core.commands import EMPTY_SLOT, Member, MemberDisk, Outcome, Reason, Upgrade
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import HELD, RELEASES, known_version

@@ -15,10 +15,15 @@ from kvraft.storage.errors import (
     StorageError,
     WrongDirectory,
 )
+from kvraft.storage.node_metadata import (
+    METADATA_FILES,
+    MetadataFiles,
+    committed_index,
+    read_metadata,
+)
 from kvraft.storage.record import read_file, replace_file
 from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
-from kvraft.storage.standing import STANDING_FILES, StandingFiles, committed_index, read_standing
 
 BALLAST_BYTES = 16 << 20
 """Given up after ENOSPC: enough to recover, take a snapshot's first steps and drop old segments."""
@@ -32,7 +37,7 @@ _LOCK = "LOCK"
 _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
-_DATA = (_IDENTITY, _CLUSTER, *STANDING_FILES, _WAL, _SNAPSHOTS)
+_DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
 """What is set aside. The identity goes first: without it, no version starts on the rest."""
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
 """What a directory may hold and still be empty: leavings of a crash before its identity was
@@ -40,7 +45,7 @@ durable (nothing was promised then), and what mkfs puts at the root of a volume.
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class DirectoryIdentity:
     """Who a data directory belongs to; ids are 63-bit, 0 means not known yet."""
 
     node_name: str
@@ -53,14 +58,14 @@ class Identity:
 class DataDirectory:
     """An open, locked data directory."""
 
-    def __init__(self, disk: Disk, path: str, lock: Closeable, identity: Identity) -> None:
+    def __init__(self, disk: Disk, path: str, lock: Closeable, identity: DirectoryIdentity) -> None:
         """Use `open`."""
         self._disk = disk
         self._lock = lock
         self.path = path
         self.identity = identity
         self._identity = SmallFile(disk, path, _IDENTITY, _IDENTITY_KIND)
-        self.facts = StandingFiles(disk, path, identity.disk_id)
+        self.facts = MetadataFiles(disk, path, identity.disk_id)
         """What it must not forget besides."""
         self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
         self.small_files = (self._identity, self._cluster, *self.facts.files)
@@ -88,7 +93,7 @@ class DataDirectory:
             lock.close()
             raise
 
-    def save_identity(self, identity: Identity) -> None:
+    def save_identity(self, identity: DirectoryIdentity) -> None:
         """Replace the identity, atomically and durably (blocking)."""
         self._identity.replace(_encoded(identity))
         self.identity = identity
@@ -158,7 +163,7 @@ class DamagedDirectory:
             self.cluster_id, self.disk_id = identity.cluster_id, identity.disk_id
         self._lock = disk.lock(f"{path}/{_LOCK}")
         with suppress(DamagedFile):
-            self.stopped = read_standing(disk, path).stopped
+            self.stopped = read_metadata(disk, path).stopped
         with suppress(DamagedFile):
             self.committed_index = committed_index(disk, path, self.disk_id or None)
 
@@ -183,14 +188,16 @@ def _set_aside(disk: Disk, path: str) -> str:
     return set_aside(disk, path, (*_DATA, *(name + TEMPORARY for name in _DATA)))
 
 
-def identity_of(disk: Disk, path: str) -> Identity:
+def identity_of(disk: Disk, path: str) -> DirectoryIdentity:
     """Read whose directory this is without opening it; WrongDirectory where it is nobody's."""
     if not disk.exists(f"{path}/{_IDENTITY}"):
         raise WrongDirectory(f"{path}: this is not the data directory of a node")
     return _read(disk, path)
 
 
-def _opened(disk: Disk, path: str, node_name: str, *, rejoin: bool, new_disk_id: int) -> Identity:
+def _opened(
+    disk: Disk, path: str, node_name: str, *, rejoin: bool, new_disk_id: int
+) -> DirectoryIdentity:
     names = disk.listdir(path)
     if _IDENTITY not in names:
         return _created(disk, path, node_name, names, rejoin=rejoin, new_disk_id=new_disk_id)
@@ -213,7 +220,7 @@ def _created(
     *,
     rejoin: bool,
     new_disk_id: int,
-) -> Identity:
+) -> DirectoryIdentity:
     if any(map(is_set_aside, names)):
         rejoin = True  # whatever the settings say now: its former data has voted
         names = [name for name in names if not is_set_aside(name) and name != _BALLAST]
@@ -225,7 +232,7 @@ def _created(
             "if it was this node's, keep it for inspection and start on an empty directory with "
             "--rejoin",
         )
-    identity = Identity(
+    identity = DirectoryIdentity(
         node_name=node_name, cluster_id=0, disk_id=new_disk_id, rejoining=rejoin, origin=0
     )
     replace_file(disk, path, _IDENTITY, kind=_IDENTITY_KIND, payload=_encoded(identity))
@@ -244,15 +251,15 @@ def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None
             raise WrongDirectory(f"{path}: the data of {owner} is in {other}", "check --data-dir")
 
 
-def _encoded(identity: Identity) -> bytes:
+def _encoded(identity: DirectoryIdentity) -> bytes:
     return (json.dumps(asdict(identity), sort_keys=True, indent=1) + "\n").encode()
 
 
-def _read(disk: Disk, path: str) -> Identity:
+def _read(disk: Disk, path: str) -> DirectoryIdentity:
     file = f"{path}/{_IDENTITY}"
     fields = json.loads(read_file(disk, file, kind=_IDENTITY_KIND))
     try:
-        return Identity(**fields)
+        return DirectoryIdentity(**fields)
     except TypeError as error:
         problem = f"its fields are not those of an identity ({error})"
         raise DamagedFile(file, 0, problem, NEWER_ADVICE) from error

@@ -241,7 +241,7 @@ def contradict(data):
     """Leave a directory as a node does that met another history than its own."""
     disk = OsDisk()
     with closing(DataDirectory.open(disk, str(data), "n2", rejoin=False, new_disk_id=0)) as found:
-        found.facts.save(replace(found.facts.standing, stopped="n1 has another history"))
+        found.facts.save(replace(found.facts.metadata, stopped="n1 has another history"))
 
 
 def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):

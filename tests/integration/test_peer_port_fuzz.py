@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 from peer_plane import Node, pair
 
-from kvraft.consensus.port import Hello
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import HelloReader, LinkSender, encode_ack, encode_hello
 

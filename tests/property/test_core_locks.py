@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvraft.core.commands import Acquire, Confirm, LeaseGrant, LeaseRevoke, Reason, Release
 from kvraft.core.limits import ApplyLimits
-from kvraft.core.results import AcquireResult, Refused, Standing
+from kvraft.core.results import AcquireResult, LockRequestState, Refused
 from kvraft_chaos.model.locks import NEVER
 from kvraft_chaos.model.state import Place
 
@@ -46,7 +46,7 @@ def check_holders(machine):
 def check_order(machine, last_token, last_place):
     """Tokens only grow and, of one lock, in the order of its places."""
     for change in machine.lock_changes:
-        if change.kind is not Standing.GRANTED:
+        if change.kind is not LockRequestState.GRANTED:
             continue
         for name, token in zip(change.names, change.tokens, strict=True):
             assert token == last_token + 1
@@ -88,7 +88,9 @@ def test_acquiring_all_locks_at_once_never_deadlocks(sets, chance):
         assert isinstance(answer, AcquireResult)
         left[b"%d" % number] = answer.place
     while left:
-        held = [key for key in left if machine.acquisition(key).standing is Standing.GRANTED]
+        held = [
+            key for key in left if machine.acquisition(key).standing is LockRequestState.GRANTED
+        ]
         assert held, "somebody can always go on"
         key = chance.choice(held)
         apply(machine, Confirm(key), Release(key=key))

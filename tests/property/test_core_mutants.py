@@ -8,10 +8,10 @@ from core_campaign import SMALL_PIECES, Campaign
 from kvraft.core import conditions, locks, machine, writes
 from kvraft.core.commands import request_hash
 from kvraft.core.conditions import Operator
+from kvraft.core.deduplication import Deduplication
 from kvraft.core.guards import Guards, Invariants
 from kvraft.core.history import History
-from kvraft.core.identities import Identities
-from kvraft.core.locks import EndedPlaces
+from kvraft.core.locks import EndedLockRequests
 from kvraft.core.results import ReleaseResult, Unmet
 from kvraft.core.writes import Overlay, Plan
 
@@ -66,23 +66,23 @@ def condition_comes_before_the_identity(patch):
 
 
 def false_conditions_are_not_recorded(patch):
-    record = Identities.record
+    record = Deduplication.record
 
     def wrong(self, identity, digest, result, **when):
         if not isinstance(result, Unmet):
             record(self, identity, digest, result, **when)
 
-    patch(Identities, "record", wrong)
+    patch(Deduplication, "record", wrong)
 
 
 def resolve_burns_nothing(patch):
-    keep = Identities._keep
+    keep = Deduplication._keep
 
     def wrong(self, identity, revision, packed, now_ms):
         if revision:
             keep(self, identity, revision, packed, now_ms)
 
-    patch(Identities, "_keep", wrong)
+    patch(Deduplication, "_keep", wrong)
 
 
 def transactions_read_what_was_before(patch):
@@ -167,8 +167,8 @@ def several_locks_are_granted_one_by_one(patch):
 
 
 def endings_are_forgotten_at_once(patch):
-    patch(EndedPlaces, "get", lambda *_: None)
-    patch(EndedPlaces, "add", lambda *_: None)
+    patch(EndedLockRequests, "get", lambda *_: None)
+    patch(EndedLockRequests, "add", lambda *_: None)
 
 
 def a_late_cancel_leaves_no_trace(patch):

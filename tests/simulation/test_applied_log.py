@@ -6,7 +6,7 @@ from watched_log import WatchedLog
 from kvraft.core.commands import (
     Delete,
     Entry,
-    KeyIdentity,
+    KeyRequestId,
     LeaseKeepAlive,
     Put,
     Request,
@@ -144,7 +144,7 @@ def test_the_mutations_of_a_dead_client_have_unknown_outcomes(log):
     assert log.tally.unknown[PUT] == 1
 
 
-NAMED = Request(PUT, identity=KeyIdentity(b"name"))
+NAMED = Request(PUT, identity=KeyRequestId(b"name"))
 
 
 @pytest.mark.parametrize("was_done", [False, True])

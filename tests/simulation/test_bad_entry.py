@@ -6,7 +6,7 @@ from typing import get_args
 
 import pytest
 
-from kvraft.consensus.port import ApplyError
+from kvraft.consensus.interface import ApplyError
 from kvraft.core.commands import (
     Acquire,
     Action,
@@ -23,7 +23,7 @@ from kvraft.core.commands import (
     Expect,
     GuardPrefix,
     HashMarker,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -59,7 +59,7 @@ from kvraft_chaos.simulation.world import World
 
 PLAIN = Settings(replica=True)
 KEY = b"bad"
-IDENTITY = KeyIdentity(b"order-7")
+IDENTITY = KeyRequestId(b"order-7")
 BAD = (
     Put(KEY, b""),
     CompareAndSet(KEY, b"", Expect(absent=True)),

@@ -9,7 +9,7 @@ from grpc import StatusCode
 from watched_log import WatchedLog
 
 from kvraft.core.commands import Action, ActionKind, LeaseGrant, Put, Txn, Update
-from kvraft.core.results import Ending, LeaseResult, PutResult, Replayed, Standing, Unmet
+from kvraft.core.results import Ending, LeaseResult, LockRequestState, PutResult, Replayed, Unmet
 from kvraft.replica.forwarding import Forwarder
 from kvraft_chaos.simulation.applied_log import bare
 from kvraft_chaos.simulation.campaign import draw_settings
@@ -299,10 +299,10 @@ def test_clients_do_everything_that_the_store_offers(population):
     places = Counter(
         (each.kind, each.ending) for entry in log.at.values() for each in entry.lock_changes
     )
-    assert places[Standing.GRANTED, None] > 20
-    assert places[Standing.QUEUED, None] > 5
-    assert places[Standing.ENDED, Ending.RELEASED] > 0
-    assert places[Standing.ENDED, Ending.TIMED_OUT] > 0
+    assert places[LockRequestState.GRANTED, None] > 20
+    assert places[LockRequestState.QUEUED, None] > 5
+    assert places[LockRequestState.ENDED, Ending.RELEASED] > 0
+    assert places[LockRequestState.ENDED, Ending.TIMED_OUT] > 0
     assert int(clients.model.model.entries[COUNTER].value) > 2
     assert log.hashes > 10
     clients.judge()

@@ -127,14 +127,14 @@ def test_a_crash_at_any_step_loses_no_file_and_leaves_no_voter_without_data(worl
     assert steps > 15
 
 
-def changed_standing(world, **fields):
+def changed_metadata(world, **fields):
     directory = DataDirectory.open(world["C"].disk, DATA, "C", rejoin=False, new_disk_id=0)
-    directory.facts.save(replace(directory.facts.standing, **fields))
+    directory.facts.save(replace(directory.facts.metadata, **fields))
     directory.close()
 
 
 def has_stopped(world):
-    changed_standing(world, stopped="B has another history")
+    changed_metadata(world, stopped="B has another history")
     world["C"].disk.fail_reads(f"{DATA}/identity", 0)
 
 

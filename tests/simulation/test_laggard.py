@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.port import Role
+from kvraft.consensus.interface import Role
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.core.commands import Delete, LeaseGrant, LeaseKeepAlive, Put, Txn
 from kvraft.core.limits import ApplyLimits

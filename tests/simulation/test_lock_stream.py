@@ -3,7 +3,7 @@
 import pytest
 
 from kvraft.core.commands import Acquire, LeaseGrant, Release
-from kvraft.core.results import Ending, Refused, Standing
+from kvraft.core.results import Ending, LockRequestState, Refused
 from kvraft.replica.outcomes import Denied
 from kvraft_chaos.simulation.client_process import NoAnswer, Reply, mutate
 from kvraft_chaos.simulation.locking import SILENCE_S, acquiring, following, hanging_up
@@ -36,14 +36,14 @@ def standing(world, key=b"second"):
 
 
 def test_a_waiter_is_notified_when_the_lock_is_granted(world):
-    assert told(world, "B", acquiring(SECOND)).standing is Standing.QUEUED
+    assert told(world, "B", acquiring(SECOND)).standing is LockRequestState.QUEUED
     promise = world.front.ask("c", "B", following(SECOND), 2.0)
     told(world, "A", mutate(Release(b"first")))
     world.until(lambda: promise.done, 1.0)
-    assert promise._value.value.standing is Standing.GRANTED
+    assert promise._value.value.standing is LockRequestState.GRANTED
     assert isinstance(told(world, "B", following(SECOND)), Denied), "the stream is over"
     world.run(3.0)
-    assert standing(world).standing is Standing.GRANTED
+    assert standing(world).standing is LockRequestState.GRANTED
 
 
 def test_a_request_without_news_is_answered_at_its_deadline(world):
@@ -70,6 +70,6 @@ def test_the_place_of_a_disconnected_client_is_released(world, hangs_up):
 
 def test_another_stream_of_the_same_acquisition_takes_over(world):
     told(world, "B", acquiring(SECOND))
-    assert told(world, "B", acquiring(SECOND)).standing is Standing.QUEUED
+    assert told(world, "B", acquiring(SECOND)).standing is LockRequestState.QUEUED
     told(world, "A", mutate(Release(b"first")))
-    assert told(world, "B", following(SECOND)).standing is Standing.GRANTED
+    assert told(world, "B", following(SECOND)).standing is LockRequestState.GRANTED

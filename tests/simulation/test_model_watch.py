@@ -12,7 +12,7 @@ from kvraft.core.commands import (
     Delete,
     Fence,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -22,8 +22,8 @@ from kvraft.core.commands import (
     Request,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Txn,
     Update,
@@ -77,11 +77,11 @@ def add(key, amount):
     return Update(key, (Action(ActionKind.ADD, amount),))
 
 
-ORDER = {"identity": KeyIdentity(b"order 1")}
+ORDER = {"identity": KeyRequestId(b"order 1")}
 
 
 def in_session(sequence, first_unacked=1):
-    return put(b"s", identity=SessionIdentity(1, sequence, first_unacked))
+    return put(b"s", identity=SessionRequestId(1, sequence, first_unacked))
 
 
 def test_the_state_machine_agrees_with_the_model(log):
@@ -91,7 +91,7 @@ def test_the_state_machine_agrees_with_the_model(log):
     log.at(0.04, Release(b"one"), Release(b"one"), Release(b"early"), ask(b"early"))
     log.at(0.4, Attach((2, 3, 4, 99)), put(b"1", **ORDER), put(b"2", **ORDER), SessionOpen())
     log.at(0.7, Release(fence=Fence(b"lock", 2)), Confirm(b"three"), in_session(1), in_session(1))
-    log.at(1.3, in_session(2), SessionClose(1), Resolve(KeyIdentity(b"never")))
+    log.at(1.3, in_session(2), SessionClose(1), Resolve(KeyRequestId(b"never")))
     log.at(2, ask(b"all", b"a", b"b", ttl_ms=2_000), ask(b"n", b"n", mode=COUNTED, capacity=2))
     log.at(2.1, Release(b"all", end_lease=True), Txn(absent(b"k"), (), (Delete(b"k"),)))
     log.at(2.2, LeaseRevoke(LEASE), Put(b"k", b"3", ttl_ms=1_000))

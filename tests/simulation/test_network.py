@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.consensus.port import Hello, ProtocolError
+from kvraft.consensus.interface import Hello, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.problems import Code
 from kvraft_chaos.simulation.chance import Chance

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.port import Failure
+from kvraft.consensus.interface import Failure
 from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.world import World

@@ -3,7 +3,7 @@
 from core_states import apply
 
 from kvraft.core.commands import Acquire, Fence, LeaseGrant, LockMode, Release
-from kvraft.core.results import Standing
+from kvraft.core.results import LockRequestState
 
 EXCLUSIVE, SHARED, COUNTED = LockMode.EXCLUSIVE, LockMode.SHARED, LockMode.COUNTED
 LEASE = 900
@@ -30,7 +30,11 @@ def free(key, **how):
 
 def standings(machine, keys):
     """Return q(ueued), g(ranted) or e(nded) for each key."""
-    letters = {Standing.QUEUED: "q", Standing.GRANTED: "g", Standing.ENDED: "e"}
+    letters = {
+        LockRequestState.QUEUED: "q",
+        LockRequestState.GRANTED: "g",
+        LockRequestState.ENDED: "e",
+    }
     return "".join(letters[machine.acquisition(key.encode()).standing] for key in keys)
 
 

@@ -3,6 +3,7 @@
 import struct
 
 from kvraft.core.commands import GUARD, INVARIANT
+from kvraft.core.deduplication import pack_outcome
 from kvraft.core.frozen import (
     ABSENT,
     BEFORE,
@@ -18,9 +19,8 @@ from kvraft.core.frozen import (
     VERSIONS,
     Section,
 )
-from kvraft.core.identities import pack_outcome
 from kvraft.core.limits import OF_ALL_VERSIONS
-from kvraft.core.locks import PlaceRecord, encode_ended, encode_place
+from kvraft.core.locks import LockRequest, encode_ended, encode_place
 from kvraft.core.results import DeleteResult
 
 LIMITS = len(OF_ALL_VERSIONS)
@@ -133,7 +133,7 @@ def place(place_id, key=b"p", names=(b"x",), **given):
         "since_ms": 90,
         "tokens": (),
     }
-    return place_id, PlaceRecord(key, names, **(usual | given))
+    return place_id, LockRequest(key, names, **(usual | given))
 
 
 def places(*items):

@@ -6,7 +6,7 @@ from kvraft.core.commands import (
     Confirm,
     Entry,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LockMode,
     Member,
@@ -14,8 +14,8 @@ from kvraft.core.commands import (
     Release,
     Request,
     Resolve,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
 )
 from kvraft.core.limits import ApplyLimits
@@ -67,8 +67,8 @@ def full():
     """Make a machine that has something in every section of its state."""
     machine = bootstrapped()
     apply(machine, SessionOpen(), SessionOpen(), SetInvariant(b"i", True, minimum=0), at=50)
-    apply(machine, asked(Put(b"c", b"2"), SessionIdentity(2, 1, 1)))
-    apply(machine, asked(Put(b"c", b"2"), KeyIdentity(b"id")), Resolve(KeyIdentity(b"burned")))
+    apply(machine, asked(Put(b"c", b"2"), SessionRequestId(2, 1, 1)))
+    apply(machine, asked(Put(b"c", b"2"), KeyRequestId(b"id")), Resolve(KeyRequestId(b"burned")))
     apply(machine, LeaseGrant(5_000, lease_id=5), LeaseGrant(6_000), at=100)
     apply(machine, Put(b"a", b"1", lease_id=5), Put(b"b", b"", ttl_ms=3_000), Put(b"c", b"3"))
     apply(machine, Put(b"c", b"4"), at=200)

@@ -20,7 +20,7 @@ from kvraft.core.commands import (
     GetRange,
     GuardPrefix,
     HashMarker,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -33,8 +33,8 @@ from kvraft.core.commands import (
     Request,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Txn,
     Update,
@@ -52,6 +52,7 @@ from kvraft.core.results import (
     InvariantResult,
     KeyValue,
     LeaseResult,
+    LockRequestState,
     MarkerResult,
     MemberResult,
     Page,
@@ -62,7 +63,6 @@ from kvraft.core.results import (
     Resolved,
     RevokeResult,
     SessionResult,
-    Standing,
     TxnResult,
     Unmet,
     UpdateResult,
@@ -96,7 +96,7 @@ any_condition = st.recursive(
 any_action = st.builds(
     Action, st.sampled_from(ActionKind), st.none() | data | int64 | floats, names
 )
-any_identity = st.builds(SessionIdentity, int64, int64, int64) | st.builds(KeyIdentity, data)
+any_identity = st.builds(SessionRequestId, int64, int64, int64) | st.builds(KeyRequestId, data)
 
 any_fence = st.builds(Fence, data, int64)
 any_fences = tuples(any_fence)
@@ -213,7 +213,7 @@ any_kept_result = st.one_of(
 any_acquire_result = st.builds(
     AcquireResult,
     int64,
-    st.sampled_from(Standing),
+    st.sampled_from(LockRequestState),
     int64,
     any_fences,
     int64,

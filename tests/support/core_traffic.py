@@ -178,7 +178,7 @@ class Traffic(LockTraffic):
     def identity(self):
         choice = self.random.choice
         if self.random.random() < 0.4:
-            return c.KeyIdentity(b"i%d" % self.random.randrange(300))
+            return c.KeyRequestId(b"i%d" % self.random.randrange(300))
         session_id = self.session_id()
         session = self.model and self.model.identities.sessions.get(session_id)
         known = session.first_unacked if session else 1
@@ -187,7 +187,7 @@ class Traffic(LockTraffic):
         if not free or self.random.random() < 0.15:
             free = range(5)
         sequence = first_unacked + choice(free)
-        return c.SessionIdentity(session_id, sequence, first_unacked)
+        return c.SessionRequestId(session_id, sequence, first_unacked)
 
     def session_id(self):
         if self.model is None:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from kvraft.core.commands import Acquire, Command, Entry, Outcome, Reason, Release
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import AcquireResult, Standing
+from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub, Waiter
 from kvraft.replica.outcomes import Answer, Denied, Done
@@ -129,9 +129,9 @@ def shown(standing: AcquireResult | None) -> tuple | None:
     if standing is None:
         return None
     match standing.standing:
-        case Standing.QUEUED:
+        case LockRequestState.QUEUED:
             return ("queued", standing.position)
-        case Standing.GRANTED:
+        case LockRequestState.GRANTED:
             return ("granted", [(each.lock, each.token) for each in standing.fences])
-        case Standing.ENDED:
+        case LockRequestState.ENDED:
             return ("ended", standing.ending)

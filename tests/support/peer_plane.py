@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable
 
 from steady_loop import steady
 
-from kvraft.consensus.port import Hello
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.transport.framing import Address
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.problems import Code, Problem

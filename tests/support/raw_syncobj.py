@@ -2,7 +2,7 @@
 
 import pysyncobj.syncobj as library
 
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import Journal
 from kvraft.consensus.log.syncobj import (
     LEADER,
@@ -64,4 +64,4 @@ class Raw:
 
 
 def entries(*numbered):
-    return [(log.wrap(b"%d" % index), index, term) for index, term in numbered]
+    return [(journal.wrap(b"%d" % index), index, term) for index, term in numbered]

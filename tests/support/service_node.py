@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 
 from kvraft.api.limits import ServiceLimits
-from kvraft.consensus.port import ConsensusStatus, PeerStatus, Role
+from kvraft.consensus.interface import ConsensusStatus, PeerStatus, Role
 from kvraft.core.commands import Bootstrap, Command, Entry, Member
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
@@ -13,11 +13,11 @@ from kvraft.core.validation import validate
 from kvraft.problems import Code
 from kvraft.replica.contention import Contention
 from kvraft.replica.forwarding import Report
+from kvraft.replica.interface import NodeStatus, StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import Answer, BarrierDone, Denied, Done
-from kvraft.replica.port import NodeStatus, StateHash
-from kvraft.replica.reports import Heard
+from kvraft.replica.reports import PeerReport
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -56,7 +56,7 @@ class ScriptedNode:
         self.leader: str | None = name
         self.cluster_name = ""
         self.reachable = True
-        self.crowded: Denied | None = None
+        self.overloaded: Denied | None = None
         self.requests = RequestLimits()
         self.submitted: list[tuple[Command, float]] = []
         self.barriers: list[float] = []
@@ -174,7 +174,7 @@ class ScriptedNode:
             version="9.9",
             upgrade_waits_for=["n3 runs kvraft 0.1.0"],
             state_limit_bytes=RequestLimits().state_bytes,
-            heard={"n3": Heard(1500, Report(problems=(DISK_LOW,)))},
+            heard={"n3": PeerReport(1500, Report(problems=(DISK_LOW,)))},
             counters={"fsyncs": 11, "commands": 12},
         )
 

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
 from kvraft.formats.x509 import Certificate, certificates_in, in_force
-from kvraft.net.cert_reload import Renewal
+from kvraft.net.cert_reload import CertificateReloader
 from kvraft.net.tls import Certificates, TlsError, TlsFiles
 
 
@@ -38,7 +38,7 @@ def test_a_node_warns_of_a_certificate_that_ends_soon(tmp_path, days, verb):
 
     used = Certificates(files)
     assert used.end == end
-    told = [*map(str, Renewal({"client": None, "peer": used}).problems())]
+    told = [*map(str, CertificateReloader({"client": None, "peer": used}).problems())]
     assert told == [f"a certificate in {files.cert} {verb} on {end.date()}; renew it"][: days < 30]
 
 
@@ -119,12 +119,12 @@ def test_a_key_that_grpc_does_not_take_never_replaces_a_good_one(tmp_path):
 def test_with_http_such_a_key_is_taken_but_never_in_place_of_a_good_one(tmp_path):
     files = write(tmp_path, KEYS["Ed25519"]())
     used = Certificates(files, for_grpc=True, for_http=True)
-    (problem,) = Renewal({"client": used}).problems()
+    (problem,) = CertificateReloader({"client": used}).problems()
     assert "Ed25519, with which gRPC lets no client in" in problem.fact
 
     write(tmp_path, KEYS["RSA"]())
     assert [used.refresh(), used.refresh()] == [False, True]
-    assert not [*Renewal({"client": used}).problems()]
+    assert not [*CertificateReloader({"client": used}).problems()]
 
     write(tmp_path, KEYS["Ed25519"]())
     assert not used.refresh()

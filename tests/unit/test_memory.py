@@ -166,7 +166,7 @@ def test_a_node_that_would_be_killed_while_it_loads_ends_by_itself(monkeypatch, 
     monkeypatch.setattr(memory, "allowed_bytes", lambda: 300 * MIB)
     monkeypatch.setattr(memory, "resident_bytes", lambda: 300 * MIB // share)
     ended, reasons = threading.Event(), []
-    ceiling = memory.Ceiling(lambda reason: (reasons.append(reason), ended.set()))
+    ceiling = memory.MemoryWatchdog(lambda reason: (reasons.append(reason), ended.set()))
     ceiling.start()
     is_over = ended.wait(0.3 if share > 1 else 30)
     ceiling.stop()

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from kvraft.config import ConfigError, load
-from kvraft.consensus.port import Hello
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.transport.framing import MAX_ENDPOINT_BYTES, OLD_BODY_BYTES, encode_hello
 from kvraft.datadir.open_disk import open_disk
 from kvraft.storage.errors import WrongDirectory
-from kvraft.storage.standing import Standing
+from kvraft.storage.node_metadata import NodeMetadata
 
 ROOT = Path(__file__).parents[2]
 THREE = ["--name", "n1", "--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2,n3=127.0.0.1:3"]
@@ -46,7 +46,7 @@ def test_forgotten_or_needless_peers_are_refused(words, told):
 def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now, cluster_id):
     config = load([*before, "--data-dir", str(tmp_path / "d")], {})
     with closing(open_disk(config)) as opened:
-        opened.save_standing(Standing(members=dict.fromkeys(config.peers or ["n1"], 1)))
+        opened.save_metadata(NodeMetadata(members=dict.fromkeys(config.peers or ["n1"], 1)))
         opened.save_identity(cluster_id, rejoining=False)
 
     with pytest.raises(WrongDirectory, match=r"a cluster of n1.*as before, with --.*--restore"):
@@ -57,7 +57,7 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
     where = ["--data-dir", str(tmp_path / "d")]
     with closing(open_disk(load(["--single", *where], {}))) as opened:
         grown = dict.fromkeys(("n1", "n4", "n5"), "h:1")
-        opened.save_standing(Standing(members={"n1": 1}, addresses=grown))
+        opened.save_metadata(NodeMetadata(members={"n1": 1}, addresses=grown))
 
     with pytest.raises(WrongDirectory, match="a cluster of n1, n4, n5"):
         open_disk(load(["--single", *where], {}))
@@ -68,7 +68,7 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
 def test_it_does_not_join_with_its_data(tmp_path):
     where = ["--name", "n1", "--data-dir", str(tmp_path / "d"), "--peer-listen", "127.0.0.1:1"]
     with closing(open_disk(load(["--single", *where], {}))) as opened:
-        opened.save_standing(Standing(members={"n1": 1}))
+        opened.save_metadata(NodeMetadata(members={"n1": 1}))
 
     with pytest.raises(WrongDirectory, match="has the data of a store of one node"):
         open_disk(load(["--join", "127.0.0.1:2", *where], {}))

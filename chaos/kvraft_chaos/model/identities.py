@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from kvraft.core.commands import Identity, Reason, SessionIdentity
+from kvraft.core.commands import Reason, RequestId, SessionRequestId
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import Refused, Replayed, Resolved, Result, SessionResult
 from kvraft_chaos.model.replies import outlined, with_both_keys
@@ -88,7 +88,7 @@ class Identities:
         return SessionResult(session_id)
 
     def find(
-        self, identity: Identity, content: object, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, content: object, now_ms: int, limits: ApplyLimits
     ) -> Result | None:
         """Return the answer to a request that is known already; None: it is to be done."""
         found = self._look_up(identity, now_ms, limits)
@@ -101,15 +101,15 @@ class Identities:
         kept, omitted = found.kept(limits)
         return Replayed(kept, found.revision, omitted)
 
-    def record(self, identity: Identity, outcome: Outcome) -> None:
+    def record(self, identity: RequestId, outcome: Outcome) -> None:
         """Keep an outcome."""
-        if isinstance(identity, SessionIdentity):
+        if isinstance(identity, SessionRequestId):
             self.sessions[identity.session_id].outcomes[identity.sequence] = outcome
         else:
             self.keys[identity.key] = outcome
 
     def resolve(
-        self, identity: Identity, revision: int, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, revision: int, now_ms: int, limits: ApplyLimits
     ) -> Result:
         """Return the final outcome of an identity, which is made final if it has none."""
         found = self._look_up(identity, now_ms, limits)
@@ -123,9 +123,9 @@ class Identities:
         return Resolved(kept, found.revision, omitted)
 
     def _look_up(
-        self, identity: Identity, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> Outcome | Refused | None:
-        if isinstance(identity, SessionIdentity):
+        if isinstance(identity, SessionRequestId):
             session = self.sessions.get(identity.session_id)
             if session is None:
                 return refused(Reason.SESSION_EXPIRED)

@@ -27,10 +27,10 @@ from kvraft.core.results import (
     LeaseDescription,
     LeaseResult,
     LockDescription,
-    PlaceDescription,
+    LockRequestDescription,
+    LockRequestState,
     ReleaseResult,
     RevokeResult,
-    Standing,
 )
 from kvraft_chaos.model.state import Ended, Lease, Place, State
 from kvraft_chaos.model.values import Refusal
@@ -274,10 +274,10 @@ class Locks(State):
         self.next_token += len(place.names)
         place.since_ms, place.wait_until_ms = self.now_ms, NEVER
         place.attached_until_ms = self.now_ms + self.limits.attach_ms
-        self.note(Standing.GRANTED, place, waiting_since)
+        self.note(LockRequestState.GRANTED, place, waiting_since)
 
     def note(
-        self, kind: Standing, place: Place, since_ms: int, ending: Ending | None = None
+        self, kind: LockRequestState, place: Place, since_ms: int, ending: Ending | None = None
     ) -> None:
         """Note a change of a place, at the next revision."""
         request = place.request
@@ -318,7 +318,7 @@ class Locks(State):
         released = ending == Ending.RELEASED and place.tokens
         kept_ms = self.limits.released_ms if released else self.limits.ended_ms
         self.remember(place.number, place.request.key, ending, kept_ms)
-        self.note(Standing.ENDED, place, place.since_ms, ending)
+        self.note(LockRequestState.ENDED, place, place.since_ms, ending)
 
     def remember(self, number: int, key: bytes, ending: Ending, kept_ms: int) -> None:
         """Remember an ending for as long as a copy of its request may arrive."""
@@ -348,7 +348,7 @@ class Locks(State):
         if not free and command.wait_ms == 0:
             number = self.next_number()
             self.remember(number, command.key, Ending.TIMED_OUT, self.limits.released_ms)
-            return AcquireResult(number, Standing.ENDED, ending=Ending.TIMED_OUT)
+            return AcquireResult(number, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
         if not free:
             self.check_queue(command)
         return self.enter(command, free=free)
@@ -382,7 +382,7 @@ class Locks(State):
         if free:
             self.grant_place(place)
         else:
-            self.note(Standing.QUEUED, place, now_ms)
+            self.note(LockRequestState.QUEUED, place, now_ms)
         self.revision += 1
         return self.standing(place)
 
@@ -517,18 +517,18 @@ class Locks(State):
         """Return how an acquisition ended, if that is remembered."""
         for ended in self.ended:
             if ended.key == key:
-                return AcquireResult(ended.number, Standing.ENDED, ending=ended.ending)
+                return AcquireResult(ended.number, LockRequestState.ENDED, ending=ended.ending)
         return None
 
     def standing(self, place: Place) -> AcquireResult:
         """Return how a place stands."""
         if place.tokens:
             fences = tuple(map(Fence, place.names, place.tokens))
-            return AcquireResult(place.number, Standing.GRANTED, place.lease_id, fences)
+            return AcquireResult(place.number, LockRequestState.GRANTED, place.lease_id, fences)
         tokens = [token for name in place.names for token, _ in self.tokens_of(name)]
         return AcquireResult(
             place.number,
-            Standing.QUEUED,
+            LockRequestState.QUEUED,
             place.lease_id,
             position=max(self.queue(name).index(place) for name in place.names),
             holders=tuple(tokens[:HOLDERS_TOLD]),
@@ -590,8 +590,8 @@ def _kind(request: Acquire) -> tuple[bool, int]:
     return request.mode == LockMode.COUNTED, request.capacity
 
 
-def _described(place: Place, token: int) -> PlaceDescription:
+def _described(place: Place, token: int) -> LockRequestDescription:
     request = place.request
-    return PlaceDescription(
+    return LockRequestDescription(
         place.number, request.owner, place.lease_id, request.mode, token, place.since_ms
     )

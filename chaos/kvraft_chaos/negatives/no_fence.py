@@ -9,11 +9,11 @@ from unittest.mock import patch
 from kvraft.cli.admin.serve import main
 from kvraft.core import machine
 from kvraft.core.commands import Fence
-from kvraft.core.locks import Places
+from kvraft.core.locks import LockRequests
 from kvraft.core.results import Refused
 
 
-def never(_places: Places, _fences: tuple[Fence, ...]) -> Refused | None:
+def never(_places: LockRequests, _fences: tuple[Fence, ...]) -> Refused | None:
     """Accept every fence."""
     return None
 

@@ -20,13 +20,12 @@ import kvraft.node.server
 from kvraft.cli.admin.serve import main
 from kvraft.config import ServerConfig
 from kvraft.consensus.engine import RaftEngine
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Application,
     Applied,
     BarrierDone,
     Consensus,
     ConsensusStatus,
-    Doors,
     Failure,
     Hello,
     Listed,
@@ -34,6 +33,7 @@ from kvraft.consensus.port import (
     PeerStatus,
     ProposeDone,
     Role,
+    Runtime,
     SnapshotSink,
     TransferDone,
 )
@@ -149,10 +149,10 @@ class PlainEngine:
     """What the replica, the driver and the server need of consensus."""
 
     def __init__(
-        self, config: ServerConfig, endpoint: str, doors: Doors, application: Application
+        self, config: ServerConfig, endpoint: str, runtime: Runtime, application: Application
     ) -> None:
         self._name, self._endpoint = config.name, endpoint
-        self._doors, self._application = doors, application
+        self._runtime, self._application = runtime, application
         self._names = {str(address): name for name, address in config.peers.items()}
         self._nodes = {
             name: PlainPeer(str(address), str(config.dial.get(name, address)))
@@ -302,7 +302,7 @@ class PlainEngine:
         for done in waiting.values():
             done(Failure.LEADERSHIP_LOST)
         if role is Role.LEADER:
-            self._doors.event(f"leads term {term}")
+            self._runtime.event(f"leads term {term}")
             self._machine.entry(b"", callback=functools.partial(self._own_entry, term))
         else:
             self._application.on_following(leader, term, "PySyncObj says so")

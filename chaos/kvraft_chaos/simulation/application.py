@@ -4,6 +4,7 @@ core.
 
 import importlib
 import json
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Application,
     Applied,
     BarrierDone,
@@ -335,6 +336,11 @@ class Release:
         return found[0]
 
 
+def _comparable(results: Sequence[Result]) -> str:
+    """Return results as text without the class names of enums, which differ between releases."""
+    return re.sub(r"=<\w+\.", "=<", repr(results))
+
+
 class OldCore:
     """The state machine of an older node. It applies what the present one applies beside it."""
 
@@ -345,7 +351,7 @@ class OldCore:
     def apply(self, index: int, payload: bytes, results: Sequence[Result]) -> None:
         """Apply an entry as it is stored, and compare what is answered."""
         told = self._machine.apply(index, self._release.decode_entry(payload))
-        if repr(told) != repr(results):
+        if _comparable(told) != _comparable(results):
             detail = f"{self._name}, an older node, has other results at entry {index}"
             self._applied_log.report("release-divergence", detail)
 

@@ -9,8 +9,8 @@ from kvraft.core.commands import Command, Reason, Request
 from kvraft.core.commands import Outcome as StoreOutcome
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, Result
+from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.replica.port import StateHash
 from kvraft_chaos.simulation.application import Store
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.node import Process, SimulatedNode

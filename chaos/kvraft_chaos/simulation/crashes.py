@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Protocol, Self
 
-from kvraft.storage.directory import DataDirectory, Identity
+from kvraft.storage.directory import DataDirectory, DirectoryIdentity
 from kvraft.storage.errors import StorageError
 from kvraft.storage.record import Record
 from kvraft.storage.segment import SEGMENT
@@ -138,8 +138,8 @@ class SnapshotSubject:
 class IdentitySubject:
     """The data directory and its identity file."""
 
-    saved: Identity | None = None
-    saving: Identity | None = None
+    saved: DirectoryIdentity | None = None
+    saving: DirectoryIdentity | None = None
 
     def copy(self) -> Self:
         """See `Subject`."""
@@ -164,7 +164,9 @@ class IdentitySubject:
 
     def _open(self, disk: SimulatedDisk) -> DataDirectory:
         disk.kill()
-        fresh = Identity("n1", cluster_id=0, disk_id=disk.steps + 1, rejoining=False, origin=0)
+        fresh = DirectoryIdentity(
+            "n1", cluster_id=0, disk_id=disk.steps + 1, rejoining=False, origin=0
+        )
         if self.saved is None and self.saving is None:
             self.saving = fresh  # promised from the moment `open` returns
         directory = DataDirectory.open(disk, "n1", "n1", rejoin=False, new_disk_id=fresh.disk_id)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from kvraft.core.commands import Command
-from kvraft.core.results import CasResult, LeaseResult, PutResult, Refused, Result, Standing
+from kvraft.core.results import CasResult, LeaseResult, LockRequestState, PutResult, Refused, Result
 from kvraft_chaos.model.state import Lease
 from kvraft_chaos.model.store import Model
 from kvraft_chaos.simulation.application import Store
@@ -161,7 +161,7 @@ class LeaseWatch:
             self.live[lease_id] = lease, timed
         for change in self.model.lock_changes:
             wait = self.waiting.pop(change.place_id, None)
-            if wait is not None and change.kind is Standing.ENDED:
+            if wait is not None and change.kind is LockRequestState.ENDED:
                 self._check_late("waiter-late", change.key, wait)
         for place in self.model.places:
             wait_ms = None if place.tokens else place.request.wait_ms

@@ -21,7 +21,7 @@ from kvraft.core.commands import (
     Request,
     Txn,
 )
-from kvraft.core.results import AcquireResult, GuardResult, LeaseResult, Refused, Standing
+from kvraft.core.results import AcquireResult, GuardResult, LeaseResult, LockRequestState, Refused
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft_chaos.simulation.client_process import (
@@ -47,7 +47,7 @@ from kvraft_client.policy.progress import (
     Queued,
     Step,
 )
-from kvraft_client.policy.progress import Standing as Word
+from kvraft_client.policy.progress import Standing as ClientState
 from kvraft_client.policy.retry import Effect
 
 # -- An acquisition stream between a client and the node's real lock hub
@@ -91,7 +91,7 @@ class ServedAcquisition:
             return
         news = waiter.take()
         if news is not None:
-            if news.standing is not Standing.QUEUED:
+            if news.standing is not LockRequestState.QUEUED:
                 waiter.finish()
                 self.close()
             self._answer(news)
@@ -289,7 +289,9 @@ class LockHolder:
         if not isinstance(came, Answered):
             return None
         said, node = came.reply.value, came.reply.node
-        while not isinstance(said, Refused) and (said is None or said.standing is Standing.QUEUED):
+        while not isinstance(said, Refused) and (
+            said is None or said.standing is LockRequestState.QUEUED
+        ):
             if said is not None:
                 policy.answered(_word(said), begun, self._now())
                 self._keep_own(command, said, begun)
@@ -309,7 +311,7 @@ class LockHolder:
         if sent is None:
             return True
         told = sent.result
-        return isinstance(told, AcquireResult) and told.standing is Standing.GRANTED
+        return isinstance(told, AcquireResult) and told.standing is LockRequestState.GRANTED
 
     async def release(self, command: Acquire, *, by: Fence | None = None) -> bool:
         """Release the locks or cancel the wait, and end the lock's own lease. False: no answer."""
@@ -403,11 +405,11 @@ class LockHolder:
         return list(self._notebook.open.values())
 
 
-def _word(said: AcquireResult) -> Word:
+def _word(said: AcquireResult) -> ClientState:
     """Convert the store's answer for the client's policy."""
-    if said.standing is Standing.QUEUED:
+    if said.standing is LockRequestState.QUEUED:
         return Queued(said.place, said.position, said.holders, said.lease_id)
-    if said.standing is Standing.GRANTED:
+    if said.standing is LockRequestState.GRANTED:
         fences = tuple((each.lock, each.token) for each in said.fences)
         return Granted(said.place, fences, said.lease_id)
     assert said.ending is not None, "ended for a reason"

@@ -6,7 +6,7 @@ from itertools import zip_longest
 
 from kvraft.core.history import Revision
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import KeyValue, Standing
+from kvraft.core.results import KeyValue, LockRequestState
 from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.applied_log import AppliedEntry, AppliedLog
 
@@ -46,7 +46,7 @@ class ModelWatch:
         ):
             self._compare(kind, f"entry {applied.index}", list(ours), list(models))
         for change in model.lock_changes:
-            if change.kind is Standing.GRANTED:
+            if change.kind is LockRequestState.GRANTED:
                 self.granted[change.key] = change.tokens
 
     def check_read(self, key: bytes, revision: int, seen: KeyValue | None) -> None:

@@ -7,7 +7,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Protocol
 
-from kvraft.consensus.port import ANY_MEMBER, Hello, LinkListener, ProtocolError
+from kvraft.consensus.interface import ANY_MEMBER, Hello, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.consensus.transport.framing import HelloReader, LinkReceiver, LinkSender, encode_refused
 from kvraft.problems import Code, Problem

@@ -9,6 +9,7 @@ from pysyncobj import syncobj
 
 from kvraft.consensus import messages as wire
 from kvraft.consensus.engine import RaftEngine
+from kvraft.consensus.interface import Application, Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.log.journal import (
     Entry,
     Journal,
@@ -18,9 +19,8 @@ from kvraft.consensus.log.journal import (
     payload_of,
 )
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.consensus.membership.identity import Identity
+from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
-from kvraft.consensus.port import Application, Committed, Consensus, Hello, Role, TermStart
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.core.commands import members_in
 from kvraft.core.members import voters
@@ -33,14 +33,14 @@ from kvraft.datadir.open_disk import (
     refuse_stopped,
 )
 from kvraft.datadir.quarantine import obstacles, other_members
-from kvraft.node.turn import Turn
+from kvraft.node.iteration import LoopIteration
 from kvraft.problems import Code, Problem
 from kvraft.replica.housekeeping import Housekeeping
-from kvraft.replica.port import BackupReader
+from kvraft.replica.interface import BackupReader
 from kvraft.storage.directory import DamagedDirectory, DataDirectory
 from kvraft.storage.errors import DamagedFile, StorageError
+from kvraft.storage.node_metadata import NodeMetadata, read_metadata
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft.storage.standing import Standing, read_standing
 from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.application import WIDE, Bounds, Ledger, Release, Store
 from kvraft_chaos.simulation.applied_log import AppliedLog
@@ -256,7 +256,7 @@ class _WatchedDisk(NodeDisk):
 
 
 class Process:
-    """One process from start to end; also the `Doors` of its engine."""
+    """One process from start to end; also the `Runtime` of its engine."""
 
     def __init__(self, node: "SimulatedNode", settings: Settings) -> None:
         """Open the data. StorageError, FatalError: the real node would refuse to start too."""
@@ -301,7 +301,7 @@ class Process:
         self._inside = self.engine._shared  # noqa: SLF001 - the checks look inside on every step
         self._journal = self._inside.journal
         self.log = LiveLog(self._journal, self._stored_index)
-        self.turn = Turn(self.ledger, self.engine, self.now, self._housekeeping())
+        self.turn = LoopIteration(self.ledger, self.engine, self.now, self._housekeeping())
         self.engine.start()
 
     def _stored_index(self) -> int:
@@ -352,7 +352,7 @@ class Process:
     def _build_engine(self, application: Application) -> RaftEngine:
         node, settings, mine = self._node, self._settings, self.directory.identity
         mark = self.directory.facts.committed
-        identity = Identity(
+        identity = NodeIdentity(
             disk_id=mine.disk_id,
             boot_id=node.chance.below(_ID_BITS) | 1,
             cluster_id=mine.cluster_id,
@@ -361,7 +361,7 @@ class Process:
             cluster_name=self.directory.cluster_name or node.cluster_name,
             command_version=node.command_version,
             endpoint=f"{node.name}:4379",
-            standing=self.directory.facts.standing,
+            metadata=self.directory.facts.metadata,
             committed=None if mark is None else Committed(*mark),
             term_starts=[TermStart(*start) for start in self.directory.facts.term_starts],
             addresses=node.addresses,
@@ -375,7 +375,7 @@ class Process:
             disk=_WatchedDisk(
                 self.wal, self._store, self.directory, self.writer, self._snapshot_begun
             ),
-            doors=self,
+            runtime=self,
             application=application,
             timing=settings.timing,
             flow=settings.flow,
@@ -388,9 +388,9 @@ class Process:
         mine = replace(self.directory.identity, cluster_id=cluster_id, rejoining=rejoining)
         self._save(lambda: self.directory.save_identity(mine))
 
-    def save_standing(self, standing: Standing) -> None:
+    def save_metadata(self, metadata: NodeMetadata) -> None:
         """Save whether this disk may vote."""
-        self._save(lambda: self.directory.facts.save(standing))
+        self._save(lambda: self.directory.facts.save(metadata))
 
     def save_name(self, name: str) -> None:
         """Save the cluster's name."""
@@ -657,7 +657,7 @@ class SimulatedNode:
         """How often one of its processes has replaced itself."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
-        self._refused_with = Standing()  # the node metadata on the disk at that time
+        self._refused_with = NodeMetadata()  # the node metadata on the disk at that time
         settings = shared.settings
         self.switches = settings.switches
         self._poll_pause, self._poll_jitter = settings.timing.tick_ms / 1000.0, settings.tick_jitter
@@ -778,9 +778,9 @@ class SimulatedNode:
         return codes.get(peer or "")
 
     def _refuse(self, reason: str) -> None:
-        self.refusal, self._refused_with = reason, Standing()
+        self.refusal, self._refused_with = reason, NodeMetadata()
         with suppress(StorageError):
-            self._refused_with = read_standing(self.disk.clone(), DATA)
+            self._refused_with = read_metadata(self.disk.clone(), DATA)
 
     @property
     def is_removed(self) -> bool:

@@ -9,8 +9,8 @@ from functools import partial
 from itertools import permutations
 from math import inf
 
+from kvraft.consensus.interface import Consensus, Failure, Hello
 from kvraft.consensus.log.journal import NO_OP, payload_of
-from kvraft.consensus.port import Consensus, Failure, Hello
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code, Problem
 from kvraft.storage.directory import DataDirectory

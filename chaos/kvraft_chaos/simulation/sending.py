@@ -11,15 +11,15 @@ from dataclasses import dataclass, field
 from kvraft.core.commands import (
     Command,
     Fence,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Mutation,
     Put,
     Request,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
 )
 from kvraft.core.conditions import Condition
 from kvraft.core.results import Replayed, Resolved, Result, SessionResult
@@ -33,8 +33,7 @@ from kvraft_chaos.simulation.client_process import (
     identified,
     mutate,
 )
-from kvraft_client.policy.identity import REOPENINGS, Sessions, Ticket
-from kvraft_client.policy.identity import SessionIdentity as Named
+from kvraft_client.policy.identity import REOPENINGS, SessionIdentity, Sessions, Ticket
 from kvraft_client.policy.retry import Effect, Outcome
 
 NOWHERE = b"nowhere"
@@ -185,7 +184,7 @@ class Sending:
             if ticket is None:
                 return None
             name = ticket.identity
-            identity = SessionIdentity(name.session_id, name.sequence, ticket.first_unacked)
+            identity = SessionRequestId(name.session_id, name.sequence, ticket.first_unacked)
             request = Request(mutation, condition, identity, fences)
             unresolved = UnresolvedMutation(request, self._ask(request, moment), self._now())
             moment = unresolved.asked.moment
@@ -270,7 +269,7 @@ class Sending:
         assert not isinstance(mutation, LeaseGrant), "whoever holds a lease dies with its client"
         self._keys += 1
         key = f"{self._process.name}{self._task}/{self._now():.6f}/{self._keys}".encode()
-        request = Request(mutation, condition, KeyIdentity(key), fences)
+        request = Request(mutation, condition, KeyRequestId(key), fences)
         unresolved = UnresolvedMutation(request, self._ask(request), self._now())
         self.notebook.open[key] = unresolved
         return await self._send_again(key, unresolved, seconds)
@@ -297,7 +296,7 @@ class Sending:
                 if in_time and self._process.chance.happens(0.5):
                     await self._send_again(key, unresolved, seconds)
                     return
-                await self._resolve(unresolved, KeyIdentity(key))
+                await self._resolve(unresolved, KeyRequestId(key))
                 if unresolved.asked.settled:
                     self.notebook.open.pop(key, None)
                 return
@@ -307,14 +306,14 @@ class Sending:
     async def resolve(self, unresolved: UnresolvedMutation) -> Resolved | None:
         """Ask for the final outcome of a mutation in a session; None: nobody knows."""
         identity = unresolved.request.identity
-        assert isinstance(identity, SessionIdentity)
+        assert isinstance(identity, SessionRequestId)
         resolved = await self._resolve(unresolved, identity)
         if unresolved.asked.settled:
-            self._sessions.settled(Named(identity.session_id, identity.sequence))
+            self._sessions.settled(SessionIdentity(identity.session_id, identity.sequence))
         return resolved
 
     async def _resolve(
-        self, unresolved: UnresolvedMutation, identity: SessionIdentity | KeyIdentity
+        self, unresolved: UnresolvedMutation, identity: SessionRequestId | KeyRequestId
     ) -> Resolved | None:
         unresolved.in_flight = True
         sent = await self.without_identity(Resolve(identity), Effect.REPEATABLE, CONTROL_S)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Self
 
-from kvraft.consensus.port import Applied, Failure, Role
+from kvraft.consensus.interface import Applied, Failure, Role
 from kvraft_chaos.simulation.application import Command
 from kvraft_chaos.simulation.applied_log import AppliedLog
 from kvraft_chaos.simulation.chance import Chance

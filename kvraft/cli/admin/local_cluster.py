@@ -25,7 +25,7 @@ from kvraft.config import CLIENT_PORT, HTTP_PORT, MEMBER_COUNTS, PEER_PORT, PORT
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import StorageError
-from kvraft.storage.standing import may_have_voted
+from kvraft.storage.node_metadata import may_have_voted
 
 STOP_WAIT_S = 10.0
 """How long after SIGTERM a node is killed; it normally ends within a second or two."""

@@ -44,7 +44,7 @@ def read_directories(
 
     `only_whole`: read one directory as its node would, which refuses any damage.
     """
-    from kvraft.consensus.port import ApplyError  # noqa: PLC0415 - the server's
+    from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - the server's
     from kvraft.datadir.offline import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import AdvisedError  # noqa: PLC0415

@@ -42,7 +42,7 @@ def wait_until_ready(
     the cluster works without the failed nodes, only these are stopped, otherwise all that were
     started.
     """
-    patience = Patience(timeout_s)
+    patience = ProgressTimeout(timeout_s)
     with stopped_on_failure(started):
         while True:
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
@@ -126,7 +126,7 @@ def _gone_on_without(
     return f"{text}; to copy the data from them: kvraft cluster start{where}{options}"
 
 
-class Patience:
+class ProgressTimeout:
     """Ends the wait once no node has made progress for some time."""
 
     def __init__(self, limit_s: float) -> None:

@@ -35,12 +35,12 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     for sentence in (*misspelt(os.environ), *unused_tls(os.environ, config)):
         print(f"kvraft serve: {sentence}", file=sys.stderr)  # noqa: T201
-    logging.getLogger("kvraft").addHandler(_Whereabouts(config.data_dir))
+    logging.getLogger("kvraft").addHandler(_DataDirectoryLogger(config.data_dir))
     is_once = are_piped(arguments)
     return run(config, lambda: None if is_once else load(arguments))
 
 
-class _Whereabouts(logging.Handler):
+class _DataDirectoryLogger(logging.Handler):
     """Logs the data directory before the node's first log line.
 
     A node that cannot start only logs one line with the reason.

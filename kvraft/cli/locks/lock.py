@@ -12,7 +12,7 @@ from kvraft.cli.locks.supervision import GRACE_S, LOST, UnderLock, grace_period
 from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.help_pages import Page
 from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.reachability import NobodyListens
+from kvraft.cli.ui.reachability import NoEndpointReachable
 from kvraft.formats.printable import printable
 from kvraft_client.errors import AccessDenied, AlreadyHeld, InvalidRequest, LockLost, NotApplied
 
@@ -125,7 +125,7 @@ def lock(
 def _client(settings: Settings) -> "AbstractContextManager[Client]":
     try:
         return settings.client()
-    except NobodyListens as error:
+    except NoEndpointReachable as error:
         raise _not_had(error) from error
 
 

@@ -98,7 +98,7 @@ class Settings:
         return {name: value for name, value in given.items() if value is not None}
 
     def client(self) -> "AbstractContextManager[Client]":
-        """Create a client that is closed at the end of the block. NobodyListens: see
+        """Create a client that is closed at the end of the block. NoEndpointReachable: see
         `_look_around`.
         """
         self._look_around()
@@ -120,7 +120,7 @@ class Settings:
         explain(error, self._endpoints())
 
     def _look_around(self) -> None:
-        """Raise NobodyListens at once if no node is running, unless the user has set a time
+        """Raise NoEndpointReachable at once if no node is running, unless the user has set a time
         limit.
         """
         if self.timeout is None and self.looks_first:

@@ -27,7 +27,7 @@ class _Absence(Enum):
     OF_NODE = auto()
 
 
-class NobodyListens(Exception):  # noqa: N818 - it says what was found
+class NoEndpointReachable(Exception):  # noqa: N818 - it says what was found
     """No endpoint can be reached, so nothing was sent."""
 
     outcome = "NOT_APPLIED"
@@ -67,7 +67,7 @@ def _has_node() -> bool:
 
 
 def look_for_nodes(endpoints: str) -> None:
-    """Raise NobodyListens if all endpoints refuse a connection; a silent one may just be slow."""
+    """Raise NoEndpointReachable if every endpoint refuses connections; a timeout is no proof."""
     found: list[_Absence | None] = []
     addresses = [each for each in _BETWEEN.split(endpoints) if each]
     if not addresses or not all(map(_is_plain, addresses)):
@@ -86,8 +86,8 @@ def look_for_nodes(endpoints: str) -> None:
     if len(found) < len(addresses) or None in found:
         return
     if set(found) == {_Absence.OF_HOST}:
-        raise NobodyListens(f"there is no such host: {endpoints}")
-    raise NobodyListens(f"nothing listens at {endpoints}; {advice(endpoints)}")
+        raise NoEndpointReachable(f"there is no such host: {endpoints}")
+    raise NoEndpointReachable(f"nothing listens at {endpoints}; {advice(endpoints)}")
 
 
 def _is_plain(address: str) -> bool:
@@ -115,5 +115,5 @@ def explain(error: Any, endpoints: str) -> None:
     if type(error).__name__ == "Unreachable":
         try:
             look_for_nodes(endpoints)
-        except NobodyListens as found:
+        except NoEndpointReachable as found:
             error.args = found.args

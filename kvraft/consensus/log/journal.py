@@ -13,7 +13,7 @@ from struct import error as struct_error
 from typing import Final, NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
-from kvraft.consensus.port import Committed, TermStart
+from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.settings import Flow
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import AdvisedError
@@ -769,7 +769,7 @@ class NodeDisk:
     ) -> None:
         self._wal = wal
         self._store = store
-        self._standing = directory.facts
+        self._metadata = directory.facts
         self._scrubber = Scrubber(directory, wal, store)
         self._writer = writer
 
@@ -807,8 +807,8 @@ class NodeDisk:
 
     def keep_committed(self, committed: Committed) -> None:
         """Record an entry that is committed and durable."""
-        self._writer.submit(lambda: self._standing.remember(committed), lambda _: None)
+        self._writer.submit(lambda: self._metadata.remember(committed), lambda _: None)
 
     def keep_term_starts(self, starts: Sequence[TermStart]) -> None:
         """Record where terms began, before the entries that show it are dropped."""
-        self._writer.submit(lambda: self._standing.save_term_starts(starts), lambda _: None)
+        self._writer.submit(lambda: self._metadata.save_term_starts(starts), lambda _: None)

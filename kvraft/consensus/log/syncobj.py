@@ -23,8 +23,7 @@ from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION
 
-from kvraft.consensus.log import journal as log
-from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.journal import Journal, snapshot_notice, wrap
 from kvraft.consensus.settings import Timing
 
 TESTED_VERSION: Final = "0.3.17"
@@ -273,7 +272,7 @@ class SyncObjNode:
 
         The journal will get this very object, by which the proposal is recognised.
         """
-        command = log.wrap(payload)
+        command = wrap(payload)
         self._commands = True
         self._machine._applyCommand(command, None)  # noqa: SLF001 (the decorator's)
         return command
@@ -372,7 +371,7 @@ class SyncObjNode:
         """
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}
-        notice = (log.snapshot_notice(index, term), True, True)
+        notice = (snapshot_notice(index, term), True, True)
         with self._journal.adopting():
             self._outlet.deliver(self._snapshot_node, {**message, "serialized": notice})
         return self.applied == index

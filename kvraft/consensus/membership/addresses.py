@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvraft.consensus.port import ANY_MEMBER
+from kvraft.consensus.interface import ANY_MEMBER
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ nodes, a disk that is in another member's record may therefore vote too.
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.links import Links
-from kvraft.consensus.port import Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 

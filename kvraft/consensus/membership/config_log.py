@@ -7,8 +7,8 @@ for a snapshot, takes its configuration with it.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from kvraft.consensus.interface import Listed
 from kvraft.consensus.log.journal import Entry
-from kvraft.consensus.port import Listed
 from kvraft.consensus.quorum import Configuration
 from kvraft.consensus.shared import Shared
 

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import Final
 
+from kvraft.consensus.interface import ANY_MEMBER, Hello
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.bootstrap import BootstrapCheck, members_changed
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.identity import LocalNode
 from kvraft.consensus.membership.state import Facts
-from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
@@ -45,7 +45,7 @@ class Diagnostics:
         # The first report comes soon, but leaves a new node a moment to find its peers.
         since_s = (shared.timing.rejoin_report_ms - shared.timing.greet_again_ms) / 1000
         at_once = local.identity.rejoining and not local.identity.addresses.join
-        self._reported_at = float("-inf") if at_once else shared.doors.now() - since_s
+        self._reported_at = float("-inf") if at_once else shared.runtime.now() - since_s
 
     def refresh(self) -> None:
         """Find the voters that have no disk."""
@@ -58,7 +58,7 @@ class Diagnostics:
         if now - self._reported_at > self._shared.timing.rejoin_report_ms / 1000:
             self._reported_at = now
             for problem in self.problems(facts, leader):
-                self._shared.doors.event(str(problem), warning=True)
+                self._shared.runtime.event(str(problem), warning=True)
 
     def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
         """Return why this node takes no part, or would take none if another node failed."""
@@ -81,7 +81,7 @@ class Diagnostics:
 
     def _one_way(self, for_ms: int = 0) -> list[Problem]:
         """Return which peers answer this node and do not dial it, as if they had an old address."""
-        peers = ", ".join(self._links.one_way(self._shared.doors.now() - for_ms / 1000))
+        peers = ", ".join(self._links.one_way(self._shared.runtime.now() - for_ms / 1000))
         if not peers:
             return []
         by_the_log = self._hello().is_configured or self._local.identity.addresses.join

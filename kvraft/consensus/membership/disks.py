@@ -25,10 +25,10 @@ class DiskTable:
         self._unapplied: list[tuple[Entry, Mapping[str, int]]] = []
         self.replayed: Mapping[str, int] = {}
         """The table of the state machine. After a restart, it is older than `stored` at first."""
-        cluster_id, standing = local.identity.cluster_id, local.identity.standing
-        if standing.members_index > self.stored.index:  # a crash kept it out of the journal
-            disks = {name: disk_id for name, disk_id in standing.members.items() if disk_id}
-            shared.journal.set_members(Members(cluster_id, standing.members_index, disks))
+        cluster_id, metadata = local.identity.cluster_id, local.identity.metadata
+        if metadata.members_index > self.stored.index:  # a crash kept it out of the journal
+            disks = {name: disk_id for name, disk_id in metadata.members.items() if disk_id}
+            shared.journal.set_members(Members(cluster_id, metadata.members_index, disks))
 
     @property
     def stored(self) -> Members:
@@ -38,7 +38,7 @@ class DiskTable:
     @property
     def initial(self) -> Mapping[str, int]:
         """The disks that were heard before this disk's first vote; valid until there is a table."""
-        return self._local.identity.standing.members
+        return self._local.identity.metadata.members
 
     @property
     def current(self) -> Mapping[str, int]:
@@ -67,15 +67,15 @@ class DiskTable:
 
     def newest_id(self, disk_id: int) -> int:
         """Return the ID that a disk must present: its next one, if it has announced one."""
-        for known, following in self._local.identity.standing.successors:
+        for known, following in self._local.identity.metadata.successors:
             if known == disk_id:
                 return following
         return disk_id
 
     def set_initial(self, disks: Mapping[str, int], origin: int) -> None:
         """Store the initial members, and the digest of the backup that they start from."""
-        standing = self._local.identity.standing
-        self._local.save_standing(replace(standing, members=disks, origin=origin))
+        metadata = self._local.identity.metadata
+        self._local.save_metadata(replace(metadata, members=disks, origin=origin))
 
     def on_add(self, entry: Entry, disks: Mapping[str, int]) -> None:
         """Note a change once it is in the log, not only once it is committed (thesis 4.1).
@@ -91,7 +91,7 @@ class DiskTable:
         old, local = self.stored, self._local
         self.replayed = table.disks
         if table.cluster_id and not self.initial:
-            local.save_standing(replace(local.identity.standing, members=self.by_member()))
+            local.save_metadata(replace(local.identity.metadata, members=self.by_member()))
         if (old.cluster_id, old.disks) == (table.cluster_id, table.disks):
             return False
         if table.index < old.index:
@@ -104,12 +104,12 @@ class DiskTable:
 
     def note_next_id(self, peer: str, disk_id: int) -> None:
         """Store the ID that a member's disk takes next; a copy of that disk cannot present it."""
-        known, standing = self.current.get(peer, 0), self._local.identity.standing
+        known, metadata = self.current.get(peer, 0), self._local.identity.metadata
         is_news = known not in (0, disk_id) and self.newest_id(known) != disk_id
         if is_news and self._shared.switches.know_successors:
-            others = [pair for pair in standing.successors if pair[0] != known]
+            others = [pair for pair in metadata.successors if pair[0] != known]
             newest = [*others, (known, disk_id)][-2 * len(self._shared.peers) :]
-            self._local.save_standing(replace(standing, successors=newest))
+            self._local.save_metadata(replace(metadata, successors=newest))
 
     def _is_ahead(self, change: tuple[Entry, object]) -> bool:
         """Return whether the entry is still in the log, and not in the stored table yet."""
@@ -123,11 +123,11 @@ class DiskTable:
         The table is stored with the ID: others may have the entry on disk before this node, which
         must know after a crash that it counts, and that copies of the others do not.
         """
-        old = self._local.identity.standing
+        old = self._local.identity.metadata
         if old.next_disk_id and table.disks.get(self._shared.name) == old.next_disk_id:
             members = {name: table.disks.get(name, 0) for name in self.by_member()}
             ids = [*old.disk_ids, old.next_disk_id][-_KEPT_DISK_IDS:]
-            self._local.save_standing(
+            self._local.save_metadata(
                 replace(
                     old, members=members, members_index=table.index, disk_ids=ids, next_disk_id=0
                 )

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Sequence
 
+from kvraft.consensus.interface import Committed, Hello, TermStart
 from kvraft.consensus.log.journal import JournalError, Members, first_difference
-from kvraft.consensus.port import Committed, Hello, TermStart
 from kvraft.consensus.shared import Shared
 
 # SyncObj learns the commit index again after each start. Until then a leader with another history,

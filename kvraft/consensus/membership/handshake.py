@@ -2,13 +2,13 @@
 
 from typing import Final
 
+from kvraft.consensus.interface import ANY_MEMBER, Hello
 from kvraft.consensus.links import Link, Links
 from kvraft.consensus.membership import peer_check
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_check import Challenge, Effect, View
 from kvraft.consensus.messages import Ping, Pong
-from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
@@ -65,7 +65,7 @@ class Handshake:
         if Effect.RECORD_STRANGER in effects:
             self._membership.bootstrap.stranger = hello
         if Effect.DIAL_JOIN in effects:
-            self._shared.doors.dial_now(ANY_MEMBER)
+            self._shared.runtime.dial_now(ANY_MEMBER)
         if refusal is not None or not view.switches.keep_holder:
             return refusal
         refusal = self._contest(view, hello) if view.holder else None
@@ -76,7 +76,7 @@ class Handshake:
 
     def _contest(self, view: View, hello: Hello) -> Problem | None:
         """Handle a process that claims the name of another one."""
-        link, now = self._links[hello.name], self._shared.doors.now()
+        link, now = self._links[hello.name], self._shared.runtime.now()
         refusal, effects = peer_check.decide_contest(view, hello, self._challenge(link, now))
         if Effect.CHALLENGE_HOLDER in effects:
             link.asked_at, link.rival = now, hello
@@ -84,7 +84,7 @@ class Handshake:
                 self._links.send(hello.name, Ping(self._shared.term, hello.boot_id))
         if Effect.EVICT_HOLDER in effects:
             why = "it does not answer any more, and another process has come under its name"
-            self._shared.doors.reset(hello.name, why, warning=True)
+            self._shared.runtime.reset(hello.name, why, warning=True)
             link.asked_at = now
         if Effect.ROTATE_IDS in effects:
             self._rotation.start()
@@ -139,7 +139,7 @@ class Handshake:
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return
-        link.asked_at, link.answered_at = None, self._shared.doors.now()
+        link.asked_at, link.answered_at = None, self._shared.runtime.now()
         if link.rival.is_disk(self._membership.disks.stored.disks.get(peer)):
             self._rotation.start()
 
@@ -153,7 +153,7 @@ class Handshake:
         reason = Code.LOST_ENTRIES.of(node=peer, index=acknowledged)
         self._distrusted[self._distrust_key(hello)] = reason
         self._membership.suspect(hello.disk_id)
-        self._shared.doors.reset(peer, str(reason), warning=True)
+        self._shared.runtime.reset(peer, str(reason), warning=True)
 
     def _distrust_key(self, hello: Hello) -> int:
         return hello.boot_id if self._shared.switches.distrust_process else hello.disk_id
@@ -168,12 +168,12 @@ class Handshake:
             return True
         if not history.can_compare(hello):
             why = "its history is to be compared before its snapshot is taken"
-            self._shared.doors.reset(peer, why)
+            self._shared.runtime.reset(peer, why)
             return False
         self._replacing.add(hello.boot_id)
         reason = peer_check.check_disk(self._view(hello), hello)
         if reason is not None:
-            self._shared.doors.reset(peer, str(reason), warning=True)
+            self._shared.runtime.reset(peer, str(reason), warning=True)
         return reason is None
 
     def recheck_peers(self) -> None:
@@ -182,7 +182,7 @@ class Handshake:
             link = self._links[peer]
             is_connected = link.inbound or link.outbound
             if link.hello and is_connected and (refusal := self.on_hello(link.hello)):
-                self._shared.doors.reset(peer, str(refusal), warning=True)
+                self._shared.runtime.reset(peer, str(refusal), warning=True)
 
     def refused_by(self, peer: str, reason: Problem | None) -> None:
         """Note the reason with which a peer refused our dial, or None if it gave none.

@@ -34,7 +34,7 @@ class DiskIdRotation:
         self._links = links
         self._membership = membership
         self._local = membership.local
-        self._since = shared.doors.now() if self._local.identity.next_disk_id else None
+        self._since = shared.runtime.now() if self._local.identity.next_disk_id else None
         """Since when members have IDs that the table does not list; it survives a restart."""
         self._told_at = self._proposed_at = self._runs_until = float("-inf")
 
@@ -46,7 +46,7 @@ class DiskIdRotation:
     @property
     def is_running(self) -> bool:
         """Whether this disk has recently drawn an ID that the table does not list yet."""
-        is_recent = self._shared.doors.now() < self._runs_until
+        is_recent = self._shared.runtime.now() < self._runs_until
         return is_recent and bool(self._local.identity.next_disk_id)
 
     def start(self) -> None:
@@ -57,9 +57,9 @@ class DiskIdRotation:
         if self.pending or not membership.permissions.may_vote:
             return
         self._draw()
-        self._shared.doors.wake()
+        self._shared.runtime.wake()
         text = "a copy of a member's directory is in use: the members take identities that it lacks"
-        self._shared.doors.event(text, warning=True)
+        self._shared.runtime.event(text, warning=True)
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
         """Note a member's next ID, and draw one too."""
@@ -86,12 +86,12 @@ class DiskIdRotation:
 
     def _draw(self) -> None:
         """Draw this disk's next ID, store it, and then announce it."""
-        doors, local = self._shared.doors, self._local
-        self._since = self._told_at = doors.now()
-        drawn = int(doors.random() * (1 << ROTATED_BITS)) | 1
+        runtime, local = self._shared.runtime, self._local
+        self._since = self._told_at = runtime.now()
+        drawn = int(runtime.random() * (1 << ROTATED_BITS)) | 1
         disk_id = family(local.original_disk_id) << ROTATED_BITS | drawn
-        local.save_standing(replace(local.identity.standing, next_disk_id=disk_id))
-        self._runs_until = doors.now() + self._shared.timing.renewal_ms / 1000
+        local.save_metadata(replace(local.identity.metadata, next_disk_id=disk_id))
+        self._runs_until = runtime.now() + self._shared.timing.renewal_ms / 1000
         self._announce()
 
     def _announce(self) -> None:

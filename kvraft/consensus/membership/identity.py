@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
+from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.membership.addresses import Addresses
-from kvraft.consensus.port import Committed, TermStart
-from kvraft.storage.standing import Standing
+from kvraft.storage.node_metadata import NodeMetadata
 
 ROTATED_BITS: Final = 32
 """The low bits of a disk ID, which a rotation replaces; the others identify the disk."""
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class NodeIdentity:
     """This node's identity, from its data directory and the start of this process."""
 
     disk_id: int
@@ -29,7 +29,7 @@ class Identity:
     """As all members have agreed on it or, until then, from the settings; empty: unknown."""
     memory_limit: int = 0
     """Bytes of memory that this process may use; 0 if unknown."""
-    standing: Standing = field(default_factory=Standing)
+    metadata: NodeMetadata = field(default_factory=NodeMetadata)
     committed: Committed | None = None
     """The newest entry that this disk is known to have committed."""
     term_starts: Sequence[TermStart] = ()
@@ -45,7 +45,7 @@ class Directory(Protocol):
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - as stored
         """Save the cluster ID, and whether the node is rejoining."""
 
-    def save_standing(self, standing: Standing) -> None:
+    def save_metadata(self, metadata: NodeMetadata) -> None:
         """Save the node metadata."""
 
     def save_name(self, name: str) -> None:
@@ -55,30 +55,30 @@ class Directory(Protocol):
 class LocalNode:
     """Holds the current identity, and writes every change of it to the data directory."""
 
-    def __init__(self, identity: Identity, directory: Directory) -> None:
+    def __init__(self, identity: NodeIdentity, directory: Directory) -> None:
         self._directory = directory
         self.original_disk_id = identity.disk_id
         self.identity = identity
-        self._adopt(identity.standing)
+        self._adopt(identity.metadata)
 
     @property
     def disk_ids(self) -> tuple[int, ...]:
         """The IDs that this disk had, has, or takes next."""
-        standing = self.identity.standing
-        return self.original_disk_id, *standing.disk_ids, standing.next_disk_id
+        metadata = self.identity.metadata
+        return self.original_disk_id, *metadata.disk_ids, metadata.next_disk_id
 
-    def save_standing(self, standing: Standing) -> None:
-        self._adopt(standing)
-        self._directory.save_standing(standing)
+    def save_metadata(self, metadata: NodeMetadata) -> None:
+        self._adopt(metadata)
+        self._directory.save_metadata(metadata)
 
     def save_cluster(self, cluster_id: int, *, rejoining: bool) -> None:
         self.identity = replace(self.identity, cluster_id=cluster_id, rejoining=rejoining)
         self._directory.save_identity(cluster_id, rejoining)
 
-    def _adopt(self, standing: Standing) -> None:
-        disk_id = standing.disk_ids[-1] if standing.disk_ids else self.original_disk_id
+    def _adopt(self, metadata: NodeMetadata) -> None:
+        disk_id = metadata.disk_ids[-1] if metadata.disk_ids else self.original_disk_id
         self.identity = replace(
-            self.identity, standing=standing, disk_id=disk_id, next_disk_id=standing.next_disk_id
+            self.identity, metadata=metadata, disk_id=disk_id, next_disk_id=metadata.next_disk_id
         )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NoReturn
 
+from kvraft.consensus.interface import Hello, Listed
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Members, payload_of
 from kvraft.consensus.membership.bootstrap import BootstrapCheck, InitialMembers
@@ -17,11 +18,10 @@ from kvraft.consensus.membership.config_log import Configurations
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE, Diagnostics
 from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
-from kvraft.consensus.membership.identity import Directory, Identity, LocalNode, family
+from kvraft.consensus.membership.identity import Directory, LocalNode, NodeIdentity, family
 from kvraft.consensus.membership.names import ClusterName
 from kvraft.consensus.membership.state import PERMISSIONS, Event, Facts, State, is_legal
 from kvraft.consensus.messages import Join
-from kvraft.consensus.port import Hello, Listed
 from kvraft.consensus.shared import Shared
 
 PROTOCOL_MIN: Final = 1
@@ -35,7 +35,7 @@ class Membership:
         self,
         shared: Shared,
         links: Links,
-        identity: Identity,
+        identity: NodeIdentity,
         directory: Directory,
         reconfigured: Callable[[], None],
     ) -> None:
@@ -72,9 +72,9 @@ class Membership:
     # -- this node's state
     def _observe(self) -> Facts:
         identity = self.local.identity
-        has_cluster = identity.cluster_id or identity.standing.members
+        has_cluster = identity.cluster_id or identity.metadata.members
         return Facts(
-            is_removed=identity.standing.is_removed,
+            is_removed=identity.metadata.is_removed,
             has_diverged=bool(self._ends_at),
             is_disputed=self._is_disputed,
             is_uninitialized=self._shared.switches.hear_all and not has_cluster,
@@ -105,7 +105,7 @@ class Membership:
     @property
     def lacks_first_state(self) -> bool:
         """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
-        expected = self.local.identity.standing.origin and not self.local.identity.origin
+        expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
     @property
@@ -121,7 +121,7 @@ class Membership:
         listed = self.configurations.listed.get(self._shared.name)
         return Hello(
             cluster_id=identity.cluster_id,
-            origin=identity.origin or identity.standing.origin,
+            origin=identity.origin or identity.metadata.origin,
             name=self._shared.name,
             disk_id=identity.disk_id,
             boot_id=identity.boot_id,
@@ -205,7 +205,7 @@ class Membership:
         """Ask a peer that leads or campaigns for a new HELLO, if it has joined since its last."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
-            self._shared.doors.reset(peer, "it has joined since it connected")
+            self._shared.runtime.reset(peer, "it has joined since it connected")
 
     def suspect(self, disk_id: int) -> None:
         """Count no process with this disk before its log was compared: one has lost entries."""
@@ -247,14 +247,14 @@ class Membership:
         """Adopt the members of the state at `index`."""
         self.configurations.set_applied(members, index, is_recorded=is_recorded)
         self._reconfigured()
-        settings, standing = self.local.identity.addresses, self.local.identity.standing
+        settings, metadata = self.local.identity.addresses, self.local.identity.metadata
         addresses = {each.name: each.address for each in members}
         is_at_home = addresses.get(self._shared.name) == settings.own
-        given = settings.given if is_at_home else standing.given
-        noted = replace(standing, addresses=addresses, given=given)
+        given = settings.given if is_at_home else metadata.given
+        noted = replace(metadata, addresses=addresses, given=given)
         # After a restart, old entries are applied again.
-        if is_recorded and noted != standing and index >= self.disks.stored.index:
-            self.local.save_standing(noted)
+        if is_recorded and noted != metadata and index >= self.disks.stored.index:
+            self.local.save_metadata(noted)
         self._transition(Event.MEMBERS_APPLIED)
 
     def set_disputed(self, *, is_disputed: bool) -> None:
@@ -266,22 +266,22 @@ class Membership:
     def removed(self) -> None:
         """Mark this disk as that of a removed member, and end the node."""
         if self.state is not State.REMOVED:
-            self.local.save_standing(replace(self.local.identity.standing, is_removed=True))
+            self.local.save_metadata(replace(self.local.identity.metadata, is_removed=True))
             self._transition(Event.REMOVED)
-            self._shared.doors.event(f"{self._shared.name} {REMOVED_ADVICE}", warning=True)
-            self._shared.doors.leave()
+            self._shared.runtime.event(f"{self._shared.name} {REMOVED_ADVICE}", warning=True)
+            self._shared.runtime.leave()
 
     def _contradicted(self, reason: str) -> None:
         """Take no further part, and stop after a moment in which the other side can hear of it."""
         if not self._ends_at:
-            self.local.save_standing(replace(self.local.identity.standing, stopped=reason))
-            self._ends_at = self._shared.doors.now() + self._shared.timing.greet_again_ms / 1000
+            self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
+            self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
             self._transition(Event.CONTRADICTED)
-            self._shared.doors.event(f"takes part no more: {reason}", warning=True)
+            self._shared.runtime.event(f"takes part no more: {reason}", warning=True)
 
     def stop_permanently(self, reason: str) -> NoReturn:
         """Stop until an operator has decided what to keep: this may be the only good copy."""
-        self.local.save_standing(replace(self.local.identity.standing, stopped=reason))
+        self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
         self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
 
     # -- bootstrapping and joining
@@ -289,7 +289,7 @@ class Membership:
         """Take this node's next step into a cluster, if there is one."""
         shared, disks = self._shared, self.disks
         if self._ends_at and now > self._ends_at:
-            shared.fatal(f"{self.local.identity.standing.stopped}; {STOPPED_ADVICE}")
+            shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
         if self.facts.is_uninitialized and (initial := self.bootstrap.members(self.hello())):
             self._record_initial(initial)
         if self.local.identity.rejoining and disks.stored.disks and not disks.excludes_own_disk:
@@ -325,14 +325,16 @@ class Membership:
         if identity.rejoining:
             self.local.save_cluster(identity.cluster_id, rejoining=False)
         self._transition(Event.BOOTSTRAPPED)
-        self._greet_at = self._shared.doors.now() + self._shared.timing.greet_again_ms / 1000
-        self._shared.doors.event(f"{self._shared.name} may vote: it has heard all that it needs to")
+        self._greet_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
+        self._shared.runtime.event(
+            f"{self._shared.name} may vote: it has heard all that it needs to"
+        )
 
     def _greet_again(self) -> None:
         """Reconnect once, so that a peer that cannot hear all others learns that this node has."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
-            self._shared.doors.reset(peer, "says again who is heard")
+            self._shared.runtime.reset(peer, "says again who is heard")
 
     def _finish_joining(self) -> None:
         """Become active, once all that this node holds is on disk."""
@@ -347,7 +349,7 @@ class Membership:
                 text = f"joined: {shared.name} is a learner until the leader promotes it"
             else:
                 text = f"rejoined: {shared.name} is a full member again"
-            shared.doors.event(text)
+            shared.runtime.event(text)
 
     def _ask_to_join(self, leader: str | None) -> None:
         # The leader's own disk may be the one that is replaced, so this node may still lead.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import Final
 
-from kvraft.consensus.port import Hello
+from kvraft.consensus.interface import Hello
 from kvraft.problems import COPY_ADVICE, Code, Problem
 
 NODE_NAME_BYTES: Final = 64

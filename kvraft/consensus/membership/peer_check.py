@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from enum import Enum, Flag, auto
 from typing import Final, NamedTuple
 
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.identity import family
-from kvraft.consensus.port import Hello
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code, Problem
 

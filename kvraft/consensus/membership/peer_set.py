@@ -7,12 +7,12 @@ node lags. One of them may be its leader.
 from collections.abc import Mapping
 from typing import Final
 
+from kvraft.consensus.interface import ANY_MEMBER, Hello
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Moved
-from kvraft.consensus.port import ANY_MEMBER, Hello
 from kvraft.consensus.shared import Shared
 
 LOOK_S: Final = 0.25
@@ -35,7 +35,7 @@ class PeerSet:
         self._handshake = handshake
         self._local = membership.local
         self._settings = self._local.identity.addresses
-        self._book = AddressBook(shared.name, self._settings, self._local.identity.standing.given)
+        self._book = AddressBook(shared.name, self._settings, self._local.identity.metadata.given)
         self._dialled: dict[str, str] = {}
         """Every contact, with the address of its next dial; empty: none is known."""
         self._since: dict[str, int] = {}
@@ -52,7 +52,7 @@ class PeerSet:
         self._is_started = True
         self.reconfigure()
         if self._dialled:
-            self._join_at = self._shared.doors.now() + JOIN_PAUSE_S
+            self._join_at = self._shared.runtime.now() + JOIN_PAUSE_S
 
     def reconfigure(self) -> None:
         """Dial new members, and those with a new address."""
@@ -80,7 +80,7 @@ class PeerSet:
         self._shared.syncobj.add(peer)
         address = self._book.address(peer)
         if address and address != self._dialled.get(peer):
-            self._shared.doors.dial_at(peer, address)
+            self._shared.runtime.dial_at(peer, address)
         self._dialled[peer] = address
 
     # -- what peers say
@@ -105,7 +105,7 @@ class PeerSet:
             self._book.hear(hello.name, self._settings.join)
             self._unlisted.discard(hello.name)
             self._dial(hello.name)
-            self._shared.doors.dial_now(hello.name)
+            self._shared.runtime.dial_now(hello.name)
 
     def on_dial_failed(self, peer: str, address: str) -> None:
         """Try the peer's next address."""
@@ -200,10 +200,10 @@ class PeerSet:
             self._stop_joining()
         elif now >= self._join_at and not self._is_joining:
             self._is_joining = True
-            self._shared.doors.dial_at(ANY_MEMBER, self._settings.join)
+            self._shared.runtime.dial_at(ANY_MEMBER, self._settings.join)
 
     def _stop_joining(self) -> None:
-        self._join_at = self._shared.doors.now() + JOIN_PAUSE_S
+        self._join_at = self._shared.runtime.now() + JOIN_PAUSE_S
         if self._is_joining:
             self._is_joining = False
             self._links.forget(ANY_MEMBER)
@@ -220,5 +220,5 @@ class PeerSet:
         found = self._book.differences()
         if found and found != self._told:
             text = f"the log differs from the settings, and says: {'; '.join(found)}"
-            self._shared.doors.event(text, warning=True)
+            self._shared.runtime.event(text, warning=True)
         self._told = found

@@ -4,12 +4,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvraft.consensus import messages as m
+from kvraft.consensus.interface import ProtocolError
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
-from kvraft.consensus.port import ProtocolError
 from kvraft.consensus.raft.elections import Elections, FollowerContact
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
@@ -36,7 +36,7 @@ _QUIET: Final = frozenset(
 """Messages whose handlers ask for a turn themselves if one is needed, which is rare."""
 
 
-class Inbox:
+class Dispatcher:
     """The way of every message into the engine."""
 
     def __init__(
@@ -106,7 +106,7 @@ class Inbox:
         kind = type(message)
         self._routes[kind](peer, message)
         if kind not in _QUIET:
-            self._shared.doors.wake()
+            self._shared.runtime.wake()
 
     # -- from a leader
     def _from_leader(self, peer: str, message: m.Message) -> bool:
@@ -127,9 +127,9 @@ class Inbox:
             elections.reason = f"{peer} leads term {message.term}"
             self._append_receiver.follow(peer, message.term)
             elections.changed_role()
-        if elections.hear(peer, shared.doors.now()):
+        if elections.hear(peer, shared.runtime.now()):
             self._follows(peer)
-            shared.doors.wake()
+            shared.runtime.wake()
         return True
 
     def _append(self, peer: str, message: m.Append) -> None:
@@ -151,7 +151,7 @@ class Inbox:
         A request that was delayed is ignored: if the leader does not hear this node any more, it
         has given the transfer up.
         """
-        if not self._follower_contact.is_heard(self._shared.doors.now()):
+        if not self._follower_contact.is_heard(self._shared.runtime.now()):
             return
         if message.term == self._shared.term and peer == self._elections.leader:
             self._elections.campaign_for_transfer()
@@ -216,7 +216,7 @@ class Inbox:
     def leader_alive(self) -> bool:
         """Whether a leader was heard a moment ago or, on a leader, a majority."""
         if leader := self._leadership.current:
-            now, limit = self._shared.doors.now(), self._shared.timing.election_min_ms
+            now, limit = self._shared.runtime.now(), self._shared.timing.election_min_ms
             return leader.contact.has_quorum(now, limit)
         return self._elections.leader_alive
 

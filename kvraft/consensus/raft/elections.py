@@ -37,7 +37,7 @@ class LeaderContact:
         self._shared = shared
         self._links = links
         self._membership = membership
-        now = shared.doors.now()
+        now = shared.runtime.now()
         self._sent_at: dict[int, float] = {}
         self._echoed: dict[str, int] = {}
         # The voters count as in contact, as they have just answered.
@@ -84,7 +84,7 @@ class LeaderContact:
             self._echoed[peer] = message.number
             sent_at = self._sent_at.get(message.number)
             if not self._shared.switches.send_time_contact:
-                sent_at = self._shared.doors.now()
+                sent_at = self._shared.runtime.now()
             if sent_at is not None:
                 self._contact[peer] = max(sent_at, self._contact.get(peer, sent_at))
                 self._count()
@@ -122,13 +122,13 @@ class FollowerContact:
     def begin(self) -> None:
         """Start with another leader or term; the leader counts as hearing this node for now."""
         self._answered.clear()
-        self._heard_at = self._shared.doors.now()
+        self._heard_at = self._shared.runtime.now()
 
     def on_heartbeat(self, leader: str, message: Heartbeat) -> None:
         """Answer at once: a late answer would say less, and none needs the disk."""
         if not message.number:
             return
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         while self._answered and self._answered[0][0] <= message.heard:
             _, at = self._answered.popleft()
             self._heard_at = max(self._heard_at, at)
@@ -165,7 +165,7 @@ class Elections:
         self.reason = "started"
         """Why the role changes next, as events tell it."""
         self._drawn_timeout = self._timeout()
-        self._deadline = shared.doors.now() + self._split_delay()
+        self._deadline = shared.runtime.now() + self._split_delay()
         self._quick_campaigns = 0
         self._round = 0
         self._prevotes: set[str] | None = None
@@ -195,14 +195,14 @@ class Elections:
     @property
     def leader_alive(self) -> bool:
         """Return whether a follower must refuse votes, as its leader was heard a moment ago."""
-        age = self._shared.doors.now() - self.leader_seen
+        age = self._shared.runtime.now() - self.leader_seen
         return age < self._shared.timing.election_min_ms / 1000
 
     def changed_role(self) -> None:
         """Forget the leader, because the role or the term has changed."""
         self.leader = self._shared.name if self._shared.leads else None
         self.leader_seen = _NEVER
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         self._reset(now)
         self._deadline = now + self._timeout()
 
@@ -226,14 +226,14 @@ class Elections:
             return
         assert self.leader is not None
         self._suspected_until = (
-            self._shared.doors.now() + self._shared.timing.redial_grace_ms / 1000
+            self._shared.runtime.now() + self._shared.timing.redial_grace_ms / 1000
         )
-        self._shared.doors.dial_now(self.leader)
+        self._shared.runtime.dial_now(self.leader)
 
     def lost_own_connection(self, peer: str) -> None:
         """Dial a suspected leader at once, as our connection to it is lost too."""
         if self._suspected_until is not None and peer == self.leader:
-            self._shared.doors.dial_now(peer)
+            self._shared.runtime.dial_now(peer)
 
     def leader_answered(self) -> None:
         """Suspect the leader no more: the same process has answered a new connection."""
@@ -252,7 +252,7 @@ class Elections:
         rank = sum(each < self._shared.name for each in followers)
         step = self._shared.timing.rank_delay_ms
         self._fast_end = self._deadline
-        self._deadline = self._shared.doors.now() + self._shared.random_seconds(
+        self._deadline = self._shared.runtime.now() + self._shared.random_seconds(
             rank * step, (rank + 1) * step
         )
         self.leader, self.leader_seen = None, _NEVER
@@ -358,7 +358,7 @@ class Elections:
             return
         self._shared.counters["elections"] += 1
         self._votes, self._refusals = {self._shared.name}, set()
-        self._asked_at = self._shared.doors.now()
+        self._asked_at = self._shared.runtime.now()
         self._shared.syncobj.campaign()
         if self._shared.syncobj.state == CANDIDATE:
             self._deadline = self._asked_at + self._timeout()
@@ -404,7 +404,7 @@ class Elections:
             self._links.send(peer, VoteAnswer(message.term, granted=False))
             return
         self._prevotes = None  # or a late answer would make it stand against who it has elected
-        self._deadline = shared.doors.now() + self._timeout()
+        self._deadline = shared.runtime.now() + self._timeout()
         answer = VoteAnswer(message.term, granted=True)
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
 
@@ -436,7 +436,7 @@ class Elections:
         # By PreVote a majority would have voted for this node, so the vote was split: retry soon.
         self._refusals.add(peer)
         if self._quick_campaigns < _QUICK_CAMPAIGNS:
-            self._deadline = min(self._deadline, shared.doors.now() + self._split_delay())
+            self._deadline = min(self._deadline, shared.runtime.now() + self._split_delay())
 
     # -- terms
     def notify_higher_term(self, peer: str) -> None:

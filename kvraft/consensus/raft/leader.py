@@ -6,7 +6,7 @@ from kvraft.consensus.links import Links
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.raft.elections import LeaderContact
-from kvraft.consensus.raft.log_retention import Laggards
+from kvraft.consensus.raft.log_retention import LaggingFollowers
 from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.raft.replication import CommitNotices, Proposals, Replication
 from kvraft.consensus.raft.snapshots import SnapshotSender
@@ -33,7 +33,7 @@ class LeaderState:
         self.replication = Replication(
             shared, links, membership, handshake, self.sender, peers=peers
         )
-        self.laggards = Laggards(shared, links, self.replication, self.sender)
+        self.laggards = LaggingFollowers(shared, links, self.replication, self.sender)
         self.commit_notices = CommitNotices(shared, self.replication)
         self.proposals = Proposals(shared)
 

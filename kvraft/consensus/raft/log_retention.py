@@ -42,7 +42,7 @@ class Position(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Laggard:
+class _LaggingFollower:
     position: Position
     behind_looks: int = 0
     """For how many looks in a row it has been a laggard."""
@@ -53,7 +53,7 @@ class _Laggard:
     """The log is kept for it until then."""
 
 
-class Laggards:
+class LaggingFollowers:
     """Watches the followers in one term as leader."""
 
     def __init__(
@@ -63,14 +63,14 @@ class Laggards:
         self._links = links
         self._replication = replication
         self._sender = sender
-        self._followers: dict[str, _Laggard] = {}
+        self._followers: dict[str, _LaggingFollower] = {}
         self._commits = deque([0] * BEHIND_LOOKS, BEHIND_LOOKS)  # the commit index at each look
         self.reconfigure()
 
     def reconfigure(self) -> None:
         """Watch the current members."""
         self._followers = {
-            peer: self._followers.get(peer) or _Laggard(self._position(peer))
+            peer: self._followers.get(peer) or _LaggingFollower(self._position(peer))
             for peer in self._shared.peers
         }
 
@@ -84,7 +84,7 @@ class Laggards:
         for peer, follower in self._followers.items():
             self._watch(peer, now)
             if follower.behind_looks == WARNED_LOOKS:
-                self._shared.doors.event(str(self._warning(peer)))
+                self._shared.runtime.event(str(self._warning(peer)))
 
     def _watch(self, peer: str, now: float) -> None:
         follower, position = self._followers[peer], self._position(peer)
@@ -132,7 +132,7 @@ class Laggards:
         follower, is_learner = self._followers[peer], peer in self._shared.configuration.learners
         code = Code.LEARNER_LAGGING if is_learner else Code.FOLLOWER_LAGGING
         is_new = follower.behind_looks * LOOK_S < self._shared.timing.laggard_ms / 1000
-        if self._shared.doors.now() >= follower.awaited_until and not is_new:
+        if self._shared.runtime.now() >= follower.awaited_until and not is_new:
             code = Code.LEARNER_STALLED if is_learner else Code.FOLLOWER_STALLED
         return code.of(peer=peer, lag_mib=(follower.lacks_bytes >> 20) + 1)
 
@@ -156,7 +156,7 @@ class Laggards:
 class LogRetention:
     """Trims the log behind snapshots; on a leader, only as far as lagging followers allow."""
 
-    def __init__(self, shared: Shared, laggards: Callable[[], Laggards | None]) -> None:
+    def __init__(self, shared: Shared, laggards: Callable[[], LaggingFollowers | None]) -> None:
         """`laggards` returns None unless this node leads."""
         self._shared = shared
         self._laggards = laggards
@@ -177,7 +177,7 @@ class LogRetention:
 
     def trim(self, index: int) -> None:
         """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         if laggards := self._laggards():
             laggards.watch_all(now)
         needed = self._needed(index)
@@ -185,7 +185,7 @@ class LogRetention:
         self._drop(needed)
 
     def _needed(self, index: int) -> int:
-        now, laggards = self._shared.doors.now(), self._laggards()
+        now, laggards = self._shared.runtime.now(), self._laggards()
         return laggards.needed(index, now, self.limit_bytes) if laggards else index
 
     def _drop(self, index: int) -> None:

@@ -8,9 +8,9 @@ until the barrier is older than an election timeout.
 
 from dataclasses import dataclass, field
 
+from kvraft.consensus.interface import BarrierDone, Failure
 from kvraft.consensus.links import Links
 from kvraft.consensus.messages import ReadAnswer, ReadAsk
-from kvraft.consensus.port import BarrierDone, Failure
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.shared import Shared
 
@@ -66,11 +66,11 @@ class Reads:
 
     def ask(self, done: BarrierDone) -> None:
         """Queue a barrier; `poll` starts it together with all others of this turn."""
-        self._queue(_Waiting(self._shared.doors.now(), done))
+        self._queue(_Waiting(self._shared.runtime.now(), done))
 
     def on_ask(self, peer: str, message: ReadAsk) -> None:
         """Handle a follower's request on the leader, by a round that begins after this moment."""
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         self._queue(_Waiting(now, None, peer, message.nonce))
 
     def _queue(self, barrier: _Waiting) -> None:
@@ -115,7 +115,7 @@ class Reads:
             state.attempt = None
             state.applying.append(attempt)
             if state.queued:
-                shared.doors.wake()  # start the next round, for the barriers queued since
+                shared.runtime.wake()  # start the next round, for the barriers queued since
         if not state.applying:
             return
         applied = shared.syncobj.applied

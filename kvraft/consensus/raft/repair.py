@@ -25,7 +25,7 @@ class Repair:
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
-        self.poll_at = shared.doors.now() + shared.timing.scrub_pause_ms / 1000
+        self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
         """When to call `poll`."""
         self.snapshot: SnapshotFile | None = None
         """A snapshot that is damaged; it must be replaced while it is the newest."""
@@ -52,12 +52,12 @@ class Repair:
     def _note(self, part: Part, error: StorageError) -> None:
         shared = self._shared
         if part in self._found:  # what has replaced it is damaged too
-            self._pause_until = shared.doors.now() + shared.timing.repair_pause_ms / 1000
+            self._pause_until = shared.runtime.now() + shared.timing.repair_pause_ms / 1000
         self._found[part] = error.fact
         self._is_new_pass = True
         self._poll_soon()
         shared.counters["damaged_files"] += 1
-        shared.doors.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
+        shared.runtime.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
 
     def problems(self) -> Iterator[Problem]:
         """Yield a warning for each damage whose replacement was not read back yet."""
@@ -80,7 +80,7 @@ class Repair:
             self._is_new_pass = False
 
     def _poll_soon(self) -> None:
-        self.poll_at = self._shared.doors.now() + self._shared.timing.scrub_step_ms / 1000
+        self.poll_at = self._shared.runtime.now() + self._shared.timing.scrub_step_ms / 1000
 
     def _scrubbed(self, found: Damage | Progress) -> None:
         shared, self._scrubbing = self._shared, False
@@ -92,17 +92,17 @@ class Repair:
             elif found.snapshot is not None:
                 self.snapshot_damaged(found.snapshot, found.error)
         elif found is Progress.ALL_WHOLE and not self._is_new_pass:
-            self.poll_at = shared.doors.now() + shared.timing.scrub_pause_ms / 1000
+            self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
             shared.counters["scrubs"] += 1
             if self._found:
                 self._found.clear()
-                shared.doors.event(WHOLE_AGAIN)
+                shared.runtime.event(WHOLE_AGAIN)
 
     def take_snapshot(self) -> None:
         """Take a snapshot, unless one is on its way, it is too early, or it would be dropped."""
         shared, current = self._shared, self._shared.disk.current
         is_behind = current is not None and shared.syncobj.applied < current.index
-        if not (self._asked or is_behind) and shared.doors.now() >= self._pause_until:
+        if not (self._asked or is_behind) and shared.runtime.now() >= self._pause_until:
             self._asked = True
             shared.application.take_snapshot(inf, self._done)
 
@@ -119,6 +119,6 @@ class Repair:
                 self._log_below, self._drop_at = 0, None
         elif index <= shared.syncobj.applied and journal.detach(index, self._log_below):
             self._drop_at = journal.sequence
-            shared.doors.wake()
+            shared.runtime.wake()
         else:
             self.take_snapshot()

@@ -7,13 +7,12 @@ from enum import Enum
 from typing import Any
 
 from kvraft.consensus import messages
+from kvraft.consensus.interface import Applied, Failure, ProposeDone
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import journal as log
-from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.log.journal import NO_OP, OVERHEAD, Entry
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Append, AppendAck, Heartbeat, Progress
-from kvraft.consensus.port import Applied, Failure, ProposeDone
 from kvraft.consensus.raft.snapshots import SnapshotSender
 from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
@@ -43,7 +42,7 @@ class Proposals:
         return not self._queued
 
     def propose(self, payload: bytes, done: ProposeDone) -> None:
-        limit = self._shared.flow.append_bytes - log.OVERHEAD
+        limit = self._shared.flow.append_bytes - OVERHEAD
         if len(payload) > limit:
             raise ValueError(f"entry of {len(payload)} bytes; at most {limit} (append_bytes)")
         if self.holding:
@@ -60,7 +59,7 @@ class Proposals:
 
     def on_add(self, entry: Entry) -> None:
         """Match an appended entry with the oldest proposal that is not in the log yet."""
-        if entry.command == log.NO_OP:
+        if entry.command == NO_OP:
             return
         command, done = self._queued.popleft() if self._queued else (b"", None)
         if done is None or command is not entry.command:
@@ -412,7 +411,7 @@ class Replication:
                 # An older snapshot is of no use: the log behind it is dropped with the damage.
                 self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
-        now = shared.doors.now()
+        now = shared.runtime.now()
         for part in self._parts(entries):
             pause = self._send_part(peer, follower, previous, part, now)
             if pause is not None:
@@ -555,7 +554,7 @@ class Replication:
             return
         shared.syncobj.next_index(peer, following)
         self.refresh(peer)
-        shared.doors.wake()
+        shared.runtime.wake()
 
     def _send_snapshot(self, peer: str) -> None:
         self._pause(peer, Pause.SNAPSHOT)
@@ -645,10 +644,10 @@ class CommitNotices:
         """Note that the leader's commit index has grown."""
         self.newest = self._shared.syncobj.commit
         pause_s = self._shared.timing.tell_commit_ms / 1000
-        self._notify_at = self._shared.doors.now() + pause_s
+        self._notify_at = self._shared.runtime.now() + pause_s
         if self.check_at == _NEVER:
             self.check_at, self._due = self._notify_at, self.newest
-            self._shared.doors.wake_in(pause_s)
+            self._shared.runtime.wake_in(pause_s)
 
     def send(self, now: float) -> None:
         """Send the commit index to followers that lack it.
@@ -662,4 +661,4 @@ class CommitNotices:
         else:
             self._replication.send_commit(self._due)
             self.check_at, self._due = self._notify_at, commit
-            self._shared.doors.wake_in(self._notify_at - now)
+            self._shared.runtime.wake_in(self._notify_at - now)

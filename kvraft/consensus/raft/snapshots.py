@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+from kvraft.consensus.interface import Loading, SnapshotSink
 from kvraft.consensus.links import Links
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Progress, SnapshotAck, SnapshotChunk
-from kvraft.consensus.port import Loading, SnapshotSink
 from kvraft.consensus.raft.repair import Repair
 from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
@@ -67,7 +67,7 @@ class SnapshotSender:
         snapshot = self._shared.disk.pin()
         assert snapshot is not None, "there is a newest one"
         self._shared.counters["snapshots_sent"] += 1
-        self._shared.doors.event(f"sends snapshot {snapshot.index} to {peer}")
+        self._shared.runtime.event(f"sends snapshot {snapshot.index} to {peer}")
         patience_s = self._shared.timing.election_min_ms / 1000
         self._to[peer] = Outgoing(snapshot, patience_s=patience_s)
         self.pump(peer)
@@ -113,7 +113,7 @@ class SnapshotSender:
             out.sent += len(data)
 
     def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
-        out.asked_at = self._shared.doors.now()
+        out.asked_at = self._shared.runtime.now()
         snapshot, shared = out.snapshot, self._shared
         return self._links.send_bulk(
             peer,
@@ -136,7 +136,7 @@ class SnapshotSender:
         if message.installed:
             self.done(peer, message.index, counts=True)
             return
-        out.asked_at = self._shared.doors.now()
+        out.asked_at = self._shared.runtime.now()
         if message.offset < out.acked:
             out.sent = message.offset  # the receiver has lost some chunks
         out.acked = min(message.offset, out.snapshot.state_bytes)
@@ -305,7 +305,7 @@ class SnapshotReceiver:
         if self.incoming is not None:
             self.incoming.sink.abort()
         sink = self._shared.disk.create(message.index, message.snapshot_term)
-        self._shared.doors.event(f"receives snapshot {message.index} from {peer}")
+        self._shared.runtime.event(f"receives snapshot {message.index} from {peer}")
         self.incoming = _Incoming(
             peer, message.term, message.index, message.snapshot_term, message.total, sink
         )
@@ -339,7 +339,7 @@ class SnapshotReceiver:
             return
         incoming.loading = self._shared.application.begin_load(current)
         incoming.stage = _Stage.LOADING
-        self._shared.doors.wake()
+        self._shared.runtime.wake()
 
     def _adopt(self, incoming: _Incoming, loading: Loading) -> None:
         shared, index = self._shared, incoming.index
@@ -352,7 +352,7 @@ class SnapshotReceiver:
             shared.fatal(f"SyncObj did not adopt snapshot {index}")
         shared.application.adopt(loading, index)
         shared.counters["snapshots_installed"] += 1
-        shared.doors.event(f"installed snapshot {index} from {incoming.peer}")
+        shared.runtime.event(f"installed snapshot {index} from {incoming.peer}")
         self._finish(incoming)
 
     def when_done(self, told: Callable[[], None]) -> None:
@@ -431,4 +431,4 @@ class OwnSnapshot:
         self.trim(self.index)
         done()
         self.receiver.tell_waiting()
-        shared.doors.wake()
+        shared.runtime.wake()

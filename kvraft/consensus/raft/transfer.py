@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from kvraft.consensus.interface import NotHandedOver, TransferDone
 from kvraft.consensus.links import Links
 from kvraft.consensus.messages import TimeoutNow
-from kvraft.consensus.port import NotHandedOver, TransferDone
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.shared import Shared
 
@@ -45,7 +45,7 @@ class Transfer:
             self._start(leader, to or self._most_caught_up(leader), done)
 
     def _start(self, leader: LeaderState, to: str | None, done: TransferDone) -> None:
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         if to is None or not self._in_contact(leader, to, now):
             who = "no follower answers" if to is None else f"{to} does not answer"
             done(NotHandedOver(f"{who} as a voter; {self._shared.name} leads on", silent=True))
@@ -53,8 +53,8 @@ class Transfer:
         limit = self._shared.timing.election_max_ms / 1000
         self.current = _Transfer(to, now + limit, done)
         leader.proposals.holding = True
-        self._shared.doors.event(f"hands leadership to {to}")
-        self._shared.doors.wake()
+        self._shared.runtime.event(f"hands leadership to {to}")
+        self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:
         """Return whether a peer answers now; a silent one would keep proposals waiting."""
@@ -63,7 +63,7 @@ class Transfer:
         return self._links[peer].outbound and age is not None and age <= limit
 
     def _most_caught_up(self, leader: LeaderState) -> str | None:
-        now = self._shared.doors.now()
+        now = self._shared.runtime.now()
         candidates = [
             (leader.replication.followers[peer].match, peer)
             for peer in self._shared.configuration.voters - {self._shared.name}

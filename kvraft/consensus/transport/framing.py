@@ -15,9 +15,9 @@ from ipaddress import ip_address
 from typing import NamedTuple, Protocol, TypeVar
 from zlib import crc32
 
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Committed,
-    EventDoor,
+    EventSink,
     Hello,
     LinkListener,
     ProtocolError,
@@ -532,7 +532,7 @@ COUNTERS = (
 class EventLimiter:
     """Passes log lines on, but those about one subject at most once per `repeat_ms`."""
 
-    def __init__(self, event: EventDoor, now: Callable[[], float], repeat_ms: int) -> None:
+    def __init__(self, event: EventSink, now: Callable[[], float], repeat_ms: int) -> None:
         self._event = event
         self._now = now
         self._repeat_s = repeat_ms / 1_000

@@ -15,7 +15,7 @@ LOOK_S = 1.0
 """Pause between two looks, while a peer does not reach this node."""
 
 
-class OwnAddress:
+class ListenerRebinder:
     """Moves a listener to where its host name leads."""
 
     def __init__(

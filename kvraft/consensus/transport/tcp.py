@@ -8,9 +8,9 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     ANY_MEMBER,
-    EventDoor,
+    EventSink,
     Hello,
     LinkListener,
     ProtocolError,
@@ -36,7 +36,7 @@ from kvraft.consensus.transport.framing import (
     tune,
     uses_tls,
 )
-from kvraft.consensus.transport.rebind import OwnAddress
+from kvraft.consensus.transport.rebind import ListenerRebinder
 from kvraft.net.listener import Listener
 from kvraft.problems import Code, Problem
 
@@ -449,7 +449,7 @@ class Acceptor:
         self._loop = asyncio.get_running_loop()
         self._listener = Listener(sockets, self._admit, self._failed)
         self._own_address = (
-            OwnAddress(at, self._listener, self._misses_peers, plane.events)
+            ListenerRebinder(at, self._listener, self._misses_peers, plane.events)
             if at.is_named
             else None
         )
@@ -695,13 +695,13 @@ class Dialer:
 
 
 class PeerTransport:
-    """All peer connections of a node: the network part of `Doors`, which calls `Consensus` back."""
+    """All peer connections of a node: the network part of `Runtime`."""
 
     def __init__(
         self,
         listen_on: Address,
         *,
-        event: EventDoor,
+        event: EventSink,
         timing: Timing | None = None,
         flow: Flow | None = None,
         tls: TlsContexts | None = None,

@@ -28,7 +28,7 @@ class _Shown(NamedTuple):
     """When its certificate ends, in seconds since 1970."""
 
 
-class Port:
+class HttpListener:
     """Accepts connections, each with the newest TLS context."""
 
     def __init__(

@@ -53,7 +53,7 @@ Values = Mapping[tuple[str, ...], Value]
 """A value for each combination of the labels' values."""
 
 
-class Look:
+class NodeSample:
     """One look at a node."""
 
     def __init__(self, services: Services, http: Sized) -> None:
@@ -125,7 +125,7 @@ class Metric(NamedTuple):
     name: str
     kind: Kind
     help: str
-    read: Callable[[Look], Value | Values | None]
+    read: Callable[[NodeSample], Value | Values | None]
     """Returns its value, or one for each combination of labels; None: unknown here and now."""
     labels: tuple[str, ...] = ()
     alerts: bool = False
@@ -140,7 +140,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             Kind.INFO,
             "Always 1. The labels give the node's name, its kvraft version, and its cluster ID "
             "(empty before bootstrap).",
-            Look.info,
+            NodeSample.info,
             ("name", "version", "cluster_id"),
             alerts=True,
         ),
@@ -244,7 +244,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Replication lag of the follower named by `peer`, in log entries. Reported only by "
             "the leader.",
-            Look.lag,
+            NodeSample.lag,
             ("peer",),
         ),
         Metric(
@@ -276,7 +276,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             COUNTER,
             "Finished requests, excluding streams, by `method` and `reason`. The reason is OK, an "
             "error reason, or UNANSWERED if no response was sent.",
-            Look.requests,
+            NodeSample.requests,
             ("method", "reason"),
             alerts=True,
         ),
@@ -285,7 +285,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             HISTOGRAM,
             "Time from receiving a request to its first response, by `method`. In gRPC pipelines, "
             "one request in 16 is sampled.",
-            Look.request_seconds,
+            NodeSample.request_seconds,
             ("method",),
             alerts=True,
         ),
@@ -427,7 +427,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Unix time at which the node's TLS certificate expires. `use` distinguishes the "
             "certificate for clients from the certificate for peers.",
-            Look.certificates,
+            NodeSample.certificates,
             ("use",),
             alerts=True,
         ),
@@ -686,7 +686,7 @@ class Metrics:
         return await loop.run_in_executor(self._thread, self._writer.write, seen, accept)
 
     def _look(self) -> Mapping[str, Values]:
-        look = Look(self._services, self._http)
+        look = NodeSample(self._services, self._http)
         found: dict[str, Values] = {}
         for metric in METRICS:
             value = metric.read(look)

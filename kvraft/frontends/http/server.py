@@ -13,7 +13,7 @@ from typing import Final
 
 from kvraft.api.errors import CallError
 from kvraft.api.services import Services
-from kvraft.consensus.port import ConsensusStatus
+from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import (
     CLUSTER_HEADER,
@@ -38,7 +38,7 @@ from kvraft.frontends.http.connection import (
 )
 from kvraft.frontends.http.keys import PATH as KEYS
 from kvraft.frontends.http.keys import Keys, tags_of
-from kvraft.frontends.http.listener import Port
+from kvraft.frontends.http.listener import HttpListener
 from kvraft.frontends.http.metrics import Metrics
 from kvraft.frontends.http.watches import Watches
 from kvraft.net.tls import Certificates
@@ -150,7 +150,7 @@ class HttpServer:
         self._names = frozenset(name.lower() for name in names)
         self._limits = limits or HttpLimits(connections=services.limits.connections)
         self._connections: set[Connection] = set()
-        self._ports: list[Port] = []
+        self._ports: list[HttpListener] = []
         self._is_stopping = False
         metrics = Metrics(services, self._connections)
         rpcs = Rpcs(services)
@@ -168,15 +168,15 @@ class HttpServer:
         """Listen on an address, and return it with the port that was opened; else BindError."""
         answer = partial(self._answer, self._serve)
         return await self._open(
-            Port(answer, _refusal, self._connections, self._limits, tls), host, port
+            HttpListener(answer, _refusal, self._connections, self._limits, tls), host, port
         )
 
     async def start_monitoring(self, host: str, port: int) -> str:
         """Listen for monitoring and probes, without TLS; nothing else is served there."""
         answer = partial(self._answer, self._serve_monitoring)
-        return await self._open(Port(answer, _refusal, set(), self._limits), host, port)
+        return await self._open(HttpListener(answer, _refusal, set(), self._limits), host, port)
 
-    async def _open(self, port: Port, host: str, number: int) -> str:
+    async def _open(self, port: HttpListener, host: str, number: int) -> str:
         address = await port.open(host, number)
         self._ports.append(port)
         return address

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.cli.ui import reachability as listening
+from kvraft.cli.ui import reachability
 from kvraft.cli.ui.suggestions import meaning
 
 HERE, NODES = "kvraft cluster start --restore", "kvraft serve --restore"
@@ -21,7 +21,7 @@ def test_a_backup_is_restored_here_only_on_a_newcomers_machine(
     monkeypatch, tmp_path, endpoints, settings, meant
 ):
     """With an operator's nodes stopped, it would begin a second store at the default endpoints."""
-    monkeypatch.setattr(listening, "SYSTEM", tmp_path)
+    monkeypatch.setattr(reachability, "SYSTEM", tmp_path)
     if endpoints is not None:
         monkeypatch.setenv("KVRAFT_ENDPOINTS", endpoints)
     if settings:

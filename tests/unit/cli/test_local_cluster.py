@@ -9,7 +9,7 @@ from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError, describe, start, stop
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
-from kvraft.storage.standing import Standing
+from kvraft.storage.node_metadata import NodeMetadata
 
 PID = 4_000_000
 STAT = "{} (a) b) {} 1 1 1 0 -1 {} 0 0"
@@ -65,7 +65,7 @@ def use(node, cluster_id=0, **standing):
     directory = DataDirectory.open(OsDisk(), path, node.name, rejoin=False, new_disk_id=1)
     directory.save_identity(replace(directory.identity, cluster_id=cluster_id))
     if standing:
-        directory.facts.save(Standing(**standing))
+        directory.facts.save(NodeMetadata(**standing))
     directory.close()
 
 

@@ -68,7 +68,7 @@ def test_all_nodes_may_crash_after_the_first_has_heard_everybody(cluster):
 
     def recorded():
         nodes = [
-            node for node in cluster.running() if node.process.directory.facts.standing.members
+            node for node in cluster.running() if node.process.directory.facts.metadata.members
         ]
         return [node.name for node in nodes]
 

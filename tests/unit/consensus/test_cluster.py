@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from engines import ask, hear, status, write
 
+from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import Append
-from kvraft.consensus.port import Failure
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.schedule import process
 from kvraft_chaos.simulation.world import World

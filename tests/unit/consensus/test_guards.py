@@ -6,7 +6,8 @@ import pytest
 from engines import ask, hear, restart, status, stopped, tell, write
 
 from kvraft.consensus import messages
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.interface import ProtocolError, Role
+from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import (
     Append,
@@ -19,7 +20,6 @@ from kvraft.consensus.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from kvraft.consensus.port import ProtocolError, Role
 from kvraft.consensus.settings import Flow
 from kvraft.problems import Code
 from kvraft_chaos.simulation.schedule import inject, ledger, process
@@ -45,7 +45,7 @@ def test_a_contradiction_of_a_committed_entry_stops_the_node(world):
 
 def test_overwriting_a_committed_entry_stops_the_node(world):
     term, (before, _) = world["B"].term, world["B"].log.entry(3)
-    entry = Entry(log.wrap(b"other"), 4, term + 1)
+    entry = Entry(journal.wrap(b"other"), 4, term + 1)
     tell(world, "A", "B", Append(term + 1, 1, 3, before, 0, (entry,)))
     assert "would overwrite entry 4" in stopped(world, "B")
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus.port import Committed, Hello, ProtocolError, TermStart
+from kvraft.consensus.interface import Committed, Hello, ProtocolError, TermStart
 from kvraft.consensus.transport import framing as codec
 from kvraft.consensus.transport.framing import (
     HelloReader,

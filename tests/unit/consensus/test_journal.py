@@ -6,8 +6,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.consensus.log import journal as log
-from kvraft.consensus.log.journal import Entry, Journal, JournalError, Members, RecordError, Vote
+from kvraft.consensus.log.journal import (
+    ADD,
+    MEMBERS,
+    NO_OP,
+    TERM,
+    Entry,
+    Journal,
+    JournalError,
+    Members,
+    RecordError,
+    Vote,
+    pack_members,
+    pack_vote,
+    wrap,
+)
 from kvraft.consensus.settings import Flow
 
 
@@ -43,7 +56,7 @@ class Log:
 
 
 def command(text):
-    return log.wrap(text.encode())
+    return wrap(text.encode())
 
 
 def filled(count, term=1):
@@ -60,7 +73,7 @@ def reopened(journal, upto=None):
 
 def test_every_new_journal_starts_with_the_same_entry():
     journal = Journal(Log())
-    assert list(journal.entries) == [(log.NO_OP, 1, 0)]
+    assert list(journal.entries) == [(NO_OP, 1, 0)]
     assert journal.durable
     assert journal.durable_index == 1
 
@@ -229,12 +242,12 @@ def test_a_spent_vote_lasts_for_its_term_only():
 @pytest.mark.parametrize(
     ("record", "text"),
     [
-        (Rec(1, log.ADD, 2, b""), "version 2"),
-        (Rec(1, log.ADD, 1, b"short"), "malformed"),
+        (Rec(1, ADD, 2, b""), "version 2"),
+        (Rec(1, ADD, 1, b"short"), "malformed"),
         (Rec(1, 9, 1, b""), "unknown kind 9"),
-        (Rec(1, log.TERM, 1, log.pack_vote(Vote(1)) + b"\xff"), "malformed"),
+        (Rec(1, TERM, 1, pack_vote(Vote(1)) + b"\xff"), "malformed"),
         (
-            Rec(1, log.MEMBERS, 1, log.pack_members(Members(1, 1, {"a": 1})) + b"x"),
+            Rec(1, MEMBERS, 1, pack_members(Members(1, 1, {"a": 1})) + b"x"),
             "behind",
         ),
     ],
@@ -268,7 +281,7 @@ def test_every_prefix_on_disk_is_a_valid_earlier_log(operations, survive):
     states = {0: (list(journal.entries), journal.vote)}
     for kind, value in operations:
         if kind == "add":
-            journal.add(log.wrap(value), journal.last_index + 1, journal.vote.term)
+            journal.add(wrap(value), journal.last_index + 1, journal.vote.term)
         elif kind == "cut" and value < len(journal):
             journal.deleteEntriesFrom(value)
         elif kind == "term":
@@ -374,4 +387,4 @@ def test_a_reset_log_begins_in_memory():
     journal.reset(400, 9)
     journal.add(command("new"), 401, 9)
     journal.on_durable(journal.sequence)
-    assert journal[0:] == [(log.NO_OP, 400, 9), (command("new"), 401, 9)]
+    assert journal[0:] == [(NO_OP, 400, 9), (command("new"), 401, 9)]

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvraft.consensus.port import ProtocolError
+from kvraft.consensus.interface import ProtocolError
 from kvraft.consensus.settings import Flow
 from kvraft.consensus.transport.framing import HEADER_BYTES, LinkReceiver, LinkSender
 

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.names import ClusterName
-from kvraft.consensus.port import Hello
 from kvraft.problems import Code
 
 PEER = Hello(0, 0, "n2", 1, 2, 1, 1, 4, "n2:1")

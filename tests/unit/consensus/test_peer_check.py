@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.peer_check import (
     NO_EFFECT,
     Challenge,
@@ -13,7 +14,6 @@ from kvraft.consensus.membership.peer_check import (
     decide_contest,
     may_be_copy,
 )
-from kvraft.consensus.port import Hello
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code
 

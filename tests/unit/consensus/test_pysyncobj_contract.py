@@ -12,7 +12,7 @@ import pysyncobj.syncobj as library
 import pytest
 from raw_syncobj import Raw, entries
 
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import NO_OP
 from kvraft.consensus.log.syncobj import (
     CANDIDATE,
@@ -119,10 +119,10 @@ def test_its_clock_costs_no_call_into_python():
 
 @pytest.mark.parametrize("payload", [b"", b"x", b"\x00" * 300, b"y" * 70_000])
 def test_the_envelope_is_the_pickle_that_syncobj_reads(payload):
-    command = log.wrap(payload)
+    command = journal.wrap(payload)
     assert command[:1] == b"\x00"
     assert pickle.loads(command[1:]) == (0, (payload,))
-    assert bytes(log.payload_of(command)) == payload
+    assert bytes(journal.payload_of(command)) == payload
 
 
 def test_a_proposal_is_appended_at_the_next_tick_and_applied_once(raw):
@@ -130,7 +130,7 @@ def test_a_proposal_is_appended_at_the_next_tick_and_applied_once(raw):
     raw.core.propose(b"hello")
     assert raw.journal.last_index == 2
     raw.core.tick()
-    assert raw.journal.entries[-1].command == log.wrap(b"hello")
+    assert raw.journal.entries[-1].command == journal.wrap(b"hello")
     raw.core.held(3)
     raw.core.tick()
     assert raw.applied == [b"hello"]

@@ -4,7 +4,7 @@ import pysyncobj.syncobj as library
 from pysyncobj import SyncObjConf
 from raw_syncobj import Raw, entries
 
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.log import syncobj
 from kvraft.consensus.log.journal import NO_OP
 from kvraft.consensus.log.syncobj import (
     FOLLOWER,
@@ -231,7 +231,7 @@ def test_load_does_not_change_the_role_or_the_term(raw):
 
 
 def test_a_failing_load_is_swallowed_so_the_result_is_checked(raw, monkeypatch):
-    monkeypatch.setattr(log, "snapshot_notice", lambda *_: b"not gzip")
+    monkeypatch.setattr(syncobj, "snapshot_notice", lambda *_: b"not gzip")
     library.logger.disabled = True
     try:
         raw.journal.reset(9, 1)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from engines import ask, status
 
-from kvraft.consensus.port import Role
+from kvraft.consensus.interface import Role
 from kvraft_chaos.simulation.schedule import ledger, process
 from kvraft_chaos.simulation.schedules.rejoin import rejoin
 

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvraft.consensus.interface import TermStart
 from kvraft.consensus.log.journal import STARTS_KEPT, Entry, first_difference, term_starts
-from kvraft.consensus.port import TermStart
 
 
 def log(*terms, salt=b""):

@@ -8,17 +8,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.consensus import messages
-from kvraft.consensus.log import journal as log
+from kvraft.consensus.interface import ProtocolError
+from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import Append, Message, SnapshotChunk
-from kvraft.consensus.port import ProtocolError
 
 u64 = st.integers(0, 2**64 - 1)
 terms = st.integers(0, messages.TERM_MAX)
 
 
 def commands():
-    return st.one_of(st.just(log.NO_OP), st.binary(max_size=300).map(log.wrap))
+    return st.one_of(st.just(journal.NO_OP), st.binary(max_size=300).map(journal.wrap))
 
 
 @st.composite
@@ -113,9 +113,12 @@ def test_damage_is_a_protocol_error_or_another_message(message, data):
         (b"\x0a\x01" + b"\xff" * 8, "no honest term"),
         (b"\x0a\x01" + bytes(9), "must be 10"),
         (messages.encode(Append(5, 1, 1, 1, 1, ()))[:-1] + b"\xff", "claims"),
-        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(log.wrap(b"x"), 2, 4),))) + b"!", "behind"),
-        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(log.NO_OP, 2, 6),))), "entry of term 6"),
-        (messages.encode(Append(5, 1, 1, 3, 1, (Entry(log.NO_OP, 2, 2),))), "entry of term 2"),
+        (
+            messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"x"), 2, 4),))) + b"!",
+            "behind",
+        ),
+        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))), "entry of term 6"),
+        (messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))), "entry of term 2"),
         (messages.encode(SnapshotChunk(5, 1, 1, 10, 12, 0, b"abc")), "runs past its end"),
         (messages.encode(SnapshotChunk(5, 1, 9, 0, 12, 0, b"abc")), "runs past its end"),
     ],
@@ -131,6 +134,6 @@ def test_numbers_out_of_range_are_an_error_of_the_sender():
 
 
 def test_messages_contain_no_pickle():
-    data = messages.encode(Append(5, 1, 1, 1, 1, (Entry(log.wrap(b"payload"), 2, 4),)))
+    data = messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"payload"), 2, 4),)))
     assert data.endswith(b"payload")
     assert b"\x80\x05" not in data

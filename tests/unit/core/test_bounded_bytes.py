@@ -3,7 +3,7 @@
 import pytest
 from core_states import apply, bootstrapped
 
-from kvraft.core import identities, results
+from kvraft.core import deduplication, results
 from kvraft.core.commands import (
     Action,
     ActionKind,
@@ -12,7 +12,7 @@ from kvraft.core.commands import (
     Expect,
     Get,
     GetRange,
-    KeyIdentity,
+    KeyRequestId,
     Put,
     Request,
     Txn,
@@ -45,12 +45,12 @@ def test_values_that_are_too_large_to_keep_are_not_even_encoded(kind, monkeypatc
         encoded.append(len(data))
         return data
 
-    monkeypatch.setattr(identities, "encode_result", counted)
+    monkeypatch.setattr(deduplication, "encode_result", counted)
     monkeypatch.setattr(results, "encode_result", counted)
     machine = bootstrapped()
     apply(machine, Put(b"k", LARGE))
     mutation, condition = REQUESTS[kind]
-    request = Request(mutation, condition, KeyIdentity(b"id"))
+    request = Request(mutation, condition, KeyRequestId(b"id"))
     first = apply(machine, request)
     assert 0 < max(encoded) <= LIMITS.outcome_reply_bytes
     replayed = apply(machine, request)

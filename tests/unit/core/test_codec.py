@@ -20,7 +20,7 @@ from kvraft.core.commands import (
     GetRange,
     GuardPrefix,
     HashMarker,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Member,
     MemberDisk,
@@ -47,6 +47,7 @@ from kvraft.core.results import (
     AttachResult,
     GetResult,
     KeyValue,
+    LockRequestState,
     MarkerResult,
     MemberResult,
     PutResult,
@@ -54,7 +55,6 @@ from kvraft.core.results import (
     ReleaseResult,
     Replayed,
     Resolved,
-    Standing,
     TxnResult,
     decode_result,
     encode_result,
@@ -88,7 +88,7 @@ def levels(count):
 
 ACQUIRE = encode_command(Acquire(b"k", (b"x",), ttl_ms=9))
 PAGE = encode_command(Txn(None, (GetRange(b"a", b"b", 5),)))
-GRANTED = encode_result(AcquireResult(3, Standing.GRANTED, 5, (Fence(b"x", 7),)))
+GRANTED = encode_result(AcquireResult(3, LockRequestState.GRANTED, 5, (Fence(b"x", 7),)))
 DEEP = frame(17, b"\0" + b"\4" * 1_000_000)
 EMPTY = bytes(5)  # the body of a transaction of nothing
 INNER = b"\0\1\0\x0c\5\0\0\0" + EMPTY + b"\0\0"
@@ -185,7 +185,7 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         (changed(asked(CLAUSE), 7, 3), "request: type 3 is no identity"),
         (changed(encode_command(Request(Delete(b"k"))), 10, 17), "request: type 17 is no mutation"),
         (
-            changed(encode_command(Resolve(KeyIdentity(b""))), 7, 0),
+            changed(encode_command(Resolve(KeyRequestId(b""))), 7, 0),
             "resolve: type 0 is no identity",
         ),
         (changed(encode_command(SetInvariant(b"k", False)), 7, 16), "unknown options 0x10"),
@@ -242,7 +242,7 @@ def test_a_malformed_entry_is_refused(raw, words):
         (LeaseGrant(1 << 63), "LeaseGrant"),
         (MemberDisk(Member("\ud800", 1)), "MemberDisk"),
         (MemberDisk(Member("n", 1, command_version=-1)), "MemberDisk"),
-        (Resolve(KeyIdentity(b"k" * 256)), "Resolve"),
+        (Resolve(KeyRequestId(b"k" * 256)), "Resolve"),
         (Txn(Clause(b"k", Target.JSON, Operator.EQ, ("\ud800",)), ()), "Txn"),
     ],
 )
@@ -276,7 +276,7 @@ def test_a_condition_of_as_many_levels_as_can_be_read_returns():
     [
         (Replayed(Replayed(MarkerResult(1, 2), 1), 1), "Replayed cannot be kept"),
         (Replayed(AttachResult(1), 1), "AttachResult cannot be kept"),
-        (Resolved(AcquireResult(1, Standing.QUEUED)), "AcquireResult cannot be kept"),
+        (Resolved(AcquireResult(1, LockRequestState.QUEUED)), "AcquireResult cannot be kept"),
         (
             TxnResult(None, (TxnResult(None, (TxnResult(None, ()),)),)),
             "TxnResult cannot stand in a transaction here",

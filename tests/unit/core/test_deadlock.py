@@ -10,8 +10,8 @@ from core_states import apply, bootstrapped, encoding, loaded
 from kvraft.core import locks
 from kvraft.core import machine as lock_commands
 from kvraft.core.commands import Reason
-from kvraft.core.locks import Places
-from kvraft.core.results import Refused, Standing
+from kvraft.core.locks import LockRequests
+from kvraft.core.results import LockRequestState, Refused
 
 OWN_LEASE = {"ttl_ms": 60_000}
 
@@ -26,7 +26,7 @@ def chain(machine, parties):
     apply(machine, *(acquire(f"h{n}", f"l{n}", owner=b"o%d" % n) for n in range(parties)))
     waits = [acquire(f"w{n}", f"l{n + 1}", owner=b"o%d" % n) for n in range(parties - 1)]
     for waiting in waits:
-        assert apply(machine, waiting).standing is Standing.QUEUED
+        assert apply(machine, waiting).standing is LockRequestState.QUEUED
 
 
 @pytest.mark.parametrize("parties", [2, 3, 10])
@@ -65,13 +65,15 @@ def test_the_message_names_the_first_steps_of_a_long_cycle(machine):
 def test_a_blocking_place_is_visited_once(machine):
     apply(machine, acquire("1", "m", owner=b"a"))
     apply(machine, acquire("2", "x", "y", owner=b"b"), acquire("3", "z", owner=b"b"))
-    assert apply(machine, acquire("4", "x", "y", "z", owner=b"a")).standing is Standing.QUEUED
+    assert (
+        apply(machine, acquire("4", "x", "y", "z", owner=b"a")).standing is LockRequestState.QUEUED
+    )
     assert apply(machine, acquire("5", "m", owner=b"b")).reason is Reason.DEADLOCK
 
 
 def test_two_tasks_on_one_lease_do_not_deadlock_with_themselves(machine):
     apply(machine, acquire("1", "x", owner=b"a"), acquire("2", "y", owner=b"b"))
-    assert apply(machine, acquire("3", "x", owner=b"b")).standing is Standing.QUEUED
+    assert apply(machine, acquire("3", "x", owner=b"b")).standing is LockRequestState.QUEUED
 
 
 def test_a_deadlock_is_found_across_several_leases(machine):
@@ -97,7 +99,10 @@ def test_a_reader_waits_for_the_writer_ahead_of_it(machine):
 def test_a_reader_does_not_wait_for_the_readers_ahead_of_it(machine):
     apply(machine, acquire("1", "x"), acquire("2", "y", owner=b"b"))
     apply(machine, acquire("3", "x", mode=SHARED, owner=b"a"), acquire("5", "y", owner=b"a"))
-    assert apply(machine, acquire("6", "x", mode=SHARED, owner=b"b")).standing is Standing.QUEUED
+    assert (
+        apply(machine, acquire("6", "x", mode=SHARED, owner=b"b")).standing
+        is LockRequestState.QUEUED
+    )
 
 
 def test_a_cycle_is_found_through_a_place_without_an_owner(machine):
@@ -114,7 +119,7 @@ def test_a_counted_lock_with_several_holders_closes_no_cycle(machine):
     apply(machine, *(acquire(k, "x", mode=COUNTED, capacity=2, owner=k.encode()) for k in "ab"))
     apply(machine, acquire("c", "y", owner=b"c"), acquire("d", "y", owner=b"a"))
     queued = apply(machine, acquire("e", "x", mode=COUNTED, capacity=2, owner=b"c"))
-    assert queued.standing is Standing.QUEUED
+    assert queued.standing is LockRequestState.QUEUED
 
 
 def test_a_single_permit_is_like_an_exclusive_lock(machine):
@@ -125,13 +130,16 @@ def test_a_single_permit_is_like_an_exclusive_lock(machine):
 
 def test_a_try_never_waits_and_is_never_a_deadlock(machine):
     chain(machine, 2)
-    assert apply(machine, acquire("w", "l0", owner=b"o1", wait_ms=0)).standing is Standing.ENDED
+    assert (
+        apply(machine, acquire("w", "l0", owner=b"o1", wait_ms=0)).standing
+        is LockRequestState.ENDED
+    )
 
 
 def test_an_ended_wait_closes_no_cycle(machine):
     chain(machine, 2)
     apply(machine, free("w0"))
-    assert apply(machine, acquire("w", "l0", owner=b"o1")).standing is Standing.QUEUED
+    assert apply(machine, acquire("w", "l0", owner=b"o1")).standing is LockRequestState.QUEUED
 
 
 def test_the_search_is_bounded_and_refuses_beyond():
@@ -140,14 +148,14 @@ def test_the_search_is_bounded_and_refuses_beyond():
     refused = apply(machine, acquire("w", "l0", owner=b"o3", lease_id=LEASE))
     assert refused.reason is Reason.OVERLOAD
     assert "deadlock_steps, 5" in refused.message
-    assert apply(machine, acquire("v", "l0", owner=b"new")).standing is Standing.QUEUED
+    assert apply(machine, acquire("v", "l0", owner=b"new")).standing is LockRequestState.QUEUED
 
 
 def test_a_queue_is_searched_once_however_long_it_is():
     machine = with_lease(bootstrapped(deadlock_steps=700))
     apply(machine, acquire("h", "x", owner=b"h"), acquire("i", "i", owner=b"me"))
     apply(machine, *(acquire(f"{n}", "x", owner=b"%d" % n) for n in range(300)))
-    assert apply(machine, acquire("w", "x", owner=b"me")).standing is Standing.QUEUED
+    assert apply(machine, acquire("w", "x", owner=b"me")).standing is LockRequestState.QUEUED
 
 
 @pytest.mark.parametrize("waiters", [100, 1_000])
@@ -161,11 +169,11 @@ def test_a_longer_queue_costs_no_more_where_nobody_waits_for_the_owner(
         apply(machine, acquire(f"w{number}", "l", owner=owner, **OWN_LEASE))
     apply(machine, acquire("h", "own", owner=b"o"))
     looks = []
-    live = Places.live
+    live = LockRequests.live
     monkeypatch.setattr(
-        Places, "live", lambda self, place_id: looks.append(place_id) or live(self, place_id)
+        LockRequests, "live", lambda self, place_id: looks.append(place_id) or live(self, place_id)
     )
-    assert apply(machine, acquire("w", "l", owner=b"o")).standing is Standing.QUEUED
+    assert apply(machine, acquire("w", "l", owner=b"o")).standing is LockRequestState.QUEUED
     assert len(looks) < 10
 
 
@@ -206,5 +214,5 @@ def test_an_owner_of_many_locks_is_found_by_the_search(machine):
     """To look at all its queues would cost more than the search."""
     apply(machine, *(acquire(f"h{number}", f"l{number}", owner=b"o") for number in range(20)))
     apply(machine, acquire("x", "x", owner=b"p"))
-    assert apply(machine, acquire("w", "x", owner=b"o")).standing is Standing.QUEUED
+    assert apply(machine, acquire("w", "x", owner=b"o")).standing is LockRequestState.QUEUED
     assert apply(machine, acquire("y", "l19", owner=b"p")).reason is Reason.DEADLOCK

@@ -9,15 +9,15 @@ from kvraft.core.commands import (
     CompareAndSet,
     Entry,
     Expect,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Put,
     Reason,
     Request,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Txn,
     Update,
@@ -39,12 +39,12 @@ from kvraft.core.results import (
 )
 
 ADD = Update(b"n", (Action(ActionKind.ADD, 1),))
-KEYED = Request(ADD, identity=KeyIdentity(b"once"))
+KEYED = Request(ADD, identity=KeyRequestId(b"once"))
 ABOVE = Clause(b"n", Target.NUMBER, Operator.GT, (500,))
 
 
 def in_session(sequence, first_unacked=1, mutation=ADD, session_id=1):
-    return Request(mutation, None, SessionIdentity(session_id, sequence, first_unacked))
+    return Request(mutation, None, SessionRequestId(session_id, sequence, first_unacked))
 
 
 def test_two_copies_in_one_entry_have_one_effect():
@@ -80,7 +80,7 @@ def test_a_repeated_request_in_a_session_has_one_effect():
 def test_identities_are_checked_before_conditions():
     machine = bootstrapped()
     apply(machine, Put(b"n", b"501"))
-    request = Request(Update(b"n", (Action(ActionKind.ADD, -75),)), ABOVE, KeyIdentity(b"once"))
+    request = Request(Update(b"n", (Action(ActionKind.ADD, -75),)), ABOVE, KeyRequestId(b"once"))
     first = apply(machine, request)
     assert first.entry.value == b"426"
     assert apply(machine, request) == Replayed(first, 3)
@@ -89,7 +89,7 @@ def test_identities_are_checked_before_conditions():
 def test_a_stored_false_condition_is_returned_again():
     machine = bootstrapped()
     apply(machine, Put(b"n", b"500"))
-    request = Request(ADD, ABOVE, KeyIdentity(b"once"))
+    request = Request(ADD, ABOVE, KeyRequestId(b"once"))
     missed = apply(machine, request)
     assert missed == Unmet(0, (), (machine.get(b"n"),))
     apply(machine, Put(b"n", b"501"))
@@ -99,7 +99,7 @@ def test_a_stored_false_condition_is_returned_again():
 
 def test_a_refusal_is_recorded():
     machine = bootstrapped()
-    request = Request(Put(b"k", b"", lease_id=5), None, KeyIdentity(b"once"))
+    request = Request(Put(b"k", b"", lease_id=5), None, KeyRequestId(b"once"))
     refused = apply(machine, request)
     apply(machine, LeaseGrant(1_000, 5))
     assert apply(machine, request) == Replayed(refused, 1)
@@ -109,8 +109,8 @@ def test_a_refusal_is_recorded():
 @pytest.mark.parametrize(
     "other",
     [
-        Request(Put(b"n", b"1"), None, KeyIdentity(b"once")),
-        Request(ADD, ABOVE, KeyIdentity(b"once")),
+        Request(Put(b"n", b"1"), None, KeyRequestId(b"once")),
+        Request(ADD, ABOVE, KeyRequestId(b"once")),
     ],
     ids=["mutation", "condition"],
 )
@@ -135,7 +135,7 @@ def test_an_identity_used_for_another_request_is_refused(other):
 )
 def test_every_mutation_can_carry_an_identity(mutation):
     machine = bootstrapped()
-    request = Request(mutation, None, KeyIdentity(b"once"))
+    request = Request(mutation, None, KeyRequestId(b"once"))
     first, again = apply(machine, request, request)
     assert again == Replayed(first, 2)
     assert machine.revision == 2
@@ -163,7 +163,7 @@ def told_twice(machine, request, kept, revision):
 
 def test_a_large_stored_value_is_omitted_and_its_revision_kept():
     machine = bootstrapped(outcome_reply_bytes=100)
-    request = Request(Put(b"k", bytes(200)), None, KeyIdentity(b"once"))
+    request = Request(Put(b"k", bytes(200)), None, KeyRequestId(b"once"))
     first = apply(machine, request)
     told_twice(machine, request, PutResult(valueless(first.entry)), 2)
 
@@ -171,7 +171,7 @@ def test_a_large_stored_value_is_omitted_and_its_revision_kept():
 def test_a_stored_false_condition_names_its_clause_however_large_the_values():
     machine = bootstrapped(outcome_reply_bytes=100)
     apply(machine, Put(b"n", b"x" * 200))
-    request = Request(ADD, ABOVE, KeyIdentity(b"once"))
+    request = Request(ADD, ABOVE, KeyRequestId(b"once"))
     met = machine.get(b"n")
     assert apply(machine, request) == Unmet(0, (0,), (met,))
     apply(machine, Put(b"n", b"501"))
@@ -182,7 +182,7 @@ def test_a_stored_failed_compare_and_set_is_reported_however_large_the_value():
     machine = bootstrapped(outcome_reply_bytes=100)
     apply(machine, Put(b"k", b"x" * 200))
     swap = CompareAndSet(b"k", b"y", Expect(absent=True))
-    request = Request(swap, None, KeyIdentity(b"once"))
+    request = Request(swap, None, KeyRequestId(b"once"))
     assert apply(machine, request) == CasResult(False, machine.get(b"k"))
     told_twice(machine, request, CasResult(False, valueless(machine.get(b"k"))), 2)
 
@@ -191,7 +191,7 @@ def test_a_stored_transaction_keeps_its_branch_however_large_the_results():
     machine = bootstrapped(outcome_reply_bytes=250)
     exists = Clause(b"k0", Target.EXISTS, Operator.EQ, (True,))
     puts = tuple(Put(b"k%d" % number, b"x" * 90) for number in range(9))
-    request = Request(Txn(exists, (), puts), None, KeyIdentity(b"once"))
+    request = Request(Txn(exists, (), puts), None, KeyRequestId(b"once"))
     first = apply(machine, request)
     assert len(first.results) == 9
     told_twice(machine, request, TxnResult(Unmet(0, (), ()), ()), 2)
@@ -214,7 +214,7 @@ def test_expired_identities_are_dropped_before_the_first_command():
 def test_a_full_table_refuses_before_anything_is_done():
     machine = bootstrapped(outcome_records=1)
     first = apply(machine, KEYED)
-    refused = apply(machine, Request(ADD, None, KeyIdentity(b"more")))
+    refused = apply(machine, Request(ADD, None, KeyRequestId(b"more")))
     assert refused.reason is Reason.OVERLOAD
     assert machine.get(b"n").value == b"1"
     assert apply(machine, KEYED) == Replayed(first, 2)
@@ -253,7 +253,7 @@ def test_a_request_without_an_identity_is_done_each_time():
 
 def test_stored_answers_of_lease_commands_are_replayed():
     machine = bootstrapped()
-    request = Request(LeaseGrant(1_000), None, KeyIdentity(b"lease"))
+    request = Request(LeaseGrant(1_000), None, KeyRequestId(b"lease"))
     apply(machine, request)
     assert apply(machine, request) == Replayed(LeaseResult(1, 1_000, 1_000), 2)
     assert machine.lease_count == 1

@@ -14,7 +14,7 @@ from kvraft.core.commands import (
     Fence,
     Get,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Put,
     Reason,
@@ -86,7 +86,7 @@ def test_all_fences_must_hold_and_the_first_bad_one_is_named(machine):
 
 def test_identity_comes_before_fences_and_fences_before_the_condition(machine):
     apply(machine, acquire("a", "x"))
-    put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyIdentity(b"i"))
+    put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i"))
     done = apply(machine, put)
     apply(machine, free("a"))
     assert apply(machine, put) == Replayed(done, machine.revision - 1)
@@ -96,7 +96,7 @@ def test_identity_comes_before_fences_and_fences_before_the_condition(machine):
 
 
 def test_a_stale_fence_is_recorded_like_any_refusal(machine):
-    put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyIdentity(b"i"))
+    put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i"))
     refused = apply(machine, put)
     apply(machine, acquire("a", "x"))
     assert machine.holds(b"x", 1)
@@ -105,8 +105,8 @@ def test_a_stale_fence_is_recorded_like_any_refusal(machine):
 
 def test_the_same_request_with_another_fence_is_another_request(machine):
     apply(machine, acquire("a", "x"), acquire("b", "y"))
-    apply(machine, fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyIdentity(b"i")))
-    other = fenced(Put(b"k", b""), Fence(b"y", 2), identity=KeyIdentity(b"i"))
+    apply(machine, fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i")))
+    other = fenced(Put(b"k", b""), Fence(b"y", 2), identity=KeyRequestId(b"i"))
     assert apply(machine, other).reason is Reason.KEY_REUSED
 
 

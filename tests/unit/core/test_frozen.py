@@ -10,14 +10,14 @@ from core_states import apply, asked, bootstrapped, encoding, full, loaded
 from kvraft.core.commands import (
     Delete,
     DeleteRange,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
     Put,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
 )
 from kvraft.core.frozen import EVENT, KEY
@@ -75,9 +75,9 @@ def test_identities_and_history_are_constant_too(read_before, monkeypatch):
     blocks = frozen.blocks()
     read = b"".join(next(blocks) for _ in range(read_before))
     kept = len(machine._history)
-    apply(machine, asked(Put(b"c", b"5"), SessionIdentity(2, 2, 2)), SessionOpen())
-    apply(machine, asked(Delete(b"c"), SessionIdentity(1, 1, 1)), SessionClose(2), Delete(b"a"))
-    apply(machine, asked(Put(b"a", b""), KeyIdentity(b"new")), SetInvariant(b"i", True))
+    apply(machine, asked(Put(b"c", b"5"), SessionRequestId(2, 2, 2)), SessionOpen())
+    apply(machine, asked(Delete(b"c"), SessionRequestId(1, 1, 1)), SessionClose(2), Delete(b"a"))
+    apply(machine, asked(Put(b"a", b""), KeyRequestId(b"new")), SetInvariant(b"i", True))
     apply(machine, at=machine.cluster_time_ms + machine.limits.key_retention_ms)
     apply(machine, Put(b"d", b""), at=machine.cluster_time_ms + machine.limits.session_idle_ms)
     assert len(machine._history) < kept

@@ -7,7 +7,7 @@ from kvraft.core.commands import (
     Acquire,
     Fence,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Put,
     Reason,
@@ -24,11 +24,11 @@ from kvraft.core.results import (
     Replayed,
     decode_result,
     encode_result,
-    outline,
     restored,
+    truncate,
 )
 
-ID = KeyIdentity(b"id")
+ID = KeyRequestId(b"id")
 PUT = Put(b"k", b"v")
 LEAST = 2_048 + 400  # of `outcome_reply_bytes`: one key and 400 bytes
 
@@ -99,11 +99,11 @@ def test_a_hash_covers_every_fence():
 
 @pytest.mark.parametrize("kept", [ReleaseResult(True), GuardResult(b"p" * 2_048)])
 def test_a_stored_answer_fits_into_its_limit(kept):
-    assert outline(kept, LEAST) == kept
+    assert truncate(kept, LEAST) == kept
     assert restored(decode_result(encode_result(kept))) == kept
 
 
 def test_a_long_refusal_is_shortened():
-    kept = outline(Refused(Reason.STALE_FENCE, "x" * 9_000), LEAST)
+    kept = truncate(Refused(Reason.STALE_FENCE, "x" * 9_000), LEAST)
     assert kept.reason == Reason.STALE_FENCE
     assert len(encode_result(kept)) == LEAST

@@ -8,7 +8,7 @@ from core_states import apply, bootstrapped, encoding, loaded
 from kvraft.core.commands import Attach, Confirm, LeaseGrant, LeaseKeepAlive, LeaseRevoke, Put
 from kvraft.core.history import Cause
 from kvraft.core.limits import REVISION_LEAP
-from kvraft.core.results import AttachResult, Ending, ReleaseResult, RevokeResult, Standing
+from kvraft.core.results import AttachResult, Ending, LockRequestState, ReleaseResult, RevokeResult
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_a_confirmed_grant_stays_as_long_as_its_lease(machine):
     apply(machine, acquire("a", "x", wait_ms=5_000), at=0)
     confirmed = apply(machine, Confirm(b"a"), at=ATTACH_MS - 1)
     assert confirmed == machine.acquisition(b"a")
-    assert confirmed.standing is Standing.GRANTED
+    assert confirmed.standing is LockRequestState.GRANTED
     apply(machine, at=80_000_000)
     assert standings(machine, "a") == "g"
     assert machine.next_deadline_ms() == 86_400_000

@@ -18,7 +18,7 @@ from core_states import apply, bootstrapped
 from kvraft.core.commands import (
     Confirm,
     Fence,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Put,
     Reason,
@@ -29,11 +29,11 @@ from kvraft.core.results import (
     AcquireResult,
     Ending,
     LockDescription,
-    PlaceDescription,
+    LockRequestDescription,
+    LockRequestState,
     Refused,
     ReleaseResult,
     Replayed,
-    Standing,
 )
 
 
@@ -45,7 +45,7 @@ def machine():
 def test_a_free_lock_is_granted_at_once_with_a_token(machine):
     revision = machine.revision
     granted = apply(machine, acquire("a", "x"), at=40)
-    assert granted == AcquireResult(1, Standing.GRANTED, LEASE, (Fence(b"x", 1),))
+    assert granted == AcquireResult(1, LockRequestState.GRANTED, LEASE, (Fence(b"x", 1),))
     assert machine.revision == revision + 1
     assert changed(machine) == [("GRANTED", "a", (1,), None)]
     assert machine.lock_changes[0].revision == machine.revision
@@ -69,7 +69,7 @@ def test_waiters_are_served_first_in_first_out_in_the_revision_of_the_release(ma
 def test_a_waiter_learns_its_position_and_who_is_in_its_way(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), acquire("y", "y"))
     assert apply(machine, acquire("c", "x", "y")) == AcquireResult(
-        4, Standing.QUEUED, LEASE, position=1, holders=(1, 2)
+        4, LockRequestState.QUEUED, LEASE, position=1, holders=(1, 2)
     )
     assert machine.acquisition(b"b").position == 0
     assert apply(machine, acquire("d", "a", "x")).position == 2, "of all queues the longest"
@@ -115,8 +115,8 @@ def test_a_counted_lock_has_as_many_holders_as_its_capacity(machine):
     assert machine.describe_lock(b"x", 1) == LockDescription(
         b"x",
         2,
-        (PlaceDescription(1, b"", LEASE, COUNTED, 1, 0),),
-        (PlaceDescription(4, b"", LEASE, COUNTED, 0, 0),),
+        (LockRequestDescription(1, b"", LEASE, COUNTED, 1, 0),),
+        (LockRequestDescription(4, b"", LEASE, COUNTED, 0, 0),),
         2,
         1,
     )
@@ -134,7 +134,7 @@ def test_a_lock_in_use_has_one_kind(machine, first, second):
     apply(machine, acquire("a", "x", **first))
     assert apply(machine, acquire("b", "x", **second)).reason is Reason.LOCK_MODE
     apply(machine, free("a"))
-    assert apply(machine, acquire("b", "x", **second)).standing is Standing.GRANTED
+    assert apply(machine, acquire("b", "x", **second)).standing is LockRequestState.GRANTED
 
 
 def test_several_locks_are_granted_together_once_their_place_heads_all_queues(machine):
@@ -166,10 +166,10 @@ def test_a_place_with_several_locks_does_not_overtake_on_any_of_them(machine):
 
 
 def test_a_try_is_granted_or_ends_at_once(machine):
-    assert apply(machine, acquire("a", "x", wait_ms=0)).standing is Standing.GRANTED
+    assert apply(machine, acquire("a", "x", wait_ms=0)).standing is LockRequestState.GRANTED
     revision, leases = machine.revision, machine.lease_count
     tried = apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000))
-    assert tried == AcquireResult(2, Standing.ENDED, ending=Ending.TIMED_OUT)
+    assert tried == AcquireResult(2, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
     assert (machine.revision, machine.lease_count) == (revision, leases)
     assert machine.lock_changes == []
     apply(machine, free("a"))
@@ -185,7 +185,7 @@ def test_a_repeated_acquire_returns_the_current_state_of_its_place(machine):
     apply(machine, free("a"))
     assert apply(machine, acquire("b", "x")).fences == (Fence(b"x", 2),)
     assert apply(machine, acquire("a", "x")) == AcquireResult(
-        1, Standing.ENDED, ending=Ending.RELEASED
+        1, LockRequestState.ENDED, ending=Ending.RELEASED
     )
 
 
@@ -253,7 +253,7 @@ def test_releasing_by_one_fence_ends_the_whole_acquisition(machine):
 
 def test_a_release_can_carry_an_identity_and_a_fence(machine):
     apply(machine, acquire("a", "x"))
-    request = Request(free("a"), identity=KeyIdentity(b"i"), fences=(Fence(b"x", 1),))
+    request = Request(free("a"), identity=KeyRequestId(b"i"), fences=(Fence(b"x", 1),))
     assert apply(machine, request) == ReleaseResult(True)
     assert apply(machine, request) == Replayed(ReleaseResult(True), machine.revision)
 
@@ -264,7 +264,7 @@ def test_a_full_memory_of_endings_refuses_new_acquisitions():
     full = Refused(Reason.OVERLOAD, "2 acquisitions are remembered, the limit ended_places is 2")
     assert apply(machine, acquire("c", "y"), free("d")) == [full, full]
     assert apply(machine, free("b"), at=60_000) == ReleaseResult(True)
-    assert apply(machine, acquire("c", "y")).standing is Standing.GRANTED
+    assert apply(machine, acquire("c", "y")).standing is LockRequestState.GRANTED
 
 
 def test_endings_are_forgotten_in_order_and_a_bounded_number_an_entry():
@@ -345,7 +345,7 @@ def test_grants_beyond_the_bound_of_an_entry_follow_in_the_next():
     assert standings(machine, "abcde") == "ggggq"
     assert machine.revision == revision + 1
     assert {change.revision for change in machine.lock_changes} == {machine.revision}
-    assert apply(machine, acquire("f", "y")).standing is Standing.GRANTED
+    assert apply(machine, acquire("f", "y")).standing is LockRequestState.GRANTED
     assert standings(machine, "abcde") == "ggggg"
     assert machine.next_deadline_ms() == 7 + 10_000
     revision = machine.revision

@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import KeyIdentity, Reason, SessionIdentity
-from kvraft.core.identities import (
+from kvraft.core.commands import KeyRequestId, Reason, SessionRequestId
+from kvraft.core.deduplication import (
     ABANDONED,
     KEY_BYTES_MAX,
     OUTCOME_BYTES,
-    Identities,
+    Deduplication,
     Outcomes,
     StoredOutcome,
     pack_outcome,
@@ -39,11 +39,11 @@ DONE = DeleteResult(1)
 
 @pytest.fixture
 def identities():
-    return Identities()
+    return Deduplication()
 
 
 def execute(identities, key, *, result=DONE, now_ms=0, revision=7, limits=LIMITS):
-    identity = KeyIdentity(key)
+    identity = KeyRequestId(key)
     found = identities.find(identity, HASH, now_ms, limits)
     if found is None:
         identities.record(identity, HASH, result, revision=revision, now_ms=now_ms, limits=limits)
@@ -62,12 +62,12 @@ ANSWERS = [
 def test_a_stored_answer_is_returned_whatever_its_type(identities, result):
     assert execute(identities, b"k", result=result) is None
     assert execute(identities, b"k") == Replayed(result, 7)
-    assert identities.resolve(KeyIdentity(b"k"), 0, LIMITS) == Resolved(result, 7)
+    assert identities.resolve(KeyRequestId(b"k"), 0, LIMITS) == Resolved(result, 7)
 
 
 def test_another_request_under_a_used_key_is_refused(identities):
     execute(identities, b"k")
-    refused = identities.find(KeyIdentity(b"k"), OTHER, 0, LIMITS)
+    refused = identities.find(KeyRequestId(b"k"), OTHER, 0, LIMITS)
     assert refused.reason is Reason.KEY_REUSED
     assert refused.message == "idempotency key 'k' was used for another request"
 
@@ -77,7 +77,7 @@ def test_a_large_reply_is_left_out_and_its_revision_kept(identities):
     execute(identities, b"k", result=result)
     kept = PutResult(KeyValue(b"k", b"", 1, 2, 3, 0, True))
     assert execute(identities, b"k") == Replayed(kept, 7, omitted=True)
-    assert identities.resolve(KeyIdentity(b"k"), 0, LIMITS) == Resolved(kept, 7, omitted=True)
+    assert identities.resolve(KeyRequestId(b"k"), 0, LIMITS) == Resolved(kept, 7, omitted=True)
 
 
 def test_a_reply_of_exactly_the_limit_is_kept():
@@ -96,7 +96,7 @@ def test_a_key_that_occurs_twice_in_a_reply_is_stored_once():
     assert unpack_outcome(3, packed) == StoredOutcome(HASH, 3, UpdateResult(valueless, old), True)
 
 
-@pytest.mark.parametrize("identity", [KeyIdentity(b"k"), SessionIdentity(1, 1, 1)])
+@pytest.mark.parametrize("identity", [KeyRequestId(b"k"), SessionRequestId(1, 1, 1)])
 def test_resolving_invalidates_a_request_that_was_not_applied(identities, identity):
     identities.open(0, LIMITS)
     for _ in range(2):
@@ -129,12 +129,12 @@ def test_a_full_table_refuses_and_forgets_nothing(identities):
     limits = replace(LIMITS, outcome_records=2)
     identities.open(0, limits)
     execute(identities, b"a", limits=limits)
-    identities.find(SessionIdentity(1, 1, 1), HASH, 0, limits)
-    identities.record(SessionIdentity(1, 1, 1), HASH, DONE, revision=7, now_ms=0, limits=limits)
+    identities.find(SessionRequestId(1, 1, 1), HASH, 0, limits)
+    identities.record(SessionRequestId(1, 1, 1), HASH, DONE, revision=7, now_ms=0, limits=limits)
     for refused in (
         execute(identities, b"b", limits=limits),
-        identities.find(SessionIdentity(1, 2, 1), HASH, 0, limits),
-        identities.resolve(KeyIdentity(b"b"), 0, limits),
+        identities.find(SessionRequestId(1, 2, 1), HASH, 0, limits),
+        identities.resolve(KeyRequestId(b"b"), 0, limits),
     ):
         assert refused.reason is Reason.OVERLOAD
         assert "2 outcomes" in refused.message

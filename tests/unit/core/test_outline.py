@@ -22,8 +22,8 @@ from kvraft.core.results import (
     UpdateResult,
     decode_result,
     encode_result,
-    outline,
     restored,
+    truncate,
 )
 from kvraft_chaos.model.replies import outlined
 
@@ -131,12 +131,12 @@ def values(node):
 @example(Refused(Reason.INVARIANT, "ü" * 4_000))
 @settings(max_examples=300)
 def test_a_shortened_result_fits_and_keeps_status_and_numbers(result):
-    kept = outline(result, LIMIT)
+    kept = truncate(result, LIMIT)
     encoded = encode_result(kept)
     assert len(encoded) <= LIMIT
     assert decode_result(encoded) == kept
     assert essence(restored(kept)) == essence(result)
-    assert outline(kept, LIMIT) == kept
+    assert truncate(kept, LIMIT) == kept
     for entry in values(kept):
         assert not (entry.value_omitted and entry.value)
     if len(encode_result(result)) <= LIMIT:
@@ -147,7 +147,7 @@ def test_a_shortened_result_fits_and_keeps_status_and_numbers(result):
 @given(RESULTS, st.integers(260, 6_000))
 @settings(max_examples=200)
 def test_the_shortened_result_equals_that_of_the_model_at_every_limit(result, limit):
-    assert outline(result, limit) == outlined(result, limit)
+    assert truncate(result, limit) == outlined(result, limit)
 
 
 def entry(value, key=b"k"):
@@ -160,19 +160,19 @@ def gone(value, key=b"k"):
 
 def test_values_go_first_and_those_that_fit_stay():
     unmet = Unmet(3, (1,), (entry(bytes(9_000)), entry(b"small"), entry(bytes(9_000))))
-    assert outline(unmet, LIMIT) == Unmet(3, (1,), (gone(b""), entry(b"small"), gone(b"")))
+    assert truncate(unmet, LIMIT) == Unmet(3, (1,), (gone(b""), entry(b"small"), gone(b"")))
 
 
 def test_entries_go_where_they_are_too_many_and_the_clauses_stay():
     unmet = Unmet(3, (1, 2), (entry(b"", b"k" * 1_000),) * 5)
-    assert outline(unmet, LIMIT) == Unmet(3, (1, 2), ())
+    assert truncate(unmet, LIMIT) == Unmet(3, (1, 2), ())
     txn = TxnResult(unmet, (GetResult(None),))
-    assert outline(txn, LIMIT) == TxnResult(Unmet(3, (1, 2), ()), ())
+    assert truncate(txn, LIMIT) == TxnResult(Unmet(3, (1, 2), ()), ())
 
 
 def test_mismatches_are_cut_to_what_fits():
     unmet = Unmet(3, tuple(range(100)), ())
-    assert outline(unmet, 114) == Unmet(3, tuple(range(25)), ())
+    assert truncate(unmet, 114) == Unmet(3, tuple(range(25)), ())
 
 
 @pytest.mark.parametrize("is_txn", [False, True])
@@ -180,32 +180,32 @@ def test_every_byte_of_the_limit_counts(is_txn):
     unmet = Unmet(3, tuple(range(30)), (entry(bytes(50)), entry(bytes(60))))
     result = TxnResult(unmet, (GetResult(entry(bytes(70))),)) if is_txn else unmet
     for limit in range(18, 450):
-        kept = outline(result, limit)
+        kept = truncate(result, limit)
         assert len(encode_result(kept)) <= limit
         assert kept == outlined(result, limit)
 
 
 def test_the_results_of_a_transaction_go_together():
     many = (PutResult(entry(b"", b"k" * 1_000)),) * 5
-    assert outline(TxnResult(None, many), LIMIT) == TxnResult(None, ())
+    assert truncate(TxnResult(None, many), LIMIT) == TxnResult(None, ())
     few = (PutResult(entry(b"", b"k" * 1_000)), GetResult(entry(bytes(4_000))))
-    assert outline(TxnResult(None, few), LIMIT) == TxnResult(None, (few[0], GetResult(gone(b""))))
+    assert truncate(TxnResult(None, few), LIMIT) == TxnResult(None, (few[0], GetResult(gone(b""))))
 
 
 def test_a_key_is_kept_once_where_twice_is_too_much():
     wide = entry(b"", b"k" * KEY_BYTES)
     before = wide._replace(mod_revision=1, value=b"v" * 99)
-    kept = outline(UpdateResult(wide, before), LIMIT)
+    kept = truncate(UpdateResult(wide, before), LIMIT)
     assert kept == UpdateResult(wide, before._replace(key=b"", value=b"", value_omitted=True))
     assert restored(kept).previous.key == wide.key
 
 
 @pytest.mark.parametrize("result", [InvariantResult(b"k" * KEY_BYTES, True), CasResult(True, None)])
 def test_a_small_result_is_kept_whole(result):
-    assert outline(result, LIMIT) is result
+    assert truncate(result, LIMIT) is result
     assert restored(result) is result
 
 
 def test_a_message_is_cut_between_characters():
-    assert outline(Refused(Reason.INVARIANT, "ab" + "ü" * 50), 40).message.startswith("abüü")
-    assert len(encode_result(outline(Refused(Reason.INVARIANT, "ab" + "ü" * 50), 40))) in (39, 40)
+    assert truncate(Refused(Reason.INVARIANT, "ab" + "ü" * 50), 40).message.startswith("abüü")
+    assert len(encode_result(truncate(Refused(Reason.INVARIANT, "ab" + "ü" * 50), 40))) in (39, 40)

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvraft.core.commands import Reason, SessionIdentity
-from kvraft.core.identities import Identities, Sessions, sequence_number, split_sequence
+from kvraft.core.commands import Reason, SessionRequestId
+from kvraft.core.deduplication import Deduplication, Sessions, sequence_number, split_sequence
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import DeleteResult, Refused, Replayed, Resolved, SessionResult
 
@@ -18,14 +18,14 @@ DONE = DeleteResult(1)
 
 @pytest.fixture
 def identities():
-    made = Identities()
+    made = Deduplication()
     made.open(0, LIMITS)
     return made
 
 
 def execute(identities, session_id, sequence, first_unacked=1, *, now_ms=0, limits=LIMITS):
     """Ask, and record if it was not known."""
-    identity = SessionIdentity(session_id, sequence, first_unacked)
+    identity = SessionRequestId(session_id, sequence, first_unacked)
     found = identities.find(identity, HASH, now_ms, limits)
     if found is None:
         identities.record(identity, HASH, DONE, revision=7, now_ms=now_ms, limits=limits)
@@ -62,7 +62,7 @@ def test_a_sequence_is_executed_once(identities):
 
 def test_another_request_under_a_used_sequence_is_refused(identities):
     execute(identities, 1, 1)
-    refused = identities.find(SessionIdentity(1, 1, 1), b"o" * 16, 0, LIMITS)
+    refused = identities.find(SessionRequestId(1, 1, 1), b"o" * 16, 0, LIMITS)
     assert reason(refused) is Reason.KEY_REUSED
     assert refused.message == "sequence 1 of session 1 was used for another request"
 
@@ -83,7 +83,7 @@ def test_acknowledged_sequences_cannot_be_requested_again(identities, acknowledg
         refused = execute(identities, 1, sequence)
         assert reason(refused) is Reason.SESSION_EXPIRED
         assert f"sequence {sequence} of session 1 was acknowledged" in refused.message
-        identity = SessionIdentity(1, sequence, 1)
+        identity = SessionRequestId(1, sequence, 1)
         assert reason(identities.resolve(identity, 0, LIMITS)) is Reason.SESSION_EXPIRED
 
 
@@ -93,7 +93,7 @@ def test_an_ended_session_is_refused(identities, session_id):
     identities.close(1)
     for refused in (
         execute(identities, session_id, 1),
-        identities.resolve(SessionIdentity(session_id, 1, 1), 0, LIMITS),
+        identities.resolve(SessionRequestId(session_id, 1, 1), 0, LIMITS),
         identities.close(session_id),
     ):
         assert reason(refused) is Reason.SESSION_EXPIRED
@@ -141,7 +141,7 @@ def test_an_idle_session_ends_and_a_used_one_does_not(identities):
     identities.age_out(1_000, LIMITS, 0)
     assert identities.sessions.get(2) is None
     assert identities.sessions.get(1) == (1, 600)
-    assert identities.resolve(SessionIdentity(1, 1, 1), 1_599, LIMITS) == Resolved(DONE, 7)
+    assert identities.resolve(SessionRequestId(1, 1, 1), 1_599, LIMITS) == Resolved(DONE, 7)
     identities.age_out(1_600, LIMITS, 0)
     assert identities.session_count == 1, "to resolve is to use"
     identities.age_out(2_599, LIMITS, 0)
@@ -149,7 +149,7 @@ def test_an_idle_session_ends_and_a_used_one_does_not(identities):
 
 
 def test_idle_sessions_end_in_order_of_their_last_use_then_of_their_id():
-    identities = Identities()
+    identities = Deduplication()
     limits = replace(LIMITS, sessions=9)
     for _ in range(5):
         identities.open(0, limits)
@@ -162,7 +162,7 @@ def test_idle_sessions_end_in_order_of_their_last_use_then_of_their_id():
 
 
 def test_more_commands_pay_for_more_ageing():
-    identities = Identities()
+    identities = Deduplication()
     limits = replace(LIMITS, sessions=9)
     for _ in range(9):
         identities.open(0, limits)

@@ -33,20 +33,20 @@ from core_states import (
 from kvraft.core.commands import (
     Bootstrap,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     Member,
     MemberDisk,
     Put,
     Reason,
     Resolve,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
 )
+from kvraft.core.deduplication import ABANDONED, sequence_number
 from kvraft.core.frozen import MAGIC, SECTION_HEADER, Section
 from kvraft.core.history import Cause, Event, Revision
-from kvraft.core.identities import ABANDONED, sequence_number
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import REVISION_LEAP, ApplyLimits
 from kvraft.core.machine import StateMachine
@@ -215,7 +215,7 @@ def test_a_reloaded_state_names_the_same_invariant():
     for prefix in (b"aa", b"a", b"aaa"):
         apply(machine, SetInvariant(prefix, True, minimum=0))
     again = loaded(encoding(machine))
-    request = asked(Put(b"aaaa", b"-1"), KeyIdentity(b"id"))
+    request = asked(Put(b"aaaa", b"-1"), KeyRequestId(b"id"))
     assert apply(again, request) == apply(machine, request)
     assert digest(again) == digest(machine)
 
@@ -247,8 +247,10 @@ def test_the_hand_made_state_of_these_tests_loads():
     assert machine.describe_lease(4).keys == (b"b",)
     assert machine.get(b"c") == KeyValue(b"c", b"", 2, 5, 3, 0)
     assert (machine.index, machine.revision, machine.cluster_time_ms) == (9, 5, 100)
-    assert apply(machine, Resolve(SessionIdentity(2, 4, 4))) == Resolved(None)
-    assert apply(machine, Resolve(KeyIdentity(b"k1"))) == Resolved(DeleteResult(1), 3, omitted=True)
+    assert apply(machine, Resolve(SessionRequestId(2, 4, 4))) == Resolved(None)
+    assert apply(machine, Resolve(KeyRequestId(b"k1"))) == Resolved(
+        DeleteResult(1), 3, omitted=True
+    )
     assert list(machine._identities.outcomes.sequences.between(0, None)) == [
         sequence_number(2, 4)
     ], "what nobody may ask for is pruned by the next entry"
@@ -287,13 +289,13 @@ def test_a_restore_reuses_no_ids_and_no_tokens():
 def test_a_restore_ends_sessions_and_keeps_what_was_done_under_keys():
     """Sessions were the old cluster's; a key's owner cannot know that there is a new one."""
     machine = full()
-    apply(machine, asked(Put(b"c", b"5"), SessionIdentity(2, 3, 2)))
+    apply(machine, asked(Put(b"c", b"5"), SessionRequestId(2, 3, 2)))
     first = restored(loaded(encoding(machine)))
-    replay = apply(first, asked(Put(b"c", b"2"), KeyIdentity(b"id")))
+    replay = apply(first, asked(Put(b"c", b"2"), KeyRequestId(b"id")))
     assert isinstance(replay, Replayed)
-    burned = apply(first, asked(Put(b"c", b"2"), KeyIdentity(b"burned")))
+    burned = apply(first, asked(Put(b"c", b"2"), KeyRequestId(b"burned")))
     assert burned.reason is Reason.ABANDONED
-    ended = apply(first, asked(Put(b"c", b"2"), SessionIdentity(2, 1, 1)))
+    ended = apply(first, asked(Put(b"c", b"2"), SessionRequestId(2, 1, 1)))
     assert isinstance(ended, Refused)
     assert ended.reason is Reason.SESSION_EXPIRED
     assert first.session_count == 0

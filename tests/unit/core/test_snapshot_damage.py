@@ -23,7 +23,7 @@ from core_sections import (
 )
 from core_states import apply, asked, bootstrapped, encoding, full, loaded
 
-from kvraft.core.commands import KeyIdentity, Put, SessionIdentity, SessionOpen, SetInvariant
+from kvraft.core.commands import KeyRequestId, Put, SessionOpen, SessionRequestId, SetInvariant
 from kvraft.core.frozen import BEFORE, EVENT, KEY, MAGIC, Section
 from kvraft.core.history import History
 from kvraft.core.keyspace import Table
@@ -198,7 +198,9 @@ def test_loading_a_piece_takes_time_in_proportion_to_its_size(monkeypatch):
     machine = bootstrapped()
     apply(machine, SessionOpen())
     for number in range(300):
-        identity = KeyIdentity(b"%d" % number) if number % 2 else SessionIdentity(1, number + 1, 1)
+        identity = (
+            KeyRequestId(b"%d" % number) if number % 2 else SessionRequestId(1, number + 1, 1)
+        )
         apply(machine, asked(Put(b"%d" % (number % 40), b"v"), identity))
     whole, kept = encoding(machine), []
     for owner, name in ((Table, "put"), (History, "load")):

@@ -13,7 +13,7 @@ from kvraft.core.commands import Acquire, Fence, GuardPrefix, LockMode, Release
 from kvraft.core.frozen import Section
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import REVISION_LEAP
-from kvraft.core.results import AcquireResult, Ending, Standing
+from kvraft.core.results import AcquireResult, Ending, LockRequestState
 from kvraft.core.snapshot import restored
 from kvraft.core.state import State
 
@@ -58,7 +58,7 @@ def test_a_reloaded_state_behaves_the_same():
         apply(one, Acquire(b"new", (b"x",), lease_id=5), Release(b"next"), at=1_000)
     assert returned.lock_changes == machine.lock_changes
     assert digest(returned) == digest(machine)
-    assert machine.acquisition(b"new").standing == Standing.GRANTED
+    assert machine.acquisition(b"new").standing == LockRequestState.GRANTED
 
 
 def test_grants_that_an_entry_did_not_reach_are_known_again():
@@ -66,12 +66,12 @@ def test_grants_that_an_entry_did_not_reach_are_known_again():
     machine.limits = replace(machine.limits, grants_per_entry=1)
     apply(machine, Release(b"r1"), Release(b"both"), Release(b"r2"), at=400)
     assert machine.next_deadline_ms() == 400
-    assert machine.acquisition(b"w").standing == Standing.QUEUED
+    assert machine.acquisition(b"w").standing == LockRequestState.QUEUED
     returned = loaded(encoding(machine))
     assert returned.next_deadline_ms() == 400
     for one in (machine, returned):
         apply(one)
-        assert one.acquisition(b"w").standing == Standing.GRANTED
+        assert one.acquisition(b"w").standing == LockRequestState.GRANTED
     assert digest(returned) == digest(machine)
 
 
@@ -79,7 +79,7 @@ def test_a_wait_without_an_end_returns():
     """Its deadline is beyond int64: a valid request must never stop a snapshot."""
     machine = with_locks()
     apply(machine, Acquire(b"long", (b"x",), lease_id=5, wait_ms=(1 << 63) - 1), at=500)
-    assert machine.acquisition(b"long").standing == Standing.QUEUED
+    assert machine.acquisition(b"long").standing == LockRequestState.QUEUED
     assert digest(loaded(encoding(machine))) == digest(machine)
 
 
@@ -122,7 +122,7 @@ def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
     assert first.acquisition(b"try").ending == Ending.TIMED_OUT
     assert first.acquisition(b"both") is None
     assert apply(first, Acquire(b"both", (b"x",), lease_id=5)) == AcquireResult(
-        number + REVISION_LEAP, Standing.GRANTED, 5, (Fence(b"x", token + REVISION_LEAP),)
+        number + REVISION_LEAP, LockRequestState.GRANTED, 5, (Fence(b"x", token + REVISION_LEAP),)
     )
     assert isinstance(first, State)
     assert digest(loaded(encoding(first))) == digest(first)

@@ -9,15 +9,15 @@ from kvraft.core.commands import (
     ActionKind,
     Delete,
     DeleteRange,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseRevoke,
     Put,
     Request,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Update,
 )
@@ -41,8 +41,8 @@ keys = st.sampled_from([b"a", b"aa", b"aaa", b"b"])
 values = st.sampled_from([b"1", b"-7", b"x", bytes(70)])
 ttls = st.none() | st.sampled_from([1_000, 2_500])
 small = st.integers(1, 6)
-identities = st.builds(KeyIdentity, st.sampled_from([b"i", b"j", b"k"])) | st.builds(
-    SessionIdentity, st.integers(1, 4), small, st.integers(1, 4)
+identities = st.builds(KeyRequestId, st.sampled_from([b"i", b"j", b"k"])) | st.builds(
+    SessionRequestId, st.integers(1, 4), small, st.integers(1, 4)
 )
 writes = (
     st.builds(Put, keys, values, ttl_ms=ttls)

@@ -11,7 +11,7 @@ from kvraft.core.commands import (
     Delete,
     Fence,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LockMode,
     Put,
     Reason,
@@ -28,7 +28,7 @@ BIG = 1 << 63
 SHARED, COUNTED = LockMode.SHARED, LockMode.COUNTED
 FENCE = Fence(b"x", 7)
 PUT = Put(b"k", b"v")
-KEY = KeyIdentity(b"id")
+KEY = KeyRequestId(b"id")
 NAMES = tuple(b"%03d" % number for number in range(65))
 FENCES = tuple(Fence(name, 1) for name in NAMES)
 

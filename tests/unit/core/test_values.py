@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.core.commands import Delete, Put, Request, SessionIdentity
+from kvraft.core.commands import Delete, Put, Request, SessionRequestId
 
 
 def test_they_are_equal_and_hashed_by_their_fields():
@@ -11,7 +11,7 @@ def test_they_are_equal_and_hashed_by_their_fields():
     assert hash(one) == hash(same)
     assert one != other
     assert Delete(b"k") != Put(b"k", False)
-    identity = SessionIdentity(1, 2, 1)
+    identity = SessionRequestId(1, 2, 1)
     assert Request(one, identity=identity) == Request(one, identity=identity, digest=b"x")
     assert len({one, same, other, Request(one, digest=b"x"), Request(one)}) == 3
 

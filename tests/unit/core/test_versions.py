@@ -34,7 +34,7 @@ from kvraft.core.commands import (
 from kvraft.core.layouts import UnknownCommandError
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import LimitsResult, NameResult, Refused, Standing, UpgradeResult
+from kvraft.core.results import LimitsResult, LockRequestState, NameResult, Refused, UpgradeResult
 from kvraft.core.snapshot import restored
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, RELEASES, known_version
 
@@ -186,12 +186,12 @@ def test_a_waiter_gets_the_lock_when_a_limit_is_raised():
     machine = upgraded(holders_per_lock=1)
     shared = [Acquire(key, (b"x",), LockMode.SHARED, ttl_ms=60_000) for key in (b"a", b"b")]
     assert [each.standing for each in apply(machine, *shared)] == [
-        Standing.GRANTED,
-        Standing.QUEUED,
+        LockRequestState.GRANTED,
+        LockRequestState.QUEUED,
     ]
     apply(machine, SetLimits((Limit("holders_per_lock", 2),)))
     apply(machine)
-    assert apply(machine, shared[1]).standing is Standing.GRANTED
+    assert apply(machine, shared[1]).standing is LockRequestState.GRANTED
 
 
 def test_a_new_cluster_keeps_the_limits_of_its_backup():

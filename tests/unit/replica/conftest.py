@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from lock_hub_harness import LockHubHarness, acquire
 
-from kvraft.consensus.port import (
+from kvraft.consensus.interface import (
     Applied,
     ConsensusStatus,
     Failure,
@@ -143,7 +143,7 @@ class FakeConsensus:
         self.transfers.append((to, done))
 
 
-class FakeDoors:
+class FakeRuntime:
     def __init__(self) -> None:
         self.time = 100.0
         self.woken = 0
@@ -180,12 +180,12 @@ class Rig:
     def __init__(
         self, name: str = "n1", limits: ReplicaLimits | None = None, state_mib: int = 512
     ) -> None:
-        self.doors = FakeDoors()
+        self.runtime = FakeRuntime()
         self.host_problems = []
         self.consensus = FakeConsensus(name, tuple({"n1", "n2", "n3"} - {name}))
         self.replica = Replica(
             name,
-            self.doors,
+            self.runtime,
             lambda _: self.consensus,
             host_problems=lambda: self.host_problems,
             election_ms=500,
@@ -196,7 +196,7 @@ class Rig:
 
     @property
     def deadline(self) -> float:
-        return self.doors.time + 5.0
+        return self.runtime.time + 5.0
 
     def lead(self) -> None:
         self.consensus.role = Role.LEADER
@@ -217,7 +217,7 @@ class Rig:
         return outcomes
 
     def tick(self, seconds: float = 0.0) -> None:
-        self.doors.time += seconds
+        self.runtime.time += seconds
         self.replica.tick()
         self.replica.expire()
 

@@ -9,7 +9,7 @@ LARGE = Txn(None, (Get(b"k"),))
 
 
 @pytest.fixture
-def crowded(rig):
+def overloaded(rig):
     """A leader whose link to n3 is full, with a large value in `k`."""
     rig.submit(Put(b"k", b"v" * 5_000))
     rig.tick()
@@ -29,27 +29,27 @@ def answered(rig) -> list[int]:
     return [decode(payload).request_id for _, payload in rig.consensus.sent]
 
 
-def test_large_answers_wait_for_room_in_their_order(crowded):
-    ask(crowded, LARGE, LARGE, Delete(b"other"))
-    assert answered(crowded) == [3], "a small one passes"
+def test_large_answers_wait_for_room_in_their_order(overloaded):
+    ask(overloaded, LARGE, LARGE, Delete(b"other"))
+    assert answered(overloaded) == [3], "a small one passes"
 
-    crowded.tick()  # still no room: they are kept
-    crowded.consensus.full = False
-    crowded.tick()
-    assert answered(crowded) == [3, 1, 2]
-
-
-def test_an_answer_without_a_waiting_caller_is_dropped(crowded):
-    ask(crowded, LARGE)
-    crowded.tick(seconds=1.1)
-    crowded.consensus.full = False
-    crowded.tick()
-    assert answered(crowded) == []
+    overloaded.tick()  # still no room: they are kept
+    overloaded.consensus.full = False
+    overloaded.tick()
+    assert answered(overloaded) == [3, 1, 2]
 
 
-def test_a_lost_peer_gets_no_more_answers(crowded):
-    ask(crowded, LARGE)
-    crowded.replica.on_peer_lost("n3")
-    crowded.consensus.full = False
-    crowded.tick()
-    assert answered(crowded) == []
+def test_an_answer_without_a_waiting_caller_is_dropped(overloaded):
+    ask(overloaded, LARGE)
+    overloaded.tick(seconds=1.1)
+    overloaded.consensus.full = False
+    overloaded.tick()
+    assert answered(overloaded) == []
+
+
+def test_a_lost_peer_gets_no_more_answers(overloaded):
+    ask(overloaded, LARGE)
+    overloaded.replica.on_peer_lost("n3")
+    overloaded.consensus.full = False
+    overloaded.tick()
+    assert answered(overloaded) == []

@@ -86,21 +86,21 @@ def test_a_waiting_acquire_does_not_wake_the_loop(held):
     """Neither on arrival, nor after an entry that leaves the lock held."""
     held.submit(Put(b"k", b"v"))
     held.tick()
-    woken = held.doors.woken
+    woken = held.runtime.woken
     held.submit(acquire(b"a"))
     held.consensus.commit()
-    assert held.doors.woken == woken
+    assert held.runtime.woken == woken
     held.submit(Release(key=b"holder"))
-    assert held.doors.woken == woken + 1
+    assert held.runtime.woken == woken + 1
 
 
 def test_a_waiting_acquire_wakes_the_loop_once_its_lock_is_released(held):
     held.submit(Release(key=b"holder"))
     held.tick()
     held.submit(acquire(b"a"))
-    woken = held.doors.woken
+    woken = held.runtime.woken
     held.consensus.commit()
-    assert held.doors.woken == woken + 1
+    assert held.runtime.woken == woken + 1
 
 
 def test_a_full_entry_of_acquires_is_proposed_at_once(make_rig):
@@ -111,11 +111,11 @@ def test_a_full_entry_of_acquires_is_proposed_at_once(make_rig):
     rig.tick()
     rig.consensus.commit()
     rig.tick()
-    woken = rig.doors.woken
+    woken = rig.runtime.woken
     rig.submit(acquire(b"a"))
-    assert rig.doors.woken == woken
+    assert rig.runtime.woken == woken
     rig.submit(acquire(b"b"))
-    assert rig.doors.woken == woken + 1
+    assert rig.runtime.woken == woken + 1
 
 
 def test_an_acquire_that_must_not_queue_is_proposed_at_once(held):
@@ -148,7 +148,7 @@ def test_acquires_and_keepalives_gather_together(held):
 
 def test_a_deadline_ends_the_wait(held):
     outcomes: list = []
-    held.replica.submit(acquire(b"a"), held.doors.time + GATHER_S / 2, outcomes.append)
+    held.replica.submit(acquire(b"a"), held.runtime.time + GATHER_S / 2, outcomes.append)
     held.tick()
     assert outcomes == []
     held.tick(GATHER_S)

@@ -122,7 +122,7 @@ def test_waiting_answers_leave_room_in_a_pipeline(rig, waiting) -> None:
 
 def test_an_answer_does_not_wait_beyond_its_deadline(rig, waiting) -> None:
     answers = []
-    rig.replica.submit(PUT, rig.doors.time + 0.2, answers.append)
+    rig.replica.submit(PUT, rig.runtime.time + 0.2, answers.append)
     rig.tick()
     rig.consensus.commit()
 

@@ -9,7 +9,7 @@ from kvraft.core.commands import (
     Attach,
     Confirm,
     Delete,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -40,7 +40,7 @@ ENDING = (
     Release(b"a"),
     LeaseRevoke(9),
     SessionClose(3),
-    Request(Release(b"b"), None, KeyIdentity(b"i")),
+    Request(Release(b"b"), None, KeyRequestId(b"i")),
 )
 
 
@@ -54,14 +54,14 @@ class Load:
     refused: list[Denied] = field(default_factory=list)
 
     def submit(self, command=PUT, patience_s: float = 5.0) -> None:
-        begun = self.rig.doors.time
+        begun = self.rig.runtime.time
 
         def done(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Denied):
                 assert outcome.outcome is Outcome.NOT_APPLIED
                 self.refused.append(outcome)
             else:
-                self.took_s.append(self.rig.doors.time - begun)
+                self.took_s.append(self.rig.runtime.time - begun)
 
         self.rig.replica.submit(command, begun + patience_s, done)
 
@@ -166,7 +166,7 @@ def test_a_command_that_would_miss_its_deadline_is_refused_at_once(load):
     load.reset()
     load.submit(patience_s=0.1)
     assert [denied.reason for denied in load.refused] == [Reason.OVERLOAD]
-    assert load.rig.replica.crowded is None, "others have more time"
+    assert load.rig.replica.overloaded is None, "others have more time"
     load.submit(patience_s=1.0)
     assert len(load.refused) == 1
 
@@ -198,7 +198,7 @@ def test_a_full_queue_accepts_renewals_and_releases(load, command):
     for new in (
         PUT,
         Delete(b"k"),
-        Request(PUT, None, KeyIdentity(b"i")),
+        Request(PUT, None, KeyRequestId(b"i")),
         LeaseGrant(5_000),
         SessionOpen(),
     ):
@@ -283,17 +283,17 @@ def test_a_follower_has_spare_room_for_renewals(make_rig):
 def test_the_replica_is_crowded_until_there_is_room(load):
     replica = load.rig.replica
     load.rig.tick()
-    assert replica.crowded is None
+    assert replica.overloaded is None
     for _ in range(LIMITS.queue_burst + 1):
         load.submit()
-    assert replica.crowded is load.refused[0]
+    assert replica.overloaded is load.refused[0]
     replica.tick()
-    assert replica.crowded is None, "an entry has made room"
+    assert replica.overloaded is None, "an entry has made room"
 
     fill_queue(load)
-    assert replica.crowded is not None
+    assert replica.overloaded is not None
     load.rig.consensus.reachable = False
-    assert replica.crowded is None, "there is a better reason to refuse"
+    assert replica.overloaded is None, "there is a better reason to refuse"
 
 
 def test_a_new_leader_queues_at_most_a_burst_before_its_own_entry(make_rig):
@@ -308,10 +308,10 @@ def test_a_new_leader_queues_at_most_a_burst_before_its_own_entry(make_rig):
 def test_a_deposed_leader_forgets_its_queue(load):
     load.run(CAPACITY * 2, seconds=1.5)
     fill_queue(load)
-    assert load.rig.replica.crowded is not None
+    assert load.rig.replica.overloaded is not None
     load.rig.replica.on_following("n2", 2, "heard n2")
     assert {denied.reason for denied in load.refused} == {Reason.NOT_LEADER}
-    assert load.rig.replica.crowded is None
+    assert load.rig.replica.overloaded is None
     load.rig.lead()
     load.reset()
     for _ in range(LIMITS.queue_burst):

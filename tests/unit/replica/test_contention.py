@@ -12,7 +12,7 @@ from kvraft.core.commands import (
     Entry,
     Expect,
     Fence,
-    KeyIdentity,
+    KeyRequestId,
     LockMode,
     Put,
     Release,
@@ -64,7 +64,7 @@ def acquire(key: bytes, name: bytes = b"l", **fields) -> Acquire:
 def test_uncontended_operations_are_not_recorded(seen: Seen) -> None:
     seen.do(Put(b"k", b"v"), CompareAndSet(b"k", b"w", Expect(value=b"v")))
     seen.do(Request(Put(b"k", b"v"), Clause(b"k", Target.EXISTS, Operator.EQ, (True,))))
-    seen.do(Request(Put(b"k", b"v"), None, KeyIdentity(b"i")))
+    seen.do(Request(Put(b"k", b"v"), None, KeyRequestId(b"i")))
     seen.do(acquire(b"a"))
     seen.do(Release(key=b"a"))
     contention = seen.contention
@@ -77,14 +77,14 @@ def test_conflicts_and_attempts_of_a_key_from_its_first_conflict_on(seen: Seen) 
     seen.do(Put(b"k", b"v"))
     seen.do(CompareAndSet(b"k", b"1", Expect(value=b"v")))
     seen.do(CompareAndSet(b"k", b"2", Expect(value=b"v")))
-    seen.do(Request(CompareAndSet(b"k", b"3", Expect(value=b"v")), None, KeyIdentity(b"i")))
+    seen.do(Request(CompareAndSet(b"k", b"3", Expect(value=b"v")), None, KeyRequestId(b"i")))
     seen.do(CompareAndSet(b"k", b"4", Expect(value=b"1")))
     assert seen.keys() == {b"k": (3, 2, 0)}
     assert (seen.contention.decided, seen.contention.conflicts) == (4, 2)
 
 
 def test_replays_and_refusals_are_not_attempts(seen: Seen) -> None:
-    once = Request(CompareAndSet(b"k", b"3", Expect(value=b"v")), None, KeyIdentity(b"i"))
+    once = Request(CompareAndSet(b"k", b"3", Expect(value=b"v")), None, KeyRequestId(b"i"))
     seen.do(once)
     seen.do(once)
     seen.do(CompareAndSet(b"k", b"3", ABSENT, lease_id=5))

@@ -21,7 +21,7 @@ from kvraft.core.commands import (
     Get,
     GetRange,
     GuardPrefix,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     LeaseRevoke,
@@ -44,7 +44,7 @@ from kvraft.replica.traits import TRAITS, EntryCosts, takes_space
 
 KIB = 1 << 10
 WIDE = 256
-IDENTITY = KeyIdentity(b"id")
+IDENTITY = KeyRequestId(b"id")
 JSON = Clause(b"json", Target.JSON, Operator.EQ, (1,), "/a")
 WHOLE = Clause(b"json", Target.JSON, Operator.EQ, (1,))
 VALUE = Clause(b"k", Target.VALUE, Operator.EQ, (b"x" * 500,))

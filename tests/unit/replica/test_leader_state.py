@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from kvraft.consensus.port import Role
+from kvraft.consensus.interface import Role
 from kvraft.core.commands import Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
 from kvraft.core.versions import NEWEST_VERSION
 

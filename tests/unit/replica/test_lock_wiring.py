@@ -4,7 +4,7 @@ from lock_hub_harness import acquire, shown
 from unit.replica.test_watch_wiring import load
 
 from kvraft.core.commands import Attach, Confirm, Entry, Outcome, Reason, Release, encode_entry
-from kvraft.core.results import AcquireResult, Standing
+from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
@@ -97,7 +97,7 @@ def test_a_follower_without_a_leader_ends_its_streams(follower) -> None:
     stream = opened(follower, acquire(b"a"))
     forward = decode(follower.consensus.sent[-1][1])
     assert isinstance(forward, Forward)
-    queued = Answer(AcquireResult(1, Standing.QUEUED), 5, 6)
+    queued = Answer(AcquireResult(1, LockRequestState.QUEUED), 5, 6)
     follower.replica.on_peer_message("n2", encode(ForwardReply(forward.request_id, queued)))
     follower.tick(1.0)
     assert stream.ended is None

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.consensus.port import Failure
+from kvraft.consensus.interface import Failure
 from kvraft.core.commands import NameCluster
 from kvraft.core.versions import NEWEST_VERSION
 

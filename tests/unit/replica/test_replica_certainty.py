@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from kvraft.consensus.port import Failure, Role
+from kvraft.consensus.interface import Failure, Role
 from kvraft.core.commands import LeaseGrant, Outcome, Put, Reason
 from kvraft.core.results import DeleteResult, PutResult
 from kvraft.replica.forwarding import Forward, ForwardReply, decode, encode
@@ -63,11 +63,11 @@ def test_a_poll_visits_only_expired_deadlines(rig):
     for _ in range(1000):
         rig.replica.submit(Put(b"k", b"v"), Counting(rig.deadline), outcomes.append)
     for _ in range(50):
-        rig.doors.time += 0.02
+        rig.runtime.time += 0.02
         rig.replica.expire()
 
     assert (outcomes, looked) == ([], 0)
-    rig.doors.time += 6.0
+    rig.runtime.time += 6.0
     rig.replica.expire()
     assert {outcome.outcome for outcome in outcomes} == {Outcome.NOT_APPLIED}
     assert len(outcomes) == 1000
@@ -103,9 +103,9 @@ def test_an_entry_that_commits_makes_room_at_once(make_rig):
         rig.submit(Put(b"k", b"v"))
         rig.tick()
     for woken in (1, 0):
-        rig.doors.woken = 0
+        rig.runtime.woken = 0
         rig.consensus.commit(1)
-        assert rig.doors.woken == woken, "what waits need not wait for the next poll"
+        assert rig.runtime.woken == woken, "what waits need not wait for the next poll"
         rig.tick()
 
 
@@ -184,7 +184,7 @@ def test_a_late_commit_after_the_deposition_is_an_answer(rig):
 def test_an_answer_to_an_earlier_start_of_this_node_fits_no_request(make_rig, monkeypatch):
     """The leader may hold a killed process' command, and answer it to the next one."""
     before = make_rig("n1")
-    monkeypatch.setattr(type(before.doors), "random", lambda _: 0.75)
+    monkeypatch.setattr(type(before.runtime), "random", lambda _: 0.75)
     after = make_rig("n1")
     ids = []
     for rig in (before, after):
@@ -200,7 +200,7 @@ def test_an_answer_to_an_earlier_start_of_this_node_fits_no_request(make_rig, mo
 
 def test_a_deadline_beyond_the_wire_is_cut(follower):
     outcomes: list = []
-    for deadline in (float("inf"), follower.doors.time + (1 << 40), follower.doors.time - 1):
+    for deadline in (float("inf"), follower.runtime.time + (1 << 40), follower.runtime.time - 1):
         follower.replica.submit(Put(b"k", b"v"), deadline, outcomes.append)
     lefts = [decode(payload).left_ms for _, payload in follower.consensus.sent]
 
@@ -287,12 +287,12 @@ def test_confirmed_readers_are_forgotten(follower):
 def test_the_quorum_is_checked_once_per_tick(rig):
     """The quorum is asked about once a turn of the loop, not once a command."""
     first = rig.submit(Put(b"a", b"v"))
-    woken = rig.doors.woken
+    woken = rig.runtime.woken
     rig.consensus.reachable = False
     second = rig.submit(Put(b"b", b"v"))
     reads = []
     rig.replica.read_barrier(rig.deadline, reads.append)
-    assert (first, second, reads, rig.doors.woken) == ([], [], [], woken)
+    assert (first, second, reads, rig.runtime.woken) == ([], [], [], woken)
 
     rig.tick()
     third = rig.submit(Put(b"c", b"v"))

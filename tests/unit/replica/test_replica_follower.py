@@ -2,19 +2,19 @@
 
 import pytest
 
-from kvraft.consensus.port import Failure
+from kvraft.consensus.interface import Failure
 from kvraft.core.commands import (
     Action,
     ActionKind,
     Get,
-    KeyIdentity,
+    KeyRequestId,
     Outcome,
     Put,
     Reason,
     Request,
     Resolve,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Txn,
     Update,
@@ -50,11 +50,13 @@ from kvraft.replica.outcomes import Answer, Denied
 ABOVE = Clause(b"k", Target.NUMBER, Operator.GT, (500,))
 MESSAGES = (
     Forward(3, 1500, Put(b"k", b"v")),
-    Forward(3, 1500, Request(Update(b"k", (Action(ActionKind.ADD, 5),)), ABOVE, KeyIdentity(b"i"))),
-    Forward(3, 1500, Request(Txn(ABOVE, (Get(b"k"),)), None, SessionIdentity(7, 3, 2))),
+    Forward(
+        3, 1500, Request(Update(b"k", (Action(ActionKind.ADD, 5),)), ABOVE, KeyRequestId(b"i"))
+    ),
+    Forward(3, 1500, Request(Txn(ABOVE, (Get(b"k"),)), None, SessionRequestId(7, 3, 2))),
     Forward(3, 1500, SetInvariant(b"k", True, minimum=-1)),
     Forward(3, 1500, SessionOpen()),
-    Forward(3, 1500, Resolve(KeyIdentity(b"i"))),
+    Forward(3, 1500, Resolve(KeyRequestId(b"i"))),
     ForwardReply(4, Answer(DeleteResult(2), 17, 19)),
     ForwardReply(4, Answer(Unmet(1, (0,), ()), 17, 19)),
     ForwardReply(4, Answer(Replayed(UpdateResult(None, None), 9), 17, 19)),
@@ -245,7 +247,7 @@ def test_a_forwarded_command_is_checked_again(rig):
 def test_noise_from_a_peer_is_dropped_with_a_line(rig):
     rig.replica.on_peer_message("n3", b"noise")
 
-    assert "n3" in rig.doors.events[0]
+    assert "n3" in rig.runtime.events[0]
 
 
 def test_reads_of_one_turn_share_a_barrier(follower):

@@ -1,12 +1,12 @@
 """A leader's side: batches, certainty, time, space."""
 
-from kvraft.consensus.port import Failure, NotHandedOver
+from kvraft.consensus.interface import Failure, NotHandedOver
 from kvraft.core.commands import (
     CompareAndSet,
     Delete,
     DeleteRange,
     Expect,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     Outcome,
@@ -180,7 +180,7 @@ def test_a_deadline_is_not_applied_in_the_queue_and_unknown_in_flight(rig):
 
 def test_a_command_past_its_deadline_is_dropped_before_proposing(rig):
     outcomes: list = []
-    rig.replica.submit(Put(b"k", b"v"), rig.doors.time - 1, outcomes.append)
+    rig.replica.submit(Put(b"k", b"v"), rig.runtime.time - 1, outcomes.append)
     rig.replica.tick()
 
     assert rig.consensus.proposed == []
@@ -245,7 +245,7 @@ def test_cluster_time_continues_after_a_change_of_leader(rig):
     rig.tick(seconds=0.3)
     rig.consensus.commit()
     rig.replica.on_following("n2", 2, "deposed")
-    rig.doors.time += 30.0
+    rig.runtime.time += 30.0
     rig.lead()
     rig.submit(Put(b"k", b"v"))
     rig.tick()
@@ -328,14 +328,14 @@ def test_a_leader_does_not_decode_what_it_has_just_encoded(rig, monkeypatch):
     decoded = []
     plain = rig.replica._decode
     monkeypatch.setattr(rig.replica, "_decode", lambda raw: decoded.append(raw) or plain(raw))
-    outcome = rig.submit(Request(Put(b"k", b"v"), None, KeyIdentity(b"id")))
+    outcome = rig.submit(Request(Put(b"k", b"v"), None, KeyRequestId(b"id")))
     rig.tick()
     rig.consensus.commit(1)
     assert (decoded, outcome[0].revision) == ([], 2)
 
     rig.bootstrap()  # of somebody else
     assert len(decoded) == 1
-    again = rig.submit(Request(Put(b"k", b"v"), None, KeyIdentity(b"id")))
+    again = rig.submit(Request(Put(b"k", b"v"), None, KeyRequestId(b"id")))
     rig.tick()
     rig.consensus.commit(1)
     assert isinstance(again[0].result, Replayed), "its hash was computed once, and is the same"

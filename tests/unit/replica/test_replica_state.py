@@ -1,6 +1,6 @@
 """Bootstrap, joining disks, snapshots in slices, installed states, hashes."""
 
-from kvraft.consensus.port import Failure
+from kvraft.consensus.interface import Failure
 from kvraft.core.commands import Bootstrap, HashMarker, MemberDisk, Put, Reason
 from kvraft.replica.forwarding import HashReport, decode, encode
 from kvraft.replica.limits import ReplicaLimits
@@ -72,7 +72,7 @@ def test_a_disk_refused_by_the_state_is_logged(rig):
     rig.tick()
     rig.consensus.commit()
 
-    assert "n9" in rig.doors.events[-1]
+    assert "n9" in rig.runtime.events[-1]
 
 
 def test_a_failed_bootstrap_is_proposed_again(make_rig):
@@ -123,14 +123,14 @@ def test_a_snapshot_is_due_by_bytes_of_log_and_encoded_in_slices(make_rig):
     rig = make_rig(limits=ReplicaLimits(snapshot_log_bytes=300_000))
     rig.bootstrap()
     rig.lead()
-    rig.doors.step = 0.0005
+    rig.runtime.step = 0.0005
     fill(rig)
     while not rig.consensus.sinks or not rig.consensus.sinks[0].committed:
         rig.tick()
     (sink,) = rig.consensus.sinks
 
     assert rig.replica.counters()["snapshots"] == 0
-    woken = rig.doors.woken
+    woken = rig.runtime.woken
     sink.committed()
     assert rig.replica.counters()["snapshots"] == 1
     assert woken > 3, "it took several turns, each asking for the next"
@@ -146,12 +146,12 @@ def test_other_requests_run_between_two_slices_of_a_snapshot(make_rig):
     rig = make_rig(limits=ReplicaLimits(snapshot_log_bytes=300_000, slice_pause=1e6))
     rig.bootstrap()
     rig.lead()
-    rig.doors.step = 0.0005
+    rig.runtime.step = 0.0005
     fill(rig)
     while not rig.consensus.sinks:
         rig.tick()
     (sink,) = rig.consensus.sinks
-    rig.doors.time -= 1e3  # the pause that was asked for is not over
+    rig.runtime.time -= 1e3  # the pause that was asked for is not over
     written = len(sink.blocks)
     for _ in range(10):
         rig.tick()
@@ -183,7 +183,7 @@ def test_an_installed_state_replaces_the_current_one_and_ends_work_on_it(rig, ma
 
     other = make_rig("n2")
     other.bootstrap()
-    other.doors.step = 1.0
+    other.runtime.step = 1.0
     other.replica.take_snapshot(other.deadline, [].append)
     other.replica.tick()
     loading = other.replica.begin_load(source)

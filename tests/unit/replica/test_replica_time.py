@@ -2,7 +2,7 @@
 
 import random
 
-from kvraft.consensus.port import Role
+from kvraft.consensus.interface import Role
 from kvraft.core.commands import LeaseGrant, Put
 from kvraft.core.limits import ApplyLimits
 from kvraft.replica.leadership import Ticker
@@ -22,14 +22,14 @@ def test_leases_left_over_by_an_entry_end_in_the_next_at_once(make_rig):
     rig.consensus.commit()
     lefts = []
     while left := rig.replica.machine.lease_count:
-        rig.doors.woken = 0
-        rig.doors.time += 0.02 if left == 2500 else 0.0
+        rig.runtime.woken = 0
+        rig.runtime.time += 0.02 if left == 2500 else 0.0
         rig.replica.tick()
         rig.consensus.commit()
         left = rig.replica.machine.lease_count
         if left < 2500:
             lefts.append(left)
-            assert rig.doors.woken == (1 if left else 0)
+            assert rig.runtime.woken == (1 if left else 0)
 
     assert lefts == [1500, 500, 0]
 

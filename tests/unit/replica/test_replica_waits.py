@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.consensus.port import Failure, NotHandedOver
+from kvraft.consensus.interface import Failure, NotHandedOver
 from kvraft.core.commands import HashMarker, Outcome, Reason
 from kvraft.core.frozen import FrozenState
 from kvraft.core.layouts import CodecError
@@ -17,7 +17,7 @@ from kvraft.replica.outcomes import Answer
 
 def test_a_transfer_that_never_ends_is_answered_at_its_deadline(rig):
     outcomes: list = []
-    rig.replica.transfer_leadership("n2", rig.doors.time + 0.5, outcomes.append)
+    rig.replica.transfer_leadership("n2", rig.runtime.time + 0.5, outcomes.append)
     rig.tick(seconds=0.4)
     assert outcomes == []
 
@@ -105,7 +105,7 @@ def test_a_newer_snapshot_of_the_leader_serves_as_well(rig):
 
 
 def test_an_expired_request_begins_no_snapshot(rig):
-    rig.replica.take_snapshot(rig.doors.time - 1, [].append)
+    rig.replica.take_snapshot(rig.runtime.time - 1, [].append)
     rig.replica.expire()
     rig.tick()
 
@@ -157,7 +157,7 @@ def test_a_node_without_a_cluster_or_stopping_takes_no_snapshot(make_rig, why):
 
 def hash_outcomes(rig, seconds: float = 5.0) -> list:
     outcomes: list = []
-    rig.replica.state_hash(rig.doors.time + seconds, outcomes.append)
+    rig.replica.state_hash(rig.runtime.time + seconds, outcomes.append)
     return outcomes
 
 
@@ -188,7 +188,7 @@ def test_a_node_with_too_many_views_says_so_and_is_missing(make_rig):
     machine = rig.replica.machine
     _, refused = outcomes = [[], []]
     for nonce in (1, 2):
-        rig.doors.random = lambda nonce=nonce: (nonce - 1) / (1 << 53)
+        rig.runtime.random = lambda nonce=nonce: (nonce - 1) / (1 << 53)
         rig.replica.state_hash(rig.deadline, outcomes[nonce - 1].append)
     rig.tick()
     rig.consensus.commit()
@@ -258,7 +258,7 @@ class Empty:
 
 def test_backups_are_opened_by_the_environment(rig):
     opened = object()
-    rig.doors.open_backup = lambda: opened
+    rig.runtime.open_backup = lambda: opened
     assert rig.replica.open_backup() is opened
 
 
@@ -290,15 +290,15 @@ def test_a_snapshot_in_progress_ends_with_the_state_it_is_of(rig):
     while not loading.step():
         pass
     outcomes: list = []
-    rig.doors.step = 1.0
-    rig.replica.take_snapshot(rig.doors.time + 1000, outcomes.append)
+    rig.runtime.step = 1.0
+    rig.replica.take_snapshot(rig.runtime.time + 1000, outcomes.append)
     rig.replica.tick()
     (first,) = rig.consensus.sinks
     assert first.committed is None
 
     rig.replica.adopt(loading, 60)
     assert first.aborted
-    rig.doors.step = 0.0
+    rig.runtime.step = 0.0
     rig.consensus.applied_index = 60
     rig.tick()
     _, second = rig.consensus.sinks
@@ -312,14 +312,14 @@ def test_a_hash_takes_several_turns_and_lets_time_pass(rig):
     outcomes = hash_outcomes(rig)
     rig.tick()
     rig.consensus.commit()
-    rig.doors.step = 1.0
-    rig.doors.woken = 0
+    rig.runtime.step = 1.0
+    rig.runtime.woken = 0
     turns = 0
     while rig.replica._hashes.hashing:
-        rig.doors.woken = 0
+        rig.runtime.woken = 0
         rig.replica.tick()
         turns += 1
-        assert rig.doors.woken == (1 if rig.replica._hashes.hashing else 0)
+        assert rig.runtime.woken == (1 if rig.replica._hashes.hashing else 0)
 
     assert turns > 2
     assert len(decode(rig.consensus.sent[-1][1]).digest) == 64
@@ -359,8 +359,8 @@ def test_the_view_of_a_snapshot_is_given_back(rig, monkeypatch):
     rig.tick()
     assert released == [1]
     rig.consensus.sinks[0].committed()
-    rig.doors.step = 1.0
-    rig.replica.take_snapshot(rig.doors.time + 1000, [].append)
+    rig.runtime.step = 1.0
+    rig.replica.take_snapshot(rig.runtime.time + 1000, [].append)
     rig.replica.tick()
     rig.replica._snapshotter.abort()
     assert released == [1, 1]

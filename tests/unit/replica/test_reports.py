@@ -117,7 +117,7 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
 def test_what_a_peer_said_has_an_age(rig):
     said = Report(problems=(DISK_LOW,))
     rig.replica.on_peer_message("n2", encode(said))
-    rig.doors.time += 2.5
+    rig.runtime.time += 2.5
 
     assert rig.replica.status().heard == {"n2": (2500, said)}
 
@@ -125,7 +125,7 @@ def test_what_a_peer_said_has_an_age(rig):
 def test_a_peer_that_hangs_before_its_first_report_has_an_age_too(rig):
     know(rig, SINCE_VERSION, "n2")
     rig.replica.tell_peers(0)
-    rig.doors.time += 2.5
+    rig.runtime.time += 2.5
     rig.replica.tell_peers(0)
 
     assert rig.replica.status().heard == {"n2": (2500, Report())}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvraft.consensus.port import Failure
+from kvraft.consensus.interface import Failure
 from kvraft.core.commands import Put
 from kvraft.replica.forwarding import HashReport, encode
 from kvraft.replica.timings import RECENT, Timings
@@ -78,7 +78,7 @@ def test_an_entry_is_timed_once_however_many_commands_it_has(rig):
     for key in (b"a", b"b", b"c"):
         rig.submit(Put(key, b"1"))
     rig.tick()
-    rig.doors.time += 0.3
+    rig.runtime.time += 0.3
     rig.consensus.commit()
 
     assert counted(timings.commit) == (1, 0.3)
@@ -90,7 +90,7 @@ def test_a_round_of_reads_is_timed_if_it_succeeds(rig):
         rig.replica.read_barrier(rig.deadline, lambda _denied: None)
         rig.replica.read_barrier(rig.deadline, lambda _denied: None)
         rig.tick()
-        rig.doors.time += 0.2
+        rig.runtime.time += 0.2
         rig.consensus.barriers.pop()(failure)
 
     assert counted(rig.replica.timings.barrier) == (1, 0.2)

@@ -29,7 +29,7 @@ def test_applied_changes_reach_the_watches(rig) -> None:
     rig.submit(Delete(b"a"))
     rig.tick()
     rig.consensus.commit()
-    woken = rig.doors.woken
+    woken = rig.runtime.woken
     assert woken
     rig.tick()
     assert taken(watcher) == [(2, b"a", True), (3, b"a", False)]

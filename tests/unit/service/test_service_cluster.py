@@ -19,8 +19,8 @@ from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.frontends.grpc.server import GrpcServer
+from kvraft.replica.interface import StateHash
 from kvraft.replica.outcomes import Denied
-from kvraft.replica.port import StateHash
 from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2
 
 OWN_STATE = cluster_pb2.SnapshotRequest(consistency=kv_pb2.CONSISTENCY_SERIALIZABLE)

@@ -8,7 +8,7 @@ from service_wire import Wire
 
 from kvraft.api.services import Services
 from kvraft.core.commands import Fence
-from kvraft.core.results import AcquireResult, Standing
+from kvraft.core.results import AcquireResult, LockRequestState
 from kvraft.replica.outcomes import Answer
 from kvraft.v1 import lock_pb2
 
@@ -35,7 +35,7 @@ async def test_a_grant_that_may_have_reached_the_client_is_kept(node: ScriptedNo
 
 
 async def test_a_lagging_node_returns_the_revision_of_the_leader(wire: Wire) -> None:
-    granted = AcquireResult(3, Standing.GRANTED, 4, (Fence(b"l", 5),))
+    granted = AcquireResult(3, LockRequestState.GRANTED, 4, (Fence(b"l", 5),))
     wire.node.script = [Answer(granted, revision=50, index=1_000)]
     request = lock_pb2.AcquireRequest(key=b"a", names=[b"l"], ttl_ms=60_000)
     response = await wire.lock.Acquire(request).read()

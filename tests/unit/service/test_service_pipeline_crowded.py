@@ -48,7 +48,7 @@ async def test_the_leader_refuses_exactly_the_calls_called_new_work(node: Script
 
 
 async def test_only_new_work_is_refused(node: ScriptedNode, pipe: Pipe) -> None:
-    node.crowded = CROWDED
+    node.overloaded = CROWDED
     kinds = list(REQUESTS)
     calls = [Call(id=number, **{kind: REQUESTS[kind]}) for number, kind in enumerate(kinds)]
     await pipe.send(*calls)
@@ -57,7 +57,7 @@ async def test_only_new_work_is_refused(node: ScriptedNode, pipe: Pipe) -> None:
     assert refused == NEW_WORK
     assert len(node.submitted) == 5, "revoke, keep_alive, close, confirm, release"
 
-    node.crowded = None
+    node.overloaded = None
     await pipe.send(put(1))
     assert (await pipe.receive(1))[1].HasField("put")
 
@@ -70,7 +70,7 @@ async def test_the_rest_of_a_message_gets_the_first_refusal(node: ScriptedNode, 
             submit(command, deadline, done)
         else:
             node.submitted.append((command, deadline))
-            node.crowded = CROWDED
+            node.overloaded = CROWDED
             done(CROWDED)
 
     node.submit = filling  # type: ignore[method-assign]
@@ -81,10 +81,10 @@ async def test_the_rest_of_a_message_gets_the_first_refusal(node: ScriptedNode, 
 
 
 async def test_each_refused_call_has_its_reason(node: ScriptedNode, pipe: Pipe) -> None:
-    node.crowded = CROWDED
+    node.overloaded = CROWDED
     await pipe.send(put(1))
     assert (await pipe.receive(1))[1].error.message == "1500 wait"
-    node.crowded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "now 9", retry_after_ms=310)
+    node.overloaded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "now 9", retry_after_ms=310)
     await pipe.send(put(2))
     assert (await pipe.receive(1))[2].error.message == "now 9"
 
@@ -97,7 +97,7 @@ class TestBounds:
     async def test_a_message_of_refusals_is_bounded_too(
         self, node: ScriptedNode, pipe: Pipe
     ) -> None:
-        node.crowded = CROWDED
+        node.overloaded = CROWDED
         await pipe.send(*(put(number) for number in range(64)))
         replies = await pipe.receive(64)
         assert {reason_of(reply) for reply in replies.values()} == {"OVERLOAD"}
@@ -107,7 +107,7 @@ class TestBounds:
     async def test_a_client_that_does_not_read_refusals_is_not_read_either(
         self, node: ScriptedNode, limits: ServiceLimits
     ) -> None:
-        node.crowded = CROWDED
+        node.overloaded = CROWDED
         taken = 0
 
         async def flood() -> AsyncIterator[kv_pb2.PipelineRequest]:
@@ -129,7 +129,7 @@ async def test_the_rest_of_a_message_of_places_is_refused_unread(
 ) -> None:
     def full(command: Command, deadline: float, done: Done) -> None:
         node.submitted.append((command, deadline))
-        node.crowded = CROWDED
+        node.overloaded = CROWDED
         done(CROWDED)
 
     node.submit = full  # type: ignore[method-assign]

@@ -4,7 +4,7 @@ import pytest
 from grpc import StatusCode
 from service_wire import Wire, failing
 
-from kvraft.core.commands import KeyIdentity, Request, SessionIdentity
+from kvraft.core.commands import KeyRequestId, Request, SessionRequestId
 from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 pytestmark = pytest.mark.asyncio
@@ -98,7 +98,7 @@ async def test_a_repeated_request_is_answered_from_the_stored_outcome(wire: Wire
     assert wire.node.machine.revision == after
     command, _ = wire.node.submitted[-1]
     assert isinstance(command, Request)
-    assert command.identity == KeyIdentity(b"once")
+    assert command.identity == KeyRequestId(b"once")
     resolved = await resolve(wire, of_key(b"once"))
     assert resolved.answered
     assert resolved.revision == first.header.revision
@@ -123,7 +123,7 @@ async def test_a_session_is_opened_used_and_closed(wire: Wire) -> None:
         assert answer.header.replayed is replayed
         assert answer.entry.version == 1
     command, _ = wire.node.submitted[-1]
-    assert command.identity == SessionIdentity(opened.session_id, 1, 1)
+    assert command.identity == SessionRequestId(opened.session_id, 1, 1)
     await wire.session.Close(session_pb2.CloseRequest(session_id=opened.session_id))
     failed = await failing(wire.kv.Put(kv_pb2.PutRequest(key=b"k", identity=identity)))
     assert (failed.code, failed.info.reason) == (StatusCode.FAILED_PRECONDITION, "SESSION_EXPIRED")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvraft.storage.directory import DataDirectory, Identity
+from kvraft.storage.directory import DataDirectory, DirectoryIdentity
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import AlreadyLocked, DamagedFile, WrongDirectory
 from kvraft.storage.record import Record, encode, replace_file
@@ -24,7 +24,7 @@ def opened(path, name="n1", *, rejoin=False, disk_id=5, disk=None):
 
 def test_a_new_directory_gets_an_identity_that_lasts(path):
     first = opened(path)
-    assert first.identity == Identity("n1", 0, 5, rejoining=False, origin=0)
+    assert first.identity == DirectoryIdentity("n1", 0, 5, rejoining=False, origin=0)
     saved = replace(first.identity, cluster_id=7, origin=9)
     first.save_identity(saved)
     assert first.identity == saved

@@ -12,9 +12,9 @@ from kvraft.storage import disk
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import UnreadableFile, WrongDirectory
+from kvraft.storage.node_metadata import NodeMetadata
 from kvraft.storage.scrub import STEP_BYTES, Damage, Part, Progress, Scrubber
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft.storage.standing import Standing
 from kvraft.storage.wal import WriteAheadLog
 
 SMALL_FILES = ["identity", "standing", "committed", "terms", "cluster", "snapshots/CURRENT"]
@@ -25,7 +25,7 @@ def node(tmp_path):
     path = tmp_path / "data"
     directory = DataDirectory.open(OsDisk(), str(path), "n1", rejoin=False, new_disk_id=77)
     directory.save_name("shop")
-    directory.facts.save(Standing(members={"n1": 77}))
+    directory.facts.save(NodeMetadata(members={"n1": 77}))
     directory.facts.save_term_starts([(1, 0, 0)])
     directory.facts.remember((5, 1, 1))
     wal = WriteAheadLog.open(OsDisk(), directory.wal_path, disk_id=77)

@@ -9,7 +9,7 @@ import pytest
 import trustme
 from http_node import HttpNode, close, serving
 
-from kvraft.frontends.http import listener as port
+from kvraft.frontends.http import listener
 from kvraft.frontends.http.connection import HttpLimits
 from kvraft.net import tls
 from kvraft.net.tls import Certificates, TlsFiles
@@ -137,7 +137,7 @@ async def test_a_session_does_not_outlive_the_certificate(tmp_path, monkeypatch)
 
 @pytest.mark.parametrize("loss", ["authority", "certificate"])
 async def test_an_open_connection_does_not_outlive_the_right_to_it(tmp_path, monkeypatch, loss):
-    monkeypatch.setattr(port, "REVIEW_S", 0.01)
+    monkeypatch.setattr(listener, "REVIEW_S", 0.01)
     files, old, new = Files(tmp_path), trustme.CA(), trustme.CA()
     files.write(old)
     certificates = Certificates(files.paths)

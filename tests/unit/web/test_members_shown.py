@@ -9,9 +9,9 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from http_node import HttpNode, serving
 from service_node import ScriptedNode
 
-from kvraft.consensus.port import PeerStatus
+from kvraft.consensus.interface import PeerStatus
 from kvraft.frontends.http import metrics
-from kvraft.replica.port import NodeStatus
+from kvraft.replica.interface import NodeStatus
 
 pytestmark = pytest.mark.asyncio
 Health = health_pb2.HealthCheckResponse

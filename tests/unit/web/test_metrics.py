@@ -22,7 +22,7 @@ from kvraft.api.cluster import HostStatus
 from kvraft.api.traffic import KEPT, METHODS, UNREAD
 from kvraft.core.commands import Outcome, Put, Reason, Release
 from kvraft.frontends.http import metrics
-from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, Look
+from kvraft.frontends.http.metrics import METRICS, PREFIX, Kind, NodeSample
 from kvraft.problems import Code
 from kvraft.replica.outcomes import Denied
 from kvraft.replica.watches import Kind as Watched
@@ -186,7 +186,7 @@ def steps(http: HttpNode) -> int:
     before = sys.gettrace()
     sys.settrace(trace)
     try:
-        look = Look(http.grpc.services, ())
+        look = NodeSample(http.grpc.services, ())
         for metric in METRICS:
             metric.read(look)
     finally:
@@ -268,7 +268,7 @@ async def test_refused_requests_are_counted_with_the_reason(http, wire):
 
 async def test_requests_refused_unread_are_counted_too(http, wire):
     pipe = Pipe(wire)
-    http.node.crowded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "full")
+    http.node.overloaded = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, "full")
 
     async def ask():
         await pipe.send(*(Call(id=number, put=REQUESTS["put"]) for number in range(1, 6)))

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
+from kvraft.consensus.interface import Hello
 from kvraft.consensus.log.journal import Journal
-from kvraft.consensus.port import Hello
-from kvraft.datadir import quarantine as damaged_directory
+from kvraft.datadir import quarantine
 from kvraft.storage import scrub
 from kvraft.storage.disk import Disk
 from kvraft.storage.scrub import Damage, Progress, Scrubber
@@ -51,4 +51,4 @@ def set_aside_while_another_rejoins() -> Patch:
     def answers(hello: Hello | None) -> str | None:
         return "does not answer" if hello is None else None
 
-    return replaced(damaged_directory, "_no_voter", answers)
+    return replaced(quarantine, "_no_voter", answers)

@@ -8,7 +8,7 @@ from kvraft.core.commands import Acquire, Fence, Txn
 from kvraft.core.frozen import FrozenState
 from kvraft.core.history import Cause
 from kvraft.core.limits import ApplyLimits
-from kvraft.core.locks import EndedPlaces, PlaceRecord, Places, admits
+from kvraft.core.locks import EndedLockRequests, LockRequest, LockRequests, admits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused, ReleaseResult, TxnResult
 from kvraft.core.writes import Plan, transact
@@ -39,7 +39,7 @@ def token_is_the_revision() -> Patch:
     """All locks granted in one revision get the same token."""
     with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the mistake is made there
 
-    def of_the_revision(self: StateMachine, record: PlaceRecord) -> PlaceRecord:
+    def of_the_revision(self: StateMachine, record: LockRequest) -> LockRequest:
         token = self.revision + 1
         return with_tokens(self, record)._replace(tokens=(token,) * len(record.names))
 
@@ -76,7 +76,7 @@ def unconfirmed_grant_kept() -> Patch:
     """Unconfirmed grants are never withdrawn."""
     with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the mistake is made there
 
-    def for_good(self: StateMachine, record: PlaceRecord) -> PlaceRecord:
+    def for_good(self: StateMachine, record: LockRequest) -> LockRequest:
         return with_tokens(self, record)._replace(attach_deadline_ms=None)
 
     return replaced(StateMachine, "_with_tokens", for_good)
@@ -87,7 +87,7 @@ def wait_without_end() -> Patch:
     """The wait limit is not replicated, so only the client can end a wait."""
     wanted = StateMachine._wanted  # noqa: SLF001 - the mistake is made there
 
-    def for_ever(self: StateMachine, command: Acquire) -> PlaceRecord:
+    def for_ever(self: StateMachine, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(wait_deadline_ms=None)
 
     return replaced(StateMachine, "_wanted", for_ever)
@@ -108,18 +108,18 @@ def ended_place_forgotten_at_once() -> Patch:
     """Ended lock requests are not remembered, so a late copy starts them again."""
 
     def forgets(
-        _self: EndedPlaces, _forget_ms: int, _place_id: int, _key: bytes, _ending: int
+        _self: EndedLockRequests, _forget_ms: int, _place_id: int, _key: bytes, _ending: int
     ) -> None:
         return None
 
-    return replaced(EndedPlaces, "add", forgets)
+    return replaced(EndedLockRequests, "add", forgets)
 
 
 @mutant("no_reader_passes_a_waiting_writer", "overtaken")
 def reader_passes_a_waiting_writer() -> Patch:
     """Readers that are compatible with the holders pass a waiting writer."""
 
-    def beside_the_holders(self: StateMachine, record: PlaceRecord) -> bool:
+    def beside_the_holders(self: StateMachine, record: LockRequest) -> bool:
         locks = [self._places.locks.get(name) for name in record.names]
         return all(lock is None or admits(lock, record, self.limits) for lock in locks)
 
@@ -130,7 +130,7 @@ def reader_passes_a_waiting_writer() -> Patch:
 def deadlock_not_detected() -> Patch:
     """Deadlocks are not detected."""
 
-    def never(_places: Places, _record: PlaceRecord, _limits: ApplyLimits) -> Refused | None:
+    def never(_places: LockRequests, _record: LockRequest, _limits: ApplyLimits) -> Refused | None:
         return None
 
     return replaced(machine, "refuse_deadlock", never)
@@ -141,7 +141,7 @@ def owner_is_the_lease() -> Patch:
     """Deadlock detection identifies owners by lease instead of task."""
     wanted = StateMachine._wanted  # noqa: SLF001 - the mistake is made there
 
-    def of_the_lease(self: StateMachine, command: Acquire) -> PlaceRecord:
+    def of_the_lease(self: StateMachine, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(owner=str(command.lease_id).encode())
 
     return replaced(StateMachine, "_wanted", of_the_lease)
@@ -166,7 +166,7 @@ def several_locks_granted_for_the_first() -> Patch:
     """A request for several locks is granted as soon as the first one is free."""
 
     def heads_the_first(
-        places: Places, place_id: int, record: PlaceRecord, limits: ApplyLimits
+        places: LockRequests, place_id: int, record: LockRequest, limits: ApplyLimits
     ) -> bool:
         lock = places.locks[record.names[0]]
         return lock.queue[0] == place_id and admits(lock, record, limits)
@@ -181,7 +181,7 @@ def several_locks_granted_for_the_first() -> Patch:
 def fence_not_checked() -> Patch:
     """Fencing tokens are not checked."""
 
-    def never(_places: Places, _fences: tuple[Fence, ...]) -> Refused | None:
+    def never(_places: LockRequests, _fences: tuple[Fence, ...]) -> Refused | None:
         return None
 
     return replaced(machine, "refuse_fences", never)
@@ -191,18 +191,18 @@ def fence_not_checked() -> Patch:
 def fence_checked_against_any_lock() -> Patch:
     """A token is accepted for any lock, not just its own."""
 
-    def of_any(self: Places, fence: Fence) -> int | None:
+    def of_any(self: LockRequests, fence: Fence) -> int | None:
         held = (lock.holders.get(fence.token) for lock in self.locks.values())
         return next((each for each in held if each is not None), None)
 
-    return replaced(Places, "holder", of_any)
+    return replaced(LockRequests, "holder", of_any)
 
 
 @mutant("a_shared_holder_passes_no_guard", "reader-writes")
 def shared_token_satisfies_a_guard() -> Patch:
     """A shared holder of a guard's lock may write."""
 
-    def of_any_mode(_places: Places, fences: tuple[Fence, ...]) -> frozenset[bytes]:
+    def of_any_mode(_places: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
         return frozenset(each.lock for each in fences)
 
     return replaced(machine, "exclusive_locks", of_any_mode)

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from kvraft.consensus.engine import RaftEngine
+from kvraft.consensus.interface import Hello, Listed
 from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.membership import peer_check
 from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.config_log import Configurations
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.membership.peer_set import PeerSet
-from kvraft.consensus.port import Hello, Listed
 from kvraft.consensus.quorum import Configuration
 from kvraft.core.commands import Configure
 from kvraft.core.machine import StateMachine

@@ -5,7 +5,7 @@ from dataclasses import replace
 from hashlib import blake2b
 from itertools import chain
 
-from kvraft.consensus.port import Consensus, Hello
+from kvraft.consensus.interface import Consensus, Hello
 from kvraft.core import machine as core_machine
 from kvraft.core import writes
 from kvraft.core.commands import (
@@ -13,8 +13,7 @@ from kvraft.core.commands import (
     Command,
     Entry,
     Expect,
-    Identity,
-    KeyIdentity,
+    KeyRequestId,
     LeaseKeepAlive,
     Member,
     MemberDisk,
@@ -22,13 +21,14 @@ from kvraft.core.commands import (
     Outcome,
     Reason,
     Request,
+    RequestId,
     Txn,
     Upgrade,
 )
+from kvraft.core.deduplication import Deduplication
 from kvraft.core.frozen import FrozenState, Section, section
 from kvraft.core.guards import Invariants
 from kvraft.core.history import Cause, History
-from kvraft.core.identities import Identities
 from kvraft.core.keyspace import Record
 from kvraft.core.layouts import I64
 from kvraft.core.limits import ApplyLimits
@@ -185,15 +185,19 @@ def retry_record_missing_from_snapshots() -> Patch:
 
 
 def _record_unless(is_forgotten: type[Result]) -> Patch:
-    record = Identities.record
+    record = Deduplication.record
 
     def unless(
-        self: Identities, identity: Identity, request_hash: bytes, result: Result, **more: object
+        self: Deduplication,
+        identity: RequestId,
+        request_hash: bytes,
+        result: Result,
+        **more: object,
     ) -> None:
         if not isinstance(result, is_forgotten):
             record(self, identity, request_hash, result, **more)  # type: ignore[arg-type]  # as given
 
-    return replaced(Identities, "record", unless)
+    return replaced(Deduplication, "record", unless)
 
 
 @mutant("a_refusal_is_told_again", "done-after-all")
@@ -205,24 +209,28 @@ def refusal_not_recorded() -> Patch:
 @mutant("an_identity_is_of_one_request", "answered-for-another")
 def identity_not_bound_to_the_request() -> Patch:
     """A different request with a known identity gets the first one's answer."""
-    find = Identities.find
+    find = Deduplication.find
 
     def of_any(
-        self: Identities, identity: Identity, request_hash: bytes, now_ms: int, limits: ApplyLimits
+        self: Deduplication,
+        identity: RequestId,
+        request_hash: bytes,
+        now_ms: int,
+        limits: ApplyLimits,
     ) -> Replayed | Refused | None:
         known = self._look_up(identity, now_ms, limits)
         if known is None or isinstance(known, Refused) or known.result is None:
             return find(self, identity, request_hash, now_ms, limits)
         return Replayed(known.result, known.revision, known.omitted)
 
-    return replaced(Identities, "find", of_any)
+    return replaced(Deduplication, "find", of_any)
 
 
 @mutant("two_copies_in_one_entry_are_one_effect", "both-done")
 def identities_of_a_batch_checked_up_front() -> Patch:
     """All identities of an entry are looked up before its first command is executed."""
-    apply, find, record = StateMachine.apply, Identities.find, Identities.record
-    new: set[Identity] = set()
+    apply, find, record = StateMachine.apply, Deduplication.find, Deduplication.record
+    new: set[RequestId] = set()
 
     def looks_first(self: StateMachine, index: int, entry: Entry) -> list[Result]:
         new.clear()
@@ -233,26 +241,34 @@ def identities_of_a_batch_checked_up_front() -> Patch:
         return apply(self, index, entry)
 
     def finds(
-        self: Identities, identity: Identity, request_hash: bytes, now_ms: int, limits: ApplyLimits
+        self: Deduplication,
+        identity: RequestId,
+        request_hash: bytes,
+        now_ms: int,
+        limits: ApplyLimits,
     ) -> Replayed | Refused | None:
         known = find(self, identity, request_hash, now_ms, limits)
         return None if identity in new else known
 
     def records(
-        self: Identities, identity: Identity, request_hash: bytes, result: Result, **more: object
+        self: Deduplication,
+        identity: RequestId,
+        request_hash: bytes,
+        result: Result,
+        **more: object,
     ) -> None:
         if _outcome(self, identity) is None:
             record(self, identity, request_hash, result, **more)  # type: ignore[arg-type]  # as given
 
     return together(
         replaced(StateMachine, "apply", looks_first),
-        replaced(Identities, "find", finds),
-        replaced(Identities, "record", records),
+        replaced(Deduplication, "find", finds),
+        replaced(Deduplication, "record", records),
     )
 
 
-def _outcome(identities: Identities, identity: Identity) -> object:
-    if isinstance(identity, KeyIdentity):
+def _outcome(identities: Deduplication, identity: RequestId) -> object:
+    if isinstance(identity, KeyRequestId):
         return identities.outcomes.of_key(identity.key)
     return identities.outcomes.of_sequence(identity.session_id, identity.sequence)
 
@@ -260,28 +276,28 @@ def _outcome(identities: Identities, identity: Identity) -> object:
 @mutant("a_key_is_kept_for_as_long_as_is_said", "forgotten-early")
 def key_evicted_before_its_retention() -> Patch:
     """Idempotency keys are forgotten after a tenth of the promised time."""
-    age_out = Identities.age_out
+    age_out = Deduplication.age_out
 
-    def early(self: Identities, now_ms: int, limits: ApplyLimits, commands: int) -> None:
+    def early(self: Deduplication, now_ms: int, limits: ApplyLimits, commands: int) -> None:
         limits = replace(limits, key_retention_ms=limits.key_retention_ms // 10)
         age_out(self, now_ms, limits, commands)
 
-    return replaced(Identities, "age_out", early)
+    return replaced(Deduplication, "age_out", early)
 
 
 @mutant("what_was_resolved_as_never_applied_never_is", "burned-but-done")
 def resolve_does_not_burn() -> Patch:
     """A request that was settled as never applied is applied when it arrives late."""
-    resolve = Identities.resolve
+    resolve = Deduplication.resolve
 
     def only_looks(
-        self: Identities, identity: Identity, now_ms: int, limits: ApplyLimits
+        self: Deduplication, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> Resolved | Refused:
         if _outcome(self, identity) is None:
             return Resolved(None)
         return resolve(self, identity, now_ms, limits)
 
-    return replaced(Identities, "resolve", only_looks)
+    return replaced(Deduplication, "resolve", only_looks)
 
 
 @mutant("a_session_id_is_given_once", "given-again")

@@ -12,8 +12,7 @@ from kvraft.core.commands import (
     DeleteRange,
     Expect,
     Get,
-    Identity,
-    KeyIdentity,
+    KeyRequestId,
     LeaseGrant,
     LeaseKeepAlive,
     Mutation,
@@ -21,10 +20,11 @@ from kvraft.core.commands import (
     Put,
     Reason,
     Request,
+    RequestId,
     Resolve,
     SessionClose,
-    SessionIdentity,
     SessionOpen,
+    SessionRequestId,
     SetInvariant,
     Txn,
     Update,
@@ -46,9 +46,9 @@ from kvraft.core.results import (
     Unmet,
     UpdateResult,
 )
+from kvraft.replica.interface import StateHash
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Denied
-from kvraft.replica.port import StateHash
 from kvraft.replica.replica import Replica
 from kvraft.replica.watches import Kind, Message, Watcher, WatchSpec
 from kvraft_chaos.simulation.application import Bounds
@@ -307,12 +307,12 @@ def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Find
 # -- Identities: one effect and one answer, however often a request is repeated
 
 
-KEY = KeyIdentity(b"order 1")
+KEY = KeyRequestId(b"order 1")
 RETENTION_MS = 4_000
 SHORT = replace(REPLICA, bounds=Bounds(ApplyLimits(key_retention_ms=RETENTION_MS)))
 
 
-def said(mutation: Mutation, identity: Identity = KEY) -> Request:
+def said(mutation: Mutation, identity: RequestId = KEY) -> Request:
     """Add an identity to a mutation."""
     return Request(mutation, identity=identity)
 
@@ -330,7 +330,7 @@ def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
     assert isinstance(session, SessionResult)
     requests = [
         said(add(b"c", 1)),
-        said(add(b"c", 1), SessionIdentity(session.session_id, 1, 1)),
+        said(add(b"c", 1), SessionRequestId(session.session_id, 1, 1)),
     ]
     first = [answered(world, name, each) for name, each in zip("AB", requests, strict=True)]
     now_leads = restarted(world)

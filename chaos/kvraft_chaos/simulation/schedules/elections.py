@@ -5,8 +5,8 @@ from dataclasses import replace
 from functools import partial
 from statistics import median
 
+from kvraft.consensus.interface import Failure
 from kvraft.consensus.messages import AppendAck, Message, SnapshotAck, VoteAnswer
-from kvraft.consensus.port import Failure
 from kvraft.consensus.settings import Timing
 from kvraft_chaos.simulation.node import Settings
 from kvraft_chaos.simulation.schedule import (

@@ -18,7 +18,14 @@ from kvraft.core.commands import (
 )
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.locks import LockChange
-from kvraft.core.results import AcquireResult, Ending, LeaseResult, Refused, Result, Standing
+from kvraft.core.results import (
+    AcquireResult,
+    Ending,
+    LeaseResult,
+    LockRequestState,
+    Refused,
+    Result,
+)
 from kvraft_chaos.simulation.application import Bounds
 from kvraft_chaos.simulation.schedule import Findings, findings, schedule
 from kvraft_chaos.simulation.schedules.clients import (
@@ -75,7 +82,7 @@ def tokens(result: AcquireResult) -> tuple[int, ...]:
 
 def is_held(world: World, key: bytes) -> bool:
     """Whether an acquisition is granted now."""
-    return stands(world, key).standing is Standing.GRANTED
+    return stands(world, key).standing is LockRequestState.GRANTED
 
 
 def changes(world: World) -> list[LockChange]:
@@ -106,7 +113,7 @@ def every_grant_has_a_token_of_its_own(world: World) -> Findings:
     for key in (b"one", b"two"):
         take(world, key, b"lock", mode=SHARED, lease_id=lease_id)
     answered(world, "A", Release(b"writer"))
-    granted = [each for each in changes(world) if each.kind is Standing.GRANTED][1:]
+    granted = [each for each in changes(world) if each.kind is LockRequestState.GRANTED][1:]
     return findings(
         not_both=len(granted) != 2, one_token_twice=len({each.tokens for each in granted}) != 2
     )
@@ -124,7 +131,7 @@ def what_ends_in_an_entry_is_not_granted_to(world: World) -> Findings:
     take(world, b"waiter", b"lock", lease_id=other)
     take(world, b"last", b"lock", lease_id=lease(world))
     world.run(TTL_MS / 1000 + 1.0)
-    had = {each.key for each in changes(world) if each.kind is Standing.GRANTED}
+    had = {each.key for each in changes(world) if each.kind is LockRequestState.GRANTED}
     return findings(granted_to_the_ended=b"waiter" in had, not_handed_over=b"last" not in had)
 
 
@@ -135,8 +142,8 @@ def an_expired_holder_makes_room_at_once(world: World) -> Findings:
     take(world, b"waiter", b"lock", lease_id=lease(world))
     world.run(TTL_MS / 1000 + 1.0)
     at = {(each.key, each.kind): each.revision for each in changes(world)}
-    ended = at.get((b"holder", Standing.ENDED), 0)
-    handed_over = at.get((b"waiter", Standing.GRANTED), 0)
+    ended = at.get((b"holder", LockRequestState.ENDED), 0)
+    handed_over = at.get((b"waiter", LockRequestState.GRANTED), 0)
     return findings(never_ended=not ended, not_handed_over=ended != handed_over)
 
 
@@ -153,7 +160,7 @@ def a_grant_that_nobody_confirms_is_taken_back(world: World) -> Findings:
     world.run(0.5)
     silent = stands(world, b"silent")
     return findings(
-        kept=silent.standing is not Standing.ENDED,
+        kept=silent.standing is not LockRequestState.ENDED,
         wrong_reason=silent.ending is not Ending.UNATTENDED,
         not_handed_over=not is_held(world, b"waiter"),
     )
@@ -169,7 +176,7 @@ def a_wait_ends_in_time(world: World) -> Findings:
     answered(world, "A", Release(b"holder"))
     waiter = stands(world, b"waiter")
     return findings(
-        granted_too_late=waiter.standing is Standing.GRANTED,
+        granted_too_late=waiter.standing is LockRequestState.GRANTED,
         wrong_reason=waiter.ending is not Ending.TIMED_OUT,
     )
 
@@ -181,7 +188,7 @@ def a_cancel_that_overtakes_its_acquire_wins(world: World) -> Findings:
     lease_id = lease(world)
     answered(world, "B", Release(b"key"))
     late = take(world, b"key", b"lock", node="C", lease_id=lease_id)
-    return findings(ghost=late.standing is not Standing.ENDED)
+    return findings(ghost=late.standing is not LockRequestState.ENDED)
 
 
 @schedule(settings=REPLICA)
@@ -191,7 +198,7 @@ def a_late_copy_of_an_acquire_begins_nothing(world: World) -> Findings:
     take(world, b"key", b"lock", lease_id=lease_id)
     answered(world, "A", Release(b"key"))
     late = take(world, b"key", b"lock", node="B", lease_id=lease_id)
-    return findings(ghost=late.standing is not Standing.ENDED)
+    return findings(ghost=late.standing is not LockRequestState.ENDED)
 
 
 @schedule(settings=REPLICA)
@@ -203,7 +210,8 @@ def no_reader_passes_a_waiting_writer(world: World) -> Findings:
     later = take(world, b"later", b"lock", mode=SHARED, lease_id=lease_id)
     answered(world, "A", Release(b"reader"))
     return findings(
-        overtaken=later.standing is not Standing.QUEUED, starved=not is_held(world, b"writer")
+        overtaken=later.standing is not LockRequestState.QUEUED,
+        starved=not is_held(world, b"writer"),
     )
 
 
@@ -217,7 +225,9 @@ def a_cycle_of_waits_is_refused(world: World) -> Findings:
     first = take(world, b"x wants", b"b", owner=b"x", lease_id=leases[0])
     second = asked(world, b"y wants", b"a", owner=b"y", lease_id=leases[1])
     refused = isinstance(second, Refused) and second.reason is Reason.DEADLOCK
-    return findings(refused_the_first=first.standing is not Standing.QUEUED, both_wait=not refused)
+    return findings(
+        refused_the_first=first.standing is not LockRequestState.QUEUED, both_wait=not refused
+    )
 
 
 @schedule(settings=REPLICA)

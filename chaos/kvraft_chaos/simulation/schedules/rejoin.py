@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from functools import partial
 
 from kvraft.consensus import messages
+from kvraft.consensus.interface import Role
 from kvraft.consensus.messages import (
     AppendAck,
     HeartbeatAck,
@@ -13,7 +14,6 @@ from kvraft.consensus.messages import (
     VoteAnswer,
     VoteRequest,
 )
-from kvraft.consensus.port import Role
 from kvraft.core.commands import Action, ActionKind, Update
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 from kvraft.problems import Code, Problem

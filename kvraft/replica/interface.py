@@ -4,14 +4,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kvraft.consensus.port import ConsensusStatus
+from kvraft.consensus.interface import ConsensusStatus
 from kvraft.core.commands import Command
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Problem
 from kvraft.replica.contention import Contention
 from kvraft.replica.locks import LockHub
 from kvraft.replica.outcomes import BarrierDone, Denied, Done
-from kvraft.replica.reports import Heard
+from kvraft.replica.reports import PeerReport
 from kvraft.replica.timings import Timings
 from kvraft.replica.watches import WatchHub
 
@@ -37,7 +37,7 @@ class NodeStatus:
     """What an operator should know or do about this node."""
     state_limit_bytes: int = 0
     """Most bytes of keys and values that the cluster accepts."""
-    heard: Mapping[str, Heard] = field(default_factory=dict)
+    heard: Mapping[str, PeerReport] = field(default_factory=dict)
     """What the other members have said of themselves."""
     learners_wait_for: Mapping[str, Problem | None] = field(default_factory=dict)
     """Why each learner is no voter yet; only a leader knows."""
@@ -90,7 +90,7 @@ class Node(Protocol):
         ...
 
     @property
-    def crowded(self) -> Denied | None:
+    def overloaded(self) -> Denied | None:
         """The refusal for new commands, if one is known without checking; else None."""
         ...
 

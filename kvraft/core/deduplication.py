@@ -6,7 +6,7 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import NamedTuple
 
-from kvraft.core.commands import REQUEST_HASH_BYTES, Identity, KeyIdentity, Reason
+from kvraft.core.commands import REQUEST_HASH_BYTES, KeyRequestId, Reason, RequestId
 from kvraft.core.keyspace import Table
 from kvraft.core.layouts import CodecError
 from kvraft.core.limits import ApplyLimits
@@ -18,15 +18,15 @@ from kvraft.core.results import (
     SessionResult,
     decode_result,
     encode_result,
-    outline,
     restored,
+    truncate,
     value_bytes,
 )
 from kvraft.core.validation import shown
 
 # -- Sessions: clients that number their mutations
 #
-# What happens to the stored outcomes of an ended session is decided in `Identities`. The invariant:
+# `Deduplication` decides what happens to the stored outcomes of a closed session. The invariant:
 # `_due` holds exactly one item for each session, so which one ends next depends on the sessions
 # alone, not on how a node got them.
 
@@ -156,7 +156,7 @@ def pack_outcome(request_hash: bytes, result: Result, reply_bytes: int) -> bytes
         reply = encode_result(result)
         if len(reply) <= reply_bytes:
             return request_hash + _DONE + reply
-    return request_hash + _OMITTED + encode_result(outline(result, reply_bytes))
+    return request_hash + _OMITTED + encode_result(truncate(result, reply_bytes))
 
 
 def unpack_outcome(revision: int, packed: bytes) -> StoredOutcome:
@@ -310,7 +310,7 @@ def split_sequence(number: int) -> tuple[int, int]:
 # as they say nothing about the request.
 
 
-class Identities:
+class Deduplication:
     """All sessions and stored outcomes."""
 
     __slots__ = ("outcomes", "sessions")
@@ -345,7 +345,7 @@ class Identities:
         return SessionResult(session_id)
 
     def find(
-        self, identity: Identity, request_hash: bytes, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
     ) -> Replayed | Refused | None:
         """Return the answer without executing the request; None: execute and `record` it.
 
@@ -362,7 +362,7 @@ class Identities:
 
     def record(
         self,
-        identity: Identity,
+        identity: RequestId,
         request_hash: bytes,
         result: Result,
         *,
@@ -374,7 +374,7 @@ class Identities:
         packed = pack_outcome(request_hash, result, limits.outcome_reply_bytes)
         self._keep(identity, revision, packed, now_ms)
 
-    def resolve(self, identity: Identity, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
+    def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
         """Return the final outcome of a request; one that was not applied never will be."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
@@ -398,16 +398,16 @@ class Identities:
         self.outcomes.age_out(now_ms - limits.key_retention_ms, budget)
         self.outcomes.prune(budget)
 
-    def successor(self, leap: int) -> "Identities":
+    def successor(self, leap: int) -> "Deduplication":
         """Return the identities for a restored cluster: idempotency keys, but no sessions."""
         self.outcomes.drop_sequences()
-        return Identities(self.sessions.next_id + leap, outcomes=self.outcomes)
+        return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
-        self, identity: Identity, now_ms: int, limits: ApplyLimits
+        self, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> StoredOutcome | Refused | None:
         """Note which answers a session has received, check its window, and look the sequence up."""
-        if isinstance(identity, KeyIdentity):
+        if isinstance(identity, KeyRequestId):
             found = self.outcomes.of_key(identity.key)
         else:
             session_id, sequence = identity.session_id, identity.sequence
@@ -428,8 +428,8 @@ class Identities:
             return _full(self.outcomes, limits)
         return found
 
-    def _keep(self, identity: Identity, revision: int, packed: bytes, now_ms: int) -> None:
-        if isinstance(identity, KeyIdentity):
+    def _keep(self, identity: RequestId, revision: int, packed: bytes, now_ms: int) -> None:
+        if isinstance(identity, KeyRequestId):
             self.outcomes.add_key(identity.key, now_ms, revision, packed)
         else:
             self.outcomes.add_sequence(identity.session_id, identity.sequence, revision, packed)
@@ -454,9 +454,9 @@ def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLi
     )
 
 
-def named(identity: Identity) -> str:
+def named(identity: RequestId) -> str:
     """Return an identity for a message."""
-    if isinstance(identity, KeyIdentity):
+    if isinstance(identity, KeyRequestId):
         return f"idempotency key {shown(identity.key)}"
     return f"sequence {identity.sequence} of session {identity.session_id}"
 

@@ -6,7 +6,7 @@ import os
 from waiting import until
 
 from kvraft.config import are_piped, load
-from kvraft.node.config_monitor import SettingsWatch
+from kvraft.node.config_monitor import ConfigMonitor
 
 GOOD = """name = "n1"
 data_dir = "d"
@@ -24,7 +24,7 @@ def test_settings_that_the_next_start_could_not_read_are_named(tmp_path):
 async def make_mistakes(tmp_path):
     file = tmp_path / "kvraft.toml"
     file.write_text(GOOD)
-    watch = SettingsWatch(lambda: load(["--config", str(file)], {}))
+    watch = ConfigMonitor(lambda: load(["--config", str(file)], {}))
     looking = asyncio.create_task(watch.run(0.01))
 
     async def told(words: str) -> None:

@@ -1,7 +1,7 @@
 """The interface of consensus: the rest of the node calls `Consensus`, which calls `Application`.
 
 Everything here runs on one thread and never blocks. Clock, random numbers and peers reach consensus
-through `Doors`, its disk through `log.NodeDisk`. The simulator implements what is behind both.
+through `Runtime`, its disk through `log.NodeDisk`. The simulator implements what is behind both.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -290,7 +290,7 @@ class Application(Protocol):
         ...
 
 
-class EventDoor(Protocol):
+class EventSink(Protocol):
     """Where lines for people go."""
 
     def __call__(self, text: str, *, warning: bool = False) -> None:
@@ -298,7 +298,7 @@ class EventDoor(Protocol):
         ...
 
 
-class Doors(Protocol):
+class Runtime(Protocol):
     """Everything consensus needs of the world."""
 
     def now(self) -> float:

@@ -7,8 +7,8 @@ from contextlib import suppress
 from waiting import until
 
 from kvraft.consensus.transport.framing import Address
-from kvraft.node import address_monitor as served_address
-from kvraft.node.address_monitor import ServedAddresses
+from kvraft.node import address_monitor
+from kvraft.node.address_monitor import AddressMonitor
 
 ELSEWHERE = "192.0.2.1"
 """An address for documentation (RFC 5737), which no machine has."""
@@ -22,11 +22,11 @@ def resolver(monkeypatch, *hosts: str):
         where = left.pop(0) if left[1:] else left[0]
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (where, port))]
 
-    monkeypatch.setattr(served_address.socket, "getaddrinfo", look_up)
+    monkeypatch.setattr(address_monitor.socket, "getaddrinfo", look_up)
 
 
-def watched(moves: list[str]) -> ServedAddresses:
-    return ServedAddresses([Address("n1", 4379)], lambda: moves.append("moved"))
+def watched(moves: list[str]) -> AddressMonitor:
+    return AddressMonitor([Address("n1", 4379)], lambda: moves.append("moved"))
 
 
 def test_a_node_follows_its_host_name_to_another_address(monkeypatch):

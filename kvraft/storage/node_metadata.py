@@ -14,8 +14,8 @@ from kvraft.storage.errors import NEWER_ADVICE, DamagedFile
 from kvraft.storage.record import decode, framed, write_new
 from kvraft.storage.small_file import SmallFile, require_content
 
-_STANDING: Final = "standing"
-_STANDING_KIND: Final = 0x53
+_METADATA: Final = "standing"
+_METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
 """What version 0.2 reads. It refuses other fields, which are not written before it is gone."""
 _COMMITTED: Final = "committed"
@@ -23,18 +23,18 @@ _COMMITTED_KIND: Final = 0x43
 _MARK: Final = Struct(">QQQQ")  # disk id, index and term of the entry, term in which it was learned
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
-STANDING_FILES: Final = (_STANDING, _COMMITTED, _TERM_STARTS)
+METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
 _SLOT_BYTES: Final = 512
 """A sector: a crash while one mark is written leaves the other whole."""
 
-Mark = tuple[int, int, int]
+CommitRecord = tuple[int, int, int]
 """A committed entry: its index, its term, and the term in which this was learned."""
 Start = tuple[int, int, int]
 """The first entry of a term: its index, its term, and a digest of the entry behind it."""
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class NodeMetadata:
     """What this disk may do."""
 
     members: Mapping[str, int] = field(default_factory=dict)
@@ -66,41 +66,45 @@ class Standing:
 
 def may_have_voted(disk: Disk, path: str) -> bool:
     """Whether the node with this data directory had recorded the members it begins with."""
-    return disk.exists(f"{path}/{_STANDING}")
+    return disk.exists(f"{path}/{_METADATA}")
 
 
-def read_standing(disk: Disk, path: str) -> Standing:
+def read_metadata(disk: Disk, path: str) -> NodeMetadata:
     """The standing of a data directory; raises DamagedFile."""
-    return _parsed(SmallFile(disk, path, _STANDING, _STANDING_KIND))
+    return _parsed(SmallFile(disk, path, _METADATA, _METADATA_KIND))
 
 
-def _parsed(file: SmallFile) -> Standing:
+def _parsed(file: SmallFile) -> NodeMetadata:
     try:
-        return Standing(**json.loads(file.payload or b"{}"))
+        return NodeMetadata(**json.loads(file.payload or b"{}"))
     except TypeError as error:
         problem = f"its fields are unknown here ({error})"
         raise DamagedFile(file.path, 0, problem, NEWER_ADVICE) from error
 
 
-class StandingFiles:
+class MetadataFiles:
     """Reads and writes the standing, the mark and the term starts of one data directory."""
 
     def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
-        self._standing = SmallFile(disk, path, _STANDING, _STANDING_KIND)
-        self.standing = _parsed(self._standing)
-        self._marks = MarkFile(disk, path, disk_id)
+        self._metadata = SmallFile(disk, path, _METADATA, _METADATA_KIND)
+        self.metadata = _parsed(self._metadata)
+        self._marks = CommitIndexFile(disk, path, disk_id)
         self.committed = self._marks.newest
         self._terms = SmallFile(disk, path, _TERM_STARTS, _TERM_STARTS_KIND)
         self.term_starts = [(a, b, c) for a, b, c in json.loads(self._terms.payload or b"[]")]
-        self.files: Sequence[SmallFile | MarkFile] = (self._standing, self._marks, self._terms)
+        self.files: Sequence[SmallFile | CommitIndexFile] = (
+            self._metadata,
+            self._marks,
+            self._terms,
+        )
 
-    def save(self, standing: Standing) -> None:
+    def save(self, metadata: NodeMetadata) -> None:
         """Replace the standing, atomically and durably (blocking)."""
-        fields = {name: value for name, value in asdict(standing).items() if value or name in _OLD}
-        self._standing.replace((json.dumps(fields, sort_keys=True, indent=1) + "\n").encode())
-        self.standing = standing
+        fields = {name: value for name, value in asdict(metadata).items() if value or name in _OLD}
+        self._metadata.replace((json.dumps(fields, sort_keys=True, indent=1) + "\n").encode())
+        self.metadata = metadata
 
-    def remember(self, committed: Mark) -> None:
+    def remember(self, committed: CommitRecord) -> None:
         """Note an entry that is committed and on this disk."""
         self._marks.write(committed)
 
@@ -111,7 +115,7 @@ class StandingFiles:
             self._terms.replace(json.dumps(self.term_starts).encode())
 
 
-class MarkFile:
+class CommitIndexFile:
     """The file `committed`: two marks, written in turn. It belongs to the snapshot thread."""
 
     def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
@@ -126,10 +130,10 @@ class MarkFile:
             write_new(disk, self._path, bytes(self._content))
             disk.sync_dir(directory)
         newest, self._slot = max(_marks(bytes(self._content), disk_id), default=(None, 0))
-        self.newest: Mark | None = newest
+        self.newest: CommitRecord | None = newest
         """What was noted last before the start."""
 
-    def write(self, mark: Mark) -> None:
+    def write(self, mark: CommitRecord) -> None:
         """Write a mark over the older one.
 
         Not synced: a mark that a power loss takes back protects less, and costs no commit an fsync.
@@ -158,7 +162,7 @@ def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
     return max((mark[0] for mark, _ in marks), default=0)
 
 
-def _marks(content: bytes, disk_id: int | None) -> Iterator[tuple[Mark, int]]:
+def _marks(content: bytes, disk_id: int | None) -> Iterator[tuple[CommitRecord, int]]:
     """Yield each mark of this disk (None: of any) with its slot; one that a crash tore is none."""
     for slot in (0, 1):
         frame = decode(memoryview(content), slot * _SLOT_BYTES, 0)

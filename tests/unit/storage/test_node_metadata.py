@@ -5,8 +5,8 @@ import json
 import pytest
 
 from kvraft.storage.errors import DamagedFile
+from kvraft.storage.node_metadata import MetadataFiles, NodeMetadata
 from kvraft.storage.record import read_file
-from kvraft.storage.standing import Standing, StandingFiles
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.disk import Crash, Loss, SimulatedDisk
 
@@ -19,32 +19,32 @@ def disk():
 
 
 def opened(disk, disk_id=5):
-    return StandingFiles(disk, "d", disk_id)
+    return MetadataFiles(disk, "d", disk_id)
 
 
 def test_everything_lasts(disk):
     first = opened(disk)
-    assert (first.standing, first.committed, first.term_starts) == (Standing(), None, [])
-    standing = Standing(members={"a": 1, "b": 0}, origin=7, stopped="of a reason")
-    first.save(standing)
+    assert (first.metadata, first.committed, first.term_starts) == (NodeMetadata(), None, [])
+    metadata = NodeMetadata(members={"a": 1, "b": 0}, origin=7, stopped="of a reason")
+    first.save(metadata)
     first.remember((9, 2, 3))
     first.save_term_starts([(1, 0, 0), (2, 1, 77)])
 
     again = opened(disk)
 
-    assert again.standing == standing
+    assert again.metadata == metadata
     assert again.committed == (9, 2, 3)
     assert again.term_starts == [(1, 0, 0), (2, 1, 77)]
 
 
 def test_the_identities_of_others_last(disk):
-    opened(disk).save(Standing(members={"a": 1, "b": 2}, successors=[(1, 3), (2, 4)]))
-    assert dict(opened(disk).standing.successors) == {1: 3, 2: 4}
+    opened(disk).save(NodeMetadata(members={"a": 1, "b": 2}, successors=[(1, 3), (2, 4)]))
+    assert dict(opened(disk).metadata.successors) == {1: 3, 2: 4}
 
 
 def test_version_02_can_read_it_until_members_take_other_identities(disk):
     """It refuses fields that it does not know."""
-    opened(disk).save(Standing(members={"a": 1}))
+    opened(disk).save(NodeMetadata(members={"a": 1}))
     stored = json.loads(read_file(disk, "d/standing", kind=0x53))
     assert set(stored) == {"members", "origin", "stopped"}
 
@@ -69,11 +69,11 @@ def test_the_newest_mark_counts_and_a_torn_one_leaves_the_other(disk):
 
 def test_a_power_loss_takes_marks_back_and_nothing_else(disk):
     files = opened(disk)
-    files.save(Standing(members={"a": 1}))
+    files.save(NodeMetadata(members={"a": 1}))
     files.remember((9, 2, 3))
     disk.power_loss(Chance(1, "power"), Loss.EVERYTHING)
     assert opened(disk).committed is None
-    assert opened(disk).standing.members == {"a": 1}
+    assert opened(disk).metadata.members == {"a": 1}
 
 
 def test_the_mark_of_another_disk_says_nothing(disk):
@@ -83,7 +83,7 @@ def test_the_mark_of_another_disk_says_nothing(disk):
 
 
 def test_damage_is_named(disk):
-    opened(disk).save(Standing(members={"a": 1}))
+    opened(disk).save(NodeMetadata(members={"a": 1}))
     disk.flip_bit("d/standing", 30, 1)
     with pytest.raises(DamagedFile, match="d/standing"):
         opened(disk)

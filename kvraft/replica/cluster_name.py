@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from kvraft.consensus.port import Consensus
+from kvraft.consensus.interface import Consensus
 from kvraft.core.commands import NameCluster, version_of
 from kvraft.core.machine import StateMachine
 from kvraft.replica.outcomes import Answer, Denied
@@ -11,7 +11,7 @@ from kvraft.replica.upgrades import present
 Submit = Callable[[NameCluster, Callable[[Answer | Denied], None]], None]
 
 
-class Naming:
+class ClusterNameProposer:
     """Proposes the name, on the leader."""
 
     def __init__(self, consensus: Consensus, submit: Submit) -> None:

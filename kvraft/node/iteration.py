@@ -27,7 +27,7 @@ class Engine(Protocol):
         ...
 
 
-class Turn:
+class LoopIteration:
     """What a node does when it is woken, and after each pause."""
 
     def __init__(
