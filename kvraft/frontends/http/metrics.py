@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvraft.api.services import Services
 from kvraft.api.traffic import OK
-from kvraft.consensus.port import PeerStatus, Role
+from kvraft.consensus.interface import PeerStatus, Role
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.calls import JSON_TYPE, Query, to_json
 from kvraft.frontends.http.connection import Request, Response
