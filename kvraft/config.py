@@ -239,7 +239,7 @@ SETTINGS = {each.name: each for each in (
     Setting("config", TOML_FILE, "settings; flags and environment override them"),
     Setting("rejoin", BOOLEAN,
             "if the data directory is empty, return to the cluster that exists, or wait for "
-            "`kvraft begin`; with false, nodes with empty directories begin a store by themselves"),
+            "`kvraft bootstrap`; with false, nodes with empty directories bootstrap by themselves"),
     Setting("restore", FILE,
             "start a new cluster from a backup (same file on all nodes, empty data directories)"),
     Setting("client_tls_ca", FILE, "CA that clients must be signed by"),

@@ -1,4 +1,4 @@
-"""Commands for operators: hash, transfer, begin, resume, limits, upgrade."""
+"""Commands for operators: hash, transfer, bootstrap, resume, limits, upgrade."""
 
 from collections.abc import Sequence
 from enum import StrEnum
@@ -21,7 +21,7 @@ def register(app: typer.Typer) -> None:
     """Add the commands on the cluster."""
     app.command("hash", epilog="Example: kvraft hash")(client_command(state_hash))
     app.command("transfer", epilog="Example: kvraft transfer n2")(client_command(transfer))
-    app.command("begin", epilog="Example: kvraft begin --without n3")(client_command(begin))
+    app.command(epilog="Example: kvraft bootstrap --without n3")(client_command(bootstrap))
     app.command("resume", epilog="Example: kvraft resume --data-dir /var/lib/kvraft")(resume)
     app.command("limits", epilog="Example: kvraft limits set leases=50000")(client_command(limits))
     app.command("upgrade", epilog="Example: kvraft upgrade hold")(client_command(upgrade))
@@ -90,7 +90,7 @@ def transfer(
     print_done(settings, f"{leader} leads", {"leader": leader})
 
 
-def begin(
+def bootstrap(
     settings: Settings,
     *,
     without: Annotated[
