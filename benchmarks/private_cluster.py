@@ -25,14 +25,16 @@ time.
 LEADER_S = 10.0
 POLL_S = 0.01
 
+NODES = 3
+
 
 @contextlib.contextmanager
-def private_cluster(nodes: int = 3) -> Iterator[LocalCluster]:
+def private_cluster() -> Iterator[LocalCluster]:
     """Yield a cluster that is described but not started; stop and remove it afterwards in any
     case.
     """
     directory = Path(tempfile.mkdtemp(prefix="kvraft-bench-"))
-    cluster = local_cluster.describe(directory, nodes, free_base_port(nodes, PORT_STEP))
+    cluster = local_cluster.describe(directory, NODES, free_base_port(NODES, PORT_STEP))
     try:
         yield cluster
     finally:

@@ -29,6 +29,9 @@ DETAILS = {
 }
 """The headings of `Row.details`."""
 
+SCALE_UNIT = "puts per second"
+"""Unit of the rows of the `scale` benchmark, which get a Markdown table of their own."""
+
 Step = Callable[[], None]
 Progress = Callable[[str, int], Step]
 """Opens a progress bar with a text and a number of steps; returns the function that does one

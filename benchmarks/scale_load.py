@@ -3,11 +3,11 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from statistics import median
 
 from benchmarks.private_cluster import leader, pid_of
 from benchmarks.processor_time import Used
-from benchmarks.scale_points import Round
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft_client import AsyncClient, NodeStatus
 
@@ -18,6 +18,16 @@ TRIES = 3
 
 Put = Callable[[int], Awaitable[object]]
 """Runs the operation with this number."""
+
+
+@dataclass(frozen=True, slots=True)
+class Round:
+    """The measurements of one round."""
+
+    puts: int
+    seconds: float
+    p50_ms: float
+    used: Used
 
 
 class _Callers:
@@ -55,16 +65,16 @@ class _Callers:
 
 
 async def measured(
-    cluster: LocalCluster, put: Put, *, callers: int, rounds: int, seconds: float, weight: int = 1
+    cluster: LocalCluster, put: Put, *, callers: int, rounds: int, seconds: float
 ) -> list[Round]:
-    """Measure some rounds of one load; an operation counts as `weight` puts."""
+    """Measure some rounds of one load."""
     load = _Callers(put, callers)
     try:
         await load.wait(min(WARM_S, seconds))
         found = []
         for _ in range(rounds):
             for _ in range(TRIES):
-                if (each := await _round(cluster, load, seconds, weight)) is not None:
+                if (each := await _round(cluster, load, seconds)) is not None:
                     found.append(each)
                     break
             else:
@@ -74,9 +84,7 @@ async def measured(
     return found
 
 
-async def _round(
-    cluster: LocalCluster, load: _Callers, seconds: float, weight: int
-) -> Round | None:
+async def _round(cluster: LocalCluster, load: _Callers, seconds: float) -> Round | None:
     """Measure one round; None: the leader changed, so its processor time is meaningless."""
     node, _ = await asyncio.to_thread(leader, cluster)
     pids = [pid_of(each) for each in cluster.nodes if each is not node]
@@ -93,8 +101,7 @@ async def _round(
     if after.role != "leader" or after.term != status.term:
         return None
     p50_ms = median(each for _, each in took) * 1000
-    entries = after.commit_index - status.commit_index
-    return Round(len(took) * weight, elapsed, p50_ms, entries, used)
+    return Round(len(took), elapsed, p50_ms, used)
 
 
 async def _status(observer: AsyncClient) -> NodeStatus:

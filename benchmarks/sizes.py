@@ -52,10 +52,6 @@ class Sizes:
     """Seconds of a round for one point of a curve."""
     scale_keys: tuple[int, ...] = (10_000, 100_000, 500_000, 2_000_000)
     scale_values: tuple[int, ...] = (16, 256, 4 << 10, 64 << 10, 1 << 20)
-    scale_callers: tuple[int, ...] = (1, 4, 16, 64, 256, 1_024)
-    scale_transactions: tuple[int, ...] = (1, 8, 64)
-    scale_nodes: tuple[int, ...] = (3, 5)
-    scale_watchers: tuple[int, ...] = (0, 10, 100, 1_000)
     leases: int = 20_000
     leases_ttl_s: float = 30.0
     leases_periods: int = 2
@@ -96,10 +92,6 @@ QUICK = Sizes(
     scale_s=0.1,
     scale_keys=(1_000,),
     scale_values=(64 << 10,),
-    scale_callers=(1, 16),
-    scale_transactions=(8,),
-    scale_nodes=(3,),
-    scale_watchers=(4,),
     leases=50,
     leases_ttl_s=3.0,
     leases_periods=1,

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.report import DETAILS, against, shown
+from benchmarks.report import DETAILS, SCALE_UNIT, against, shown
 
 Row = Mapping[str, Any]
 UNITS = {"1/s": " a second", "times": " times"}
@@ -18,11 +18,13 @@ VERDICTS = {True: "met", False: "**missed**", None: ""}
 
 def markdown(content: Mapping[str, Any]) -> str:
     """Return the results of one run: medians, with the lowest and the highest round."""
-    rows: Sequence[Row] = content["rows"]
+    rows = [row for row in content["rows"] if row["unit"] != SCALE_UNIT]
+    scale = [row for row in content["rows"] if row["unit"] == SCALE_UNIT]
     blocks = [_where(content)]
     if content["quick"]:
         blocks.append("A run with `--quick`: it shows that the benchmarks work, and nothing else.")
-    blocks += [_table(each) for each in (_side_by_side(rows), _alone(rows), _costs(rows)) if each]
+    tables = _side_by_side(rows), _alone(rows), _costs(rows), _scale(scale)
+    blocks += [_table(each) for each in tables if each]
     return "\n\n".join(blocks) + "\n"
 
 
@@ -74,14 +76,23 @@ def _costs(rows: Sequence[Row]) -> list[list[str]]:
     found = [row for row in rows if row["details"]]
     if not found:
         return []
-    headings = [f"{head} {_unit(name)}".strip() for name, head in DETAILS.items()]
-    lines = [["figure", *headings]]
+    lines = [["figure", *map(_heading, DETAILS)]]
     lines += ([row["name"], *_cells(row["details"])] for row in found)
     return lines
 
 
-def _unit(name: str) -> str:
-    return {"ms": "ms", "us": "µs"}.get(name.rpartition("_")[2], "")
+def _scale(rows: Sequence[Row]) -> list[list[str]]:
+    """Return the put rate, latency and CPU time for each key count and value size."""
+    if not rows:
+        return []
+    lines = [["data set", SCALE_UNIT, *map(_heading, rows[0]["details"])]]
+    lines += ([row["name"], _spread(row), *map(shown, row["details"].values())] for row in rows)
+    return lines
+
+
+def _heading(detail: str) -> str:
+    unit = {"ms": " ms", "us": " µs"}.get(detail.rpartition("_")[2], "")
+    return DETAILS[detail] + unit
 
 
 def _cells(details: Mapping[str, float]) -> Iterator[str]:

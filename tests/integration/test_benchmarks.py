@@ -72,15 +72,7 @@ FIGURES = {
         "100 operations, no revisions, one wrong read",
         "2 keys of 100 operations each",
     },
-    "scale": {
-        "puts, 1000 keys",
-        "puts, 65536 bytes a value",
-        "puts, 1 callers",
-        "puts, 16 callers",
-        "puts, 8 puts a transaction",
-        "puts, 3 nodes",
-        "puts, 4 watchers",
-    },
+    "scale": {"1,000 keys", "values of 65,536 B"},
     "leases": {
         "leader, 50 leases of 3 s, granted at once",
         "alive of 50, granted at once",
