@@ -111,4 +111,4 @@ def test_the_bounds_are_those_of_the_code() -> None:
     assert f"a deadline of {CALL_SECONDS:g} s a call" in PAGE
     assert f"history reaches {MAX_EVENTS:,} events" in PAGE
     assert judge.UNKNOWN_SHARE_MAX == 0.1
-    assert "at most a tenth of the operations is unknown" in PAGE
+    assert "at most a tenth of the operations had an unknown outcome" in PAGE

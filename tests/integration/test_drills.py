@@ -132,7 +132,9 @@ def test_a_drill_shows_the_naive_program_and_the_store(drill, environment):
 
     assert report.passed, text.getvalue()
     assert "\nAct 2: " in text.getvalue()
-    assert all(f"\n{figure} " in PAGE.read_text() for figure in report.figures)
+    assert report.figures
+    if drill is last_seat.DRILL:  # the page shows the output of this drill
+        assert all(f"\n{figure} " in PAGE.read_text() for figure in report.figures)
 
 
 BROKEN = {
