@@ -20,6 +20,7 @@ from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY
 from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings
+from scripts.generate_state_diagram import diagram
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
@@ -147,6 +148,12 @@ def test_the_modules_that_the_architecture_names_exist() -> None:
 
     assert len(named) > 40
     assert {name for name in named if not any(file.endswith(f"/{name}") for file in files)} == set()
+
+
+def test_the_membership_diagram_is_current() -> None:
+    page = (ROOT / "ARCHITECTURE.md").read_text()
+
+    assert f"```mermaid\n{diagram()}```" in page, "run: python -m scripts.generate_state_diagram"
 
 
 def test_every_page_is_found_from_the_readme() -> None:
