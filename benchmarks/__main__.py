@@ -1,6 +1,6 @@
-"""`python -m benchmarks [PART ...] [--quick] [--json FILE]`: measure, print a table, write JSON.
+"""Runs benchmarks, prints a table of the results, and writes them to a JSON file.
 
-`python -m benchmarks.table FILE` makes Markdown of the JSON.
+`python -m benchmarks.table FILE` converts that file to Markdown.
 """
 
 import argparse
@@ -68,7 +68,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def _together(names: Sequence[str]) -> Iterator[tuple[str, Part]]:
-    """Yield the parts by name; those that compare the same stores share their servers."""
+    """Yield each part with its name, merging the store comparisons so that they share servers."""
     shared = [name for name in names if name in side_by_side.HEATS]
     for name in names:
         if name not in shared:
@@ -78,13 +78,13 @@ def _together(names: Sequence[str]) -> Iterator[tuple[str, Part]]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the named parts, or all."""
+    """Run the parts named on the command line, or all parts if none is named."""
     options = _parse(arguments)
-    # As after an installation: without bytecode files, a node would compile itself at every start.
+    # Allow bytecode caching, or every node start would include compiling the server.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     rows: list[Row] = []
     loads: dict[str, float] = {}
-    where = describe()  # before anything is written, because it measures an fsync
+    where = describe()  # measures fsync latency, so it must run while the disk is idle
     errors = Console(stderr=True)
     with closing(one_loop), Bars(console=errors, transient=True) as bars:
 

@@ -1,8 +1,7 @@
-"""Creates a backup with many keys without a cluster, because writing millions of keys takes too
-long.
+"""Builds a large backup file directly, because writing millions of keys to a cluster is too slow.
 
-It runs as a program (`python -m benchmarks.bulk DIRECTORY KEYS`), so that gigabytes of heap do not
-stay in the measuring process.
+The module runs as a child process (`python -m benchmarks.bulk DIRECTORY KEYS`), so that its
+gigabytes of heap do not stay in the measuring process.
 """
 
 import subprocess

@@ -18,16 +18,16 @@ GOAL = {"high": 1.0}
 
 @dataclass(frozen=True, slots=True)
 class Sort:
-    """A kind of history."""
+    """The parameters of a generated test history."""
 
     name: str
     revisions: bool = True
     values: int = 10**9
-    """Number of different values written: with fewer values, there are more orders to try."""
+    """Number of distinct values written. With fewer values, the checker must try more orders."""
     unknown: float = 0.0
     """Share of the operations with an unknown outcome."""
     stale: bool = False
-    """Whether one answer is wrong, which the checker must find."""
+    """Whether one read returns a stale value, which the checker must detect."""
 
 
 SORTS = (
@@ -42,7 +42,7 @@ SORTS = (
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure each kind, and a history with many keys."""
+    """Measure the check time for each kind of history, and for one history with many keys."""
     rounds, operations = sizes.checks, sizes.checked_operations
     step = progress("checks of histories", len(SORTS) * rounds)
     rows = []
@@ -60,7 +60,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
 
 
 def _checked(events: list[Event], *, stale: bool, clock: Callable[[], float]) -> float:
-    """Check one key in this process, so that its processor time is that of a separate core."""
+    """Run the checker, verify its verdict, and return the seconds that it took on `clock`."""
     begun = clock()
     verdict = check(events).verdict
     took = clock() - begun
@@ -70,7 +70,7 @@ def _checked(events: list[Event], *, stale: bool, clock: Callable[[], float]) ->
 
 
 def history(sort: Sort, operations: int, seed: int) -> Iterator[Event]:
-    """Return the answers of a correct register to clients that always have a call in progress."""
+    """Generate the history of a register whose clients always have a call in flight."""
     chance, recorder, words = random.Random(seed), Recorder(), count()
     open_calls: dict[int, tuple[str, dict[str, object] | None]] = {}
     value: str | None = None
@@ -100,14 +100,14 @@ def history(sort: Sort, operations: int, seed: int) -> Iterator[Event]:
 
 
 def _falsified(events: list[Event]) -> Iterator[Event]:
-    """Replace the answer of a read in the middle by that of a read at the beginning."""
+    """Inject a stale read: a read in the middle of the history returns the first read's result."""
     reads = [e for e in events if e.type == "ok" and e.f == "get" and e.value["value"] is not None]
     late = reads[len(reads) // 2]
     return (replace(e, value=reads[0].value) if e is late else e for e in events)
 
 
 def _merged(keys: list[list[Event]]) -> list[Event]:
-    """Merge the histories of many keys, with different process numbers."""
+    """Merge single-key histories into one history, giving each its own key and process numbers."""
     events: list[Event] = []
     for number, given in enumerate(keys):
         for event in given:

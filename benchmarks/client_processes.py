@@ -1,7 +1,7 @@
-"""Callers with a process and a connection each, as the workers of a web application have.
+"""Benchmark callers that each have their own process and connection, like web application workers.
 
-Each runs `python -m benchmarks.client_processes`, and answers every line that it reads, the seconds
-to warm up and to measure, with a line of JSON.
+Each process runs `python -m benchmarks.client_processes`. It reads lines with a warm-up time and a
+measuring time in seconds, and responds to each with its results as one line of JSON.
 """
 
 import asyncio
@@ -20,14 +20,14 @@ from benchmarks.releases import ROOT
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 
 FIRST_CALLER = 1_000_000
-"""Their numbers, and so their keys, are not those of callers in the benchmark's own process."""
+"""First caller number of the child processes, so that their keys differ from the parent's keys."""
 
 
 class ClientProcesses:
-    """Running processes that swap their own keys when they are told to."""
+    """Child processes that run compare-and-set on their own keys on request."""
 
     def __init__(self, processes: Sequence["subprocess.Popen[str]"]) -> None:
-        """Wait until each has connected and written its key."""
+        """Wait until every child process has connected and written its key."""
         self._processes = processes
         self.pids = [each.pid for each in processes]
         self._answers()
@@ -35,7 +35,7 @@ class ClientProcesses:
     async def closed_loop(
         self, seconds: float, *, warm_s: float, at_edge: Callable[[], object]
     ) -> Measured:
-        """Run `closed_loop` in all of them at once, and return the sum."""
+        """Run the load in all child processes at once, and return their combined results."""
         for each in self._processes:
             print(warm_s, seconds, file=each.stdin, flush=True)
         for pause_s in (warm_s, seconds):
@@ -51,7 +51,7 @@ class ClientProcesses:
 
 
 def added(parts: Sequence[Measured]) -> Measured:
-    """Return measurements of the same time as one."""
+    """Combine measurements that were taken concurrently into one measurement."""
     return Measured(
         seconds=sum(each.seconds for each in parts) / len(parts),
         took_ms=sorted(ms for each in parts for ms in each.took_ms),
@@ -63,10 +63,11 @@ def added(parts: Sequence[Measured]) -> Measured:
 
 @contextmanager
 def client_processes(kind: str, servers: Servers, count: int) -> Iterator[ClientProcesses]:
-    """Start clients of this kind of store; end them afterwards."""
-    paths = filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))  # a release's code comes first
+    """Start `count` client processes for one kind of store, and kill them on exit."""
+    # a released version on PYTHONPATH takes precedence
+    paths = filter(None, (os.environ.get("PYTHONPATH"), str(ROOT)))
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
-    if kind == RELEASED:  # runs the release's copy of this module, which calls that store its own
+    if kind == RELEASED:  # the child runs the released code, which knows its store as OWN
         kind = OWN
     with ExitStack() as stack:
         processes = []

@@ -1,7 +1,7 @@
-"""The stores that are compared, each with its client.
+"""The stores that the benchmarks compare, each with its client.
 
-Each caller does the same everywhere: it swaps the value of its own key, knowing the current one, or
-reads it linearizably. All data is on one file system, and all stores fsync.
+In every store, a caller either runs compare-and-set on its own key or reads that key linearizably.
+All stores use the same file system, and fsync every write.
 """
 
 import asyncio
@@ -35,41 +35,41 @@ TIMEOUT_S = 30.0
 OWN = "kvraft"
 RELEASED = f"{OWN} {LAST_RELEASE}"
 CAS, READ, UNARY = "CAS", "linearizable read", "CAS by unary calls"
-"""Workloads of callers that share one client."""
+"""Workloads in which all callers share one client."""
 PROCESSES = "CAS in separate processes"
-"""The workload of callers with a client process each."""
+"""The workload in which each caller has its own client process."""
 RedisClient = type[redis.PipelinedRedis] | type[redis.RedisPy]
 EVERYTHING = frozenset({CAS, READ, UNARY, PROCESSES})
 
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """A running store, and the operations of its callers."""
+    """A running store, with the operation that a caller runs for each workload."""
 
     name: str
     leader: int
-    """The index of the leader among its servers."""
+    """The position of the leader in the list of servers."""
     prepare: Callable[[range], Awaitable[None]]
-    """Prepares the store for these callers."""
+    """Creates the keys of the given callers."""
     operations: Mapping[str, Operation]
 
 
 @dataclass(frozen=True, slots=True)
 class Contender:
-    """A store that can be started here."""
+    """An installed store, with functions that start its servers and its client."""
 
     kind: str
-    """The same in every version: `kvraft`, `etcd`, ..."""
+    """The store's name without a version, such as `kvraft` or `etcd`."""
     servers: Callable[[], AbstractContextManager[Servers]]
     client: Callable[[Servers], AbstractAsyncContextManager[Store]]
     does: frozenset[str] = frozenset({CAS, READ})
-    """The workloads that it supports."""
+    """The workloads that this store supports."""
 
 
 def contenders() -> list[Contender]:
-    """Return the installed stores, ours first."""
+    """Return the installed stores, starting with kvraft."""
     found = [Contender(OWN, _own_servers, partial(_own_client, OWN), EVERYTHING)]
-    if is_in_clone(LAST_RELEASE):  # only a process of its own can run that release's client
+    if is_in_clone(LAST_RELEASE):  # the released client can run only in a separate process
         client = partial(_own_client, RELEASED)
         found.append(Contender(RELEASED, _released_servers, client, frozenset({PROCESSES})))
     if binary := etcd.find_etcd():
@@ -84,7 +84,7 @@ def contenders() -> list[Contender]:
 
 
 def missing() -> str:
-    """Name the stores that are not installed, and what they need; empty: all are installed."""
+    """Return the names of the stores that are not installed, or an empty string."""
     lacks = {
         "etcd": etcd.find_etcd() is None,
         "ZooKeeper (its server script, and kazoo)": zookeeper.find_zookeeper() is None,
@@ -105,7 +105,7 @@ def _own_servers() -> Iterator[Servers]:
 
 @contextmanager
 def _released_servers() -> Iterator[Servers]:
-    """Run the last release: in its servers, and in all processes that start while they run."""
+    """Start servers of the last release. Child processes started meanwhile use that release too."""
     with (
         tempfile.TemporaryDirectory(prefix="kvraft-release-") as folder,
         patch.dict(os.environ, unpack(Path(folder), LAST_RELEASE)),
@@ -135,7 +135,7 @@ async def _own_client(name: str, servers: Servers) -> AsyncIterator[Store]:
 
 
 def _unary(stub: kv_pb2_grpc.KVServiceStub) -> Swaps[int]:
-    """Use the generated stub alone, like a program in a language without a client library."""
+    """Return compare-and-set callers that use plain gRPC stubs instead of the client library."""
 
     async def write(name: str, value: bytes) -> int:
         request = kv_pb2.PutRequest(key=name.encode(), value=value)
@@ -197,9 +197,7 @@ async def _zookeeper_client(servers: Servers) -> AsyncIterator[Store]:
 
 
 def _redis(binary: str) -> list[Contender]:
-    """Run one server without replicas, with a minimal pipelining client and with the usual
-    client.
-    """
+    """Return a single Redis server as two contenders: with a minimal client, and with redis-py."""
     found: list[tuple[str, RedisClient, str]] = [("Redis", redis.PipelinedRedis, "")]
     if redis.has_redis_py():
         found.append(("Redis by redis-py", redis.RedisPy, " by redis-py"))

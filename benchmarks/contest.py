@@ -1,6 +1,4 @@
-"""Compares stores: each does the same in interleaved rounds, and ratios are computed within a
-round.
-"""
+"""Runs the same benchmark cases on several stores in interleaved rounds, and computes ratios."""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,12 +19,14 @@ SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 
 @dataclass(frozen=True, slots=True)
 class Heat:
-    """A workload with a number of callers, and the goals for our store."""
+    """A workload with a number of callers, and kvraft's throughput goals for it."""
 
     workload: str
     callers: int
     times: tuple[tuple[str, float], ...] = ()
-    """Pairs of (kind of store, how many times its rate ours must be)."""
+    """Goals, as pairs of another store's kind and the minimum ratio of kvraft's rate to its
+    rate.
+    """
 
     @property
     def name(self) -> str:
@@ -34,20 +34,20 @@ class Heat:
 
 
 Figures = dict[str, float]
-"""One store's results in one heat and round: rate, latencies, and processor time per operation."""
+"""One store's results for one case and round: rate, latencies, and CPU time per operation."""
 
 
 @dataclass(slots=True)
 class Contest:
-    """The heats and their results."""
+    """The benchmark cases of a comparison, and their results."""
 
     heats: Sequence[Heat]
     names: dict[str, str] = field(default_factory=dict)
-    """By kind of store: its name with the version."""
+    """The name and version of each kind of store."""
     figures: dict[tuple[str, Heat], list[Figures]] = field(
         default_factory=lambda: defaultdict(list)
     )
-    """By kind of store and heat: the results of each round."""
+    """The results of each round, by kind of store and benchmark case."""
 
     def run(self, contenders: Sequence[Contender], sizes: Sizes, step: Step) -> None:
         """Measure every store in every round."""
@@ -68,7 +68,7 @@ class Contest:
                 step()
 
     def rows(self, note: str = "") -> list[Row]:
-        """Return every store's rate for each heat, with the goals for ours."""
+        """Return each store's rate for each case, and the ratios for which kvraft has a goal."""
         rows: list[Row] = []
         for heat in self.heats:
             kinds = [kind for kind in self.names if (kind, heat) in self.figures]
@@ -118,7 +118,7 @@ async def _heat(heat: Heat, kind: str, store: Store, servers: Servers, sizes: Si
 async def _figures(
     what: str, loop: Callable[..., Awaitable[Measured]], meter: Meter, sizes: Sizes
 ) -> Figures:
-    # Repeated for longer if the machine paused meanwhile.
+    # If no operation finished, the machine probably stalled, so measure again for longer.
     for seconds in (sizes.heat_s, 10 * sizes.heat_s):
         measured = await loop(seconds, warm_s=sizes.heat_warm_s, at_edge=meter.mark)
         if measured.took_ms:

@@ -1,7 +1,6 @@
-"""Measures failover under load: from the leader's end to the first acknowledged write begun after
-it.
+"""Measures failover: the time from a leader failure until a write sent after it is acknowledged.
 
-Sixteen callers write in a closed loop; a killed node is restarted before the next failure.
+Sixteen callers write in a closed loop. The failed node is recovered before the next failure.
 """
 
 import asyncio
@@ -28,12 +27,12 @@ from kvraft_client import AsyncClient, KvraftError
 CALLERS = 16
 GIVE_UP_S = 15.0
 CALL_S = 1.0
-"""Timeout of a call; a write to a leader that falls silent then has an unknown outcome."""
+"""Timeout of each write. A write to a suspended leader has an unknown outcome after this time."""
 POLL_S = 0.002
 
 
 class Load:
-    """Callers that write, and the times (sent, acknowledged) of their writes since `begin`."""
+    """Writers that record when each write was sent and acknowledged."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -60,7 +59,7 @@ class Load:
         return time.monotonic()
 
     async def first_after(self, moment: float) -> float:
-        """Return how long after `moment` the first write sent after it was acknowledged."""
+        """Return the seconds from `moment` until a write sent after `moment` was acknowledged."""
         while time.monotonic() < moment + GIVE_UP_S:
             done = [done for sent, done in self._acknowledged if sent >= moment]
             if done:
@@ -85,7 +84,8 @@ async def _measure(
                 _fail(node, silent=silent)
                 seconds = await load.first_after(moment)
                 term = await asyncio.to_thread(_term_without, node, cluster)
-                # Otherwise leadership had moved before, so this is no failover.
+                # If the term is unchanged, the failed node was no longer the leader: discard the
+                # sample.
                 if term > before.term:
                     took.append(seconds)
                     step()
@@ -98,7 +98,7 @@ async def _measure(
 
 
 def _term_without(failed: LocalNode, cluster: LocalCluster) -> int:
-    """Return the term in which another node leads."""
+    """Return the term of the leader among the surviving nodes."""
     others = tuple(node for node in cluster.nodes if node != failed)
     return leader(LocalCluster(cluster.directory, others))[1].term
 
@@ -119,7 +119,7 @@ def _recover(cluster: LocalCluster, node: LocalNode, *, silent: bool) -> None:
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure kill -9 and SIGSTOP of the leader."""
+    """Measure failover after kill -9 and after SIGSTOP of the leader."""
     rows = []
     for name, count, silent, goals in (
         ("kill -9 of the leader", sizes.kills, False, {"median": 0.3, "high": 1.0}),

@@ -1,8 +1,7 @@
 """Saturates a cluster with pre-encoded 256-byte puts.
 
-A client library needs as much processor time for a call as a node, so it cannot offer four times
-what the nodes can handle. Here calls are encoded in advance, messages are joined bytes, and waiting
-calls are a list.
+The client library needs about as much CPU time per call as a node, so it cannot overload a cluster.
+This load generator encodes its calls in advance and only concatenates their bytes.
 """
 
 import asyncio
@@ -20,9 +19,9 @@ from kvraft.v1 import kv_pb2
 
 METHOD = "/kvraft.v1.KVService/Pipeline"
 STREAMS = 4
-"""Streams, each on its own connection, as with four clients."""
+"""Number of pipeline streams. Each has its own connection, like a separate client."""
 IDS = 1 << 15
-"""Calls of a stream that can be unanswered: more than it sends within `TIMEOUT_S`."""
+"""Number of call IDs per stream, which exceeds the calls that a stream sends in `TIMEOUT_S`."""
 KEYS = 4_096
 BATCH = 256
 TICK_S = 0.02
@@ -31,16 +30,16 @@ TIMEOUT_S = 2.0
 
 @dataclass(slots=True)
 class Flooded:
-    """The outcomes of the calls that were due, or answered, during the measurement."""
+    """The outcomes of the calls during the measured interval."""
 
     seconds: float
     offered: int = 0
     outcomes: Counter[str] = field(default_factory=Counter)
-    """By outcome: `put`, the code of the error, `late` (after the client's timeout), or `unsent`
-    (not even sent in time).
+    """Number of calls by outcome: `put` (success), a gRPC status name, `late` (the response came
+    after the timeout), or `unsent` (the generator could not send the call in time).
     """
     took_ms: list[float] = field(default_factory=list)
-    """Latencies of the acknowledged puts, counted from when they were due."""
+    """Latencies of the acknowledged puts, measured from their scheduled send times."""
 
     @property
     def rate(self) -> float:
@@ -55,12 +54,14 @@ class Flooded:
 
     @property
     def refused(self) -> float:
-        """The share of the calls that was refused."""
+        """The fraction of the offered calls that the cluster rejected as overload."""
         return self.outcomes["RESOURCE_EXHAUSTED"] / max(1, self.offered)
 
 
 def _encoded() -> list[bytes]:
-    """Return each call encoded as a message; joined, they form one message with all calls."""
+    """Encode one message per call ID. Concatenated messages parse as one message with many
+    calls.
+    """
     timeout_ms = int(TIMEOUT_S * 1000)
     puts = [kv_pb2.PutRequest(key=key(number).encode(), value=VALUE) for number in range(KEYS)]
     calls = (
@@ -71,7 +72,7 @@ def _encoded() -> list[bytes]:
 
 
 class _Stream:
-    """One stream, with the times at which its unanswered calls were due."""
+    """One pipeline stream, with the scheduled send time of each pending call."""
 
     def __init__(self, call: Any, frames: list[bytes], begin: float, into: Flooded) -> None:
         self._call = call
@@ -82,7 +83,9 @@ class _Stream:
         self._next = 0
 
     async def send(self, count: int, due: float) -> None:
-        """Send calls that are due at this time; those without a free ID are `unsent`."""
+        """Send `count` calls scheduled for `due`. A call whose ID is still in use counts as
+        `unsent`.
+        """
         numbers = (number % IDS for number in range(self._next, self._next + count))
         fresh = [number for number in numbers if not self._due[number]]
         self._next = (self._next + count) % IDS
@@ -95,7 +98,7 @@ class _Stream:
             await self._call.write(b"".join([self._frames[number] for number in fresh]))
 
     async def offer(self, rate: float, end: float) -> None:
-        """Send at this rate, whether or not calls are answered."""
+        """Send `rate` calls per second until `end`, without waiting for responses."""
         begun = time.monotonic()
         sent = 0
         while (now := time.monotonic()) < end:
@@ -111,7 +114,9 @@ class _Stream:
         await self._call.done_writing()
 
     async def read(self, end: float, *, again: bool) -> None:
-        """Read replies until all have arrived; with `again`, send the next call for each reply."""
+        """Read responses until the stream closes. With `again`, send a new call for each
+        response.
+        """
         into = self._into
         while (raw := await self._call.read()) is not grpc.aio.EOF:
             replies = kv_pb2.PipelineResponse.FromString(raw).replies
@@ -156,9 +161,7 @@ async def _flood(target: str, seconds: float, run: Callable[[_Stream, float], An
 
 
 def saturate(target: str, callers: int, seconds: float) -> Flooded:
-    """Keep this many puts in flight for some seconds; the first quarter of that time is not
-    measured.
-    """
+    """Keep `callers` puts in flight, and measure for `seconds` after a warm-up."""
 
     async def run(stream: _Stream, end: float) -> None:
         await stream.send(callers // STREAMS, time.monotonic())
@@ -168,7 +171,7 @@ def saturate(target: str, callers: int, seconds: float) -> Flooded:
 
 
 def overload(target: str, rate: float, seconds: float) -> Flooded:
-    """Offer this many puts per second for some seconds, whether or not they are answered."""
+    """Send `rate` puts per second without waiting for responses, and measure for `seconds`."""
 
     async def run(stream: _Stream, end: float) -> None:
         async with asyncio.TaskGroup() as group:

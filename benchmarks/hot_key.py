@@ -1,4 +1,4 @@
-"""Compares increments of one key by 64 callers: our client, and etcd's read-compare-put loop."""
+"""Compares kvraft with etcd's read-compare-put loop when 64 callers increment one key."""
 
 import asyncio
 import statistics
@@ -21,7 +21,7 @@ MODIFY_TIMES = 10.0
 MODIFY_P99_MS = 500.0
 
 Increment = Callable[[int], Awaitable[None]]
-"""Increments once for a caller, however many attempts that takes."""
+"""Increments the key once for the given caller, retrying as often as necessary."""
 
 
 class Figures:
@@ -34,7 +34,7 @@ class Figures:
 
 
 async def _closed_loop(increment: Increment, seconds: float, cost: Meter) -> Figures:
-    """Increment with all callers for some seconds; wait for operations that began in time."""
+    """Let all callers increment the key for `seconds`, then wait for the operations in flight."""
     took_ms: list[float] = []
     cost.mark()
     begun = time.monotonic()
@@ -84,9 +84,7 @@ async def _etcd(servers: Servers, seconds: float) -> Figures:
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure in interleaved rounds; ratios are computed within a round, medians over all
-    rounds.
-    """
+    """Measure the stores in interleaved rounds, and compute their ratios within each round."""
     binary = find_etcd()
     step = progress("hot key", sizes.rounds * (3 if binary else 2))
     updates: list[Figures] = []

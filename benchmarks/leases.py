@@ -1,9 +1,8 @@
-"""Measures the cost of many leases that one client process renews, and checks that none is lost.
+"""Measures the cost of renewing many leases from one client, and checks that no lease is lost.
 
-A lease is renewed every third of its TTL by its own command, which shares a log entry with others:
-20,000 leases of 30 s need 2,000 commands per second. Leases that a process granted together are
-renewed together and fill their entries; those of many programs are spread out, and need more
-entries.
+Each lease is renewed by its own command every third of its TTL, so 20,000 leases of 30 s need 2,000
+commands per second. Leases granted together are renewed together and share log entries. Leases
+granted at different times need more entries.
 """
 
 import asyncio
@@ -20,23 +19,23 @@ from kvraft_client import AsyncClient, AsyncLease, LeaseState
 from kvraft_client.policy.progress import RENEWALS_PER_TTL
 
 LEADER_SHARE = 20.0
-"""Highest share of a core that the leader's process may use, in percent."""
+"""Goal for the leader's CPU usage, in percent of one core."""
 GRANTERS = 128
 
 
 @dataclass(slots=True)
 class _Found:
-    """The results of each period."""
+    """The measurements of each renewal period."""
 
     used: list[Used] = field(default_factory=list)
-    """As shares of a core."""
+    """CPU usage of each process, as a fraction of one core."""
     entries: list[float] = field(default_factory=list)
     """Log entries per second."""
     alive: int = 0
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure leases that are renewed together, and leases that are spread out."""
+    """Measure leases that are granted all at once, and leases that are granted evenly over time."""
     rows: list[Row] = []
     for way, over_s in (("at once", 0.0), ("evenly", sizes.leases_ttl_s / RENEWALS_PER_TTL)):
         step = progress(f"{sizes.leases} leases, granted {way}", 2 + sizes.leases_periods)
@@ -64,7 +63,7 @@ def _rows(found: _Found, sizes: Sizes, way: str) -> list[Row]:
 
 
 async def _measure(cluster: LocalCluster, sizes: Sizes, over_s: float, step: Step) -> _Found:
-    """Grant the leases, wait until each was renewed once, then measure whole renewal periods."""
+    """Grant the leases, wait for one renewal period, then measure the following periods."""
     found, period_s = _Found(), sizes.leases_ttl_s / RENEWALS_PER_TTL
     node, _ = await asyncio.to_thread(leader, cluster)
     pids = [pid_of(each) for each in cluster.nodes if each is not node]
@@ -92,7 +91,7 @@ async def _measure(cluster: LocalCluster, sizes: Sizes, over_s: float, step: Ste
 
 
 async def _granted(client: AsyncClient, sizes: Sizes, over_s: float) -> list[AsyncLease]:
-    """Grant all leases within `over_s`: if that is the renewal period, renewals are spread out."""
+    """Grant the leases evenly over `over_s` seconds, which spreads out their renewals too."""
     leases = [client.lease(ttl=sizes.leases_ttl_s) for _ in range(sizes.leases)]
     pending, begun = iter(enumerate(leases)), time.monotonic()
 
@@ -109,7 +108,7 @@ async def _granted(client: AsyncClient, sizes: Sizes, over_s: float) -> list[Asy
 
 
 async def _leading(observer: AsyncClient) -> int:
-    """Return the commit index of the node, which must be the leader throughout."""
+    """Return the node's commit index. Raises ClusterError if the node is no longer the leader."""
     [status] = await observer.status(timeout=30.0)
     if status.role != "leader":
         raise ClusterError(f"{status.endpoint} leads no more: {status.error or status.role}")

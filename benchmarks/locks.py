@@ -1,7 +1,8 @@
-"""Compares cycles of lease, lock and release, and how fast a lock passes to the next waiter.
+"""Compares lock throughput and the latency of handing a lock to the next waiter.
 
-With etcd: a lease, its Lock call, and a revoke, which releases the lock. With ZooKeeper: kazoo's
-lock on a permanent session; if it is not installed, its rate on a similar machine is the goal.
+With etcd, one cycle grants a lease, calls Lock, and revokes the lease. With ZooKeeper, it uses
+kazoo's lock recipe on a long-lived session. If ZooKeeper is not installed, the goal is a ZooKeeper
+rate that was measured on a similar machine.
 """
 
 import asyncio
@@ -22,16 +23,16 @@ from benchmarks.sizes import Sizes
 from kvraft_client import AsyncClient
 
 ONE, MANY = 1, 16
-"""Numbers of callers."""
+"""The two numbers of concurrent callers that are measured."""
 ZOOKEEPERS_CYCLES = 320.0
-"""ZooKeeper's cycles per second with one caller."""
+"""ZooKeeper's lock cycles per second with one caller, measured on a similar machine."""
 HAND_OVER_MS = 3.0
 ETCD_TIMES = 2.0
 ZOOKEEPER_TIMES = 1.0
 TIMEOUT_S = 60.0
 
 Held = Callable[[str, int], AbstractAsyncContextManager[object]]
-"""Returns a context that holds the lock with this name for a caller."""
+"""Takes a lock name and a caller number, and returns a context manager that holds the lock."""
 
 
 class Figures:
@@ -39,13 +40,13 @@ class Figures:
 
     def __init__(self) -> None:
         self.cycles: dict[int, list[float]] = defaultdict(list)
-        """By number of callers: cycles per second in each round."""
+        """Lock cycles per second in each round, by number of callers."""
         self.costs: dict[int, list[dict[str, float]]] = defaultdict(list)
-        """By number of callers: processor time per cycle in each round."""
+        """CPU time per lock cycle in each round, by number of callers."""
         self.hand_overs_ms: list[float] = []
 
     async def measure(self, held: Held, cost: Meter, sizes: Sizes, step: Step) -> None:
-        """Run one round, with all connections open."""
+        """Open all connections, then measure one round."""
         async with asyncio.TaskGroup() as group:
             for number in range(max(MANY, sizes.lock_waiters)):
                 group.create_task(_once(held, number))
@@ -60,7 +61,7 @@ class Figures:
         step()
 
     def rows(self, whose: str, sizes: Sizes) -> list[Row]:
-        """Return the rows of another store."""
+        """Return the report rows for a store other than kvraft, labelled with `whose`."""
         return [
             *(
                 Row(f"{whose}, {_cycles_of(callers)}", "1/s", spread(cycles), details=costs)
@@ -77,9 +78,7 @@ async def _once(held: Held, number: int) -> None:
 
 
 async def _cycles(held: Held, callers: int, seconds: float) -> tuple[int, float]:
-    """Return cycles and seconds, with each caller on its own lock; waits for cycles that began in
-    time.
-    """
+    """Let each caller acquire and release its own lock repeatedly; return (cycles, seconds)."""
     done, begun = 0, time.monotonic()
 
     async def caller(number: int) -> None:
@@ -95,7 +94,9 @@ async def _cycles(held: Held, callers: int, seconds: float) -> tuple[int, float]
 
 
 async def _hand_overs(held: Held, waiters: int, seconds: float) -> list[float]:
-    """Return the milliseconds from a release to the next waiter's grant, all on one lock."""
+    """Let all callers compete for one lock; return the milliseconds from each release to the next
+    grant.
+    """
     took_ms: list[float] = []
     begun, released = time.monotonic(), 0.0
 
@@ -138,9 +139,7 @@ async def _zookeeper(figures: Figures, servers: Servers, sizes: Sizes, step: Ste
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure in interleaved rounds; ratios are computed within a round, medians over all
-    rounds.
-    """
+    """Measure the stores in interleaved rounds, and compute their ratios within each round."""
     etcd, script = find_etcd(), find_zookeeper()
     contenders = 1 + (etcd is not None) + (script is not None)
     step = progress("locks", sizes.rounds * 3 * contenders)

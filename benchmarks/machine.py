@@ -15,9 +15,9 @@ RECORD = b"\0" * 300
 
 
 def describe() -> dict[str, str]:
-    """Describe this machine. The data of all stores is in its folder for temporary files.
+    """Return the machine's hardware, software versions and fsync latency.
 
-    The time of an fsync is measured, because durable writes wait for it.
+    The file system is that of the temporary directory, where all stores keep their data.
     """
     folder = Path(tempfile.gettempdir())
     kind = file_system(folder)

@@ -1,6 +1,4 @@
-"""Measures a node's memory with 100,000 keys of 256 bytes, also after overwrites, and its
-restart.
-"""
+"""Measures a node's memory with 100,000 keys, before and after overwrites, and its restart time."""
 
 import time
 
@@ -16,13 +14,13 @@ from kvraft_client import Client
 
 FRESH_MIB = 125.0
 MOST_MIB = 150.0
-"""With a history."""
+"""Memory goal after the overwrites, when the node also holds their history."""
 SAMPLES = 100
-"""Keys read after a restart, spread over all keys."""
+"""Number of keys that are read back after a restart, evenly spaced over all keys."""
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure resident memory and restart."""
+    """Measure resident memory and restart time."""
     keys, overwrites = sizes.keys, sizes.overwrites
     with private_cluster() as cluster:
         start(cluster)
@@ -49,9 +47,7 @@ def _resident(cluster: LocalCluster, name: str, most_mib: float | None = None) -
 
 
 def _restart(cluster: LocalCluster, keys: int) -> float:
-    """Return the seconds from starting the processes until all three nodes count and a read is
-    answered.
-    """
+    """Kill and restart all nodes; return the seconds until all are ready and a read succeeds."""
     for node in cluster.nodes:
         kill(node)
     for node in cluster.nodes:

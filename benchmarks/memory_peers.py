@@ -1,4 +1,4 @@
-"""Compares the memory of a node with that of etcd, with 100,000 keys of 256 bytes."""
+"""Compares the memory of a kvraft node and an etcd node that hold 100,000 keys of 256 bytes."""
 
 from collections.abc import Awaitable, Sequence
 from statistics import median
@@ -13,15 +13,15 @@ from benchmarks.sizes import Sizes
 from benchmarks.writers import STEP, VALUE, key, write_all, write_keys
 
 MOST_TIMES = 1.35
-"""The highest ratio to etcd's memory allowed."""
+"""Goal: the maximum ratio of kvraft's memory to etcd's memory."""
 
 
 class Resident(NamedTuple):
-    """The memory of a store's median node, in MiB."""
+    """The median resident memory of a store's nodes, in MiB."""
 
     whole: float
     mapped: float
-    """The part that is mapped files, which the kernel could drop."""
+    """Resident memory that is backed by mapped files, which the kernel can evict."""
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:

@@ -14,8 +14,8 @@ def run(coroutine: Coroutine[Any, Any, Result]) -> Result:
 
 
 def close() -> None:
-    """Close the loop. At interpreter exit it would be too late: Python 3.12 starts no threads
-    there.
+    """Close the event loop. This cannot wait for interpreter exit, when Python 3.12 refuses to
+    start threads.
     """
     _runner().close()
     _runner.cache_clear()

@@ -1,7 +1,7 @@
-"""Measures how much is still acknowledged, and how fast, at four times the saturating load.
+"""Measures throughput and latency when the cluster is offered four times its peak load.
 
-Goodput counts operations acknowledged within their two seconds. The client library keeps leases at
-the same time, like a program would; a lost lease was renewed too late.
+Only puts that are acknowledged within their 2 s timeout count. A normal client holds leases during
+the overload, to check that keepalives still get through in time.
 """
 
 import asyncio
@@ -18,16 +18,18 @@ from kvraft_client import AsyncClient, LeaseState
 
 TIMES = 4
 SHARE = 0.9
-"""Share of the peak rate that must remain."""
+"""Goal: the fraction of the peak rate that the cluster must sustain under overload."""
 P99_MS = 2_000.0
-"""The timeout of an operation. The queue itself holds a call for at most 0.3 s."""
+"""Goal for p99 latency, equal to the call timeout. The leader queues a call for at most 0.3 s."""
 LEASE_S = 5.0
 
 
 async def _beside_leases(
     pool: Executor, endpoints: str, target: str, rate: float, sizes: Sizes
 ) -> tuple[Flooded, int]:
-    """Return the results of the flood, and how many leases survived it."""
+    """Overload the cluster while holding leases; return the results and the number of leases
+    kept.
+    """
     async with AsyncClient(endpoints) as client, AsyncExitStack() as stack:
         leases = [client.lease(ttl=LEASE_S) for _ in range(sizes.overload_leases)]
         for lease in leases:
@@ -38,7 +40,7 @@ async def _beside_leases(
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure in rounds the peak rate, then the overload; ratios are computed within a round."""
+    """In each round, measure the peak rate and then the rate under overload."""
     step = progress("overload", sizes.rounds * 2)
     peaks: list[Flooded] = []
     floods: list[Flooded] = []

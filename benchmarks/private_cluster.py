@@ -19,9 +19,7 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, NodeStatus
 
 READY_S = 300.0
-"""Longest wait for a cluster to answer: three nodes may restore two million keys at the same
-time.
-"""
+"""Timeout for cluster startup, long enough for three nodes to restore two million keys each."""
 LEADER_S = 10.0
 POLL_S = 0.01
 
@@ -30,9 +28,7 @@ NODES = 3
 
 @contextlib.contextmanager
 def private_cluster() -> Iterator[LocalCluster]:
-    """Yield a cluster that is described but not started; stop and remove it afterwards in any
-    case.
-    """
+    """Yield a temporary cluster that is not yet started; stop it and delete its data on exit."""
     directory = Path(tempfile.mkdtemp(prefix="kvraft-bench-"))
     cluster = local_cluster.describe(directory, NODES, free_base_port(NODES, PORT_STEP))
     try:
@@ -46,9 +42,7 @@ def private_cluster() -> Iterator[LocalCluster]:
 
 
 def start(cluster: LocalCluster, extra: Sequence[str] = ()) -> None:
-    """Start the nodes that are not running, and wait until every node counts and the cluster
-    answers.
-    """
+    """Start all stopped nodes, and wait until the cluster is ready."""
     wait_until_ready(cluster, local_cluster.start(cluster, extra), READY_S)
 
 
@@ -60,25 +54,27 @@ def pid_of(node: LocalNode) -> int:
 
 
 def kill(node: LocalNode) -> None:
-    """Kill a node with `kill -9` without waiting, because the following time is measured."""
+    """Send SIGKILL to a node and return immediately, so that the caller can time the failover."""
     os.kill(pid_of(node), signal.SIGKILL)
 
 
 def bury(node: LocalNode) -> None:
-    """Wait for the end of a killed node, which is a child of this process."""
+    """Reap the process of a killed node."""
     pid = int((node.directory / "pid").read_text())
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, 0)
 
 
 def status(node: LocalNode) -> NodeStatus:
-    """Return a node's status, or its `error`."""
+    """Return a node's status. Its `error` field is set if the node does not respond."""
     with Client(node.endpoint) as client:
         return client.status(timeout=1.0)[0]
 
 
 def leader(cluster: LocalCluster) -> tuple[LocalNode, NodeStatus]:
-    """Return the leader and its status. ClusterError: nobody leads for a long time."""
+    """Return the leader and its status. Raises ClusterError if none is elected within
+    `LEADER_S`.
+    """
     end = time.monotonic() + LEADER_S
     while time.monotonic() < end:
         for node in cluster.nodes:
@@ -89,13 +85,13 @@ def leader(cluster: LocalCluster) -> tuple[LocalNode, NodeStatus]:
 
 
 def meter(cluster: LocalCluster) -> Meter:
-    """Return a meter for the nodes and this process."""
+    """Return a CPU meter for the cluster's nodes, with this process as the client."""
     node, _ = leader(cluster)
     return Meter([pid_of(each) for each in cluster.nodes], cluster.nodes.index(node))
 
 
 def wait_caught_up(cluster: LocalCluster) -> None:
-    """Wait until every node has applied what the leader has committed at the time of the call."""
+    """Wait until every node has applied the leader's current commit index."""
     _, leading = leader(cluster)
     end = time.monotonic() + READY_S
     while time.monotonic() < end:

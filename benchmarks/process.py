@@ -8,22 +8,24 @@ from benchmarks.processor_time import process_s
 
 
 class Meter:
-    """Measures the processor time of servers and of their clients between two moments."""
+    """Measures the CPU time that servers and clients use between two calls of `mark`."""
 
     def __init__(self, pids: Sequence[int], leader: int, clients: Sequence[int] = ()) -> None:
-        """`leader` is the index of the leading server. Without `clients`, this process is one."""
+        """`leader` is the leader's position in `pids`. `clients` defaults to the current
+        process.
+        """
         self._clients = clients or [os.getpid()]
         self._trees = [with_children(pid) for pid in pids]
         self._leader = leader
         self._marks: list[tuple[list[float], float]] = []
 
     def mark(self) -> None:
-        """Store the current values."""
+        """Record the CPU time that each process has used so far."""
         used = [sum(map(process_s, each)) for each in self._trees]
         self._marks.append((used, sum(map(process_s, self._clients))))
 
     def of_each(self, operations: int) -> dict[str, float]:
-        """Return the microseconds per operation between the last two marks."""
+        """Return the CPU microseconds per operation between the last two calls of `mark`."""
         (before, client_before), (after, client_after) = self._marks[-2:]
         took = [end - begin for begin, end in zip(before, after, strict=True)]
         followers = [each for number, each in enumerate(took) if number != self._leader]
@@ -37,7 +39,7 @@ class Meter:
 
 
 def memory_mib(pid: int, name: str) -> float:
-    """Return a memory size of a process: `VmRSS` is the current one, `VmHWM` the highest so far."""
+    """Return a field of /proc/PID/status in MiB, such as `VmRSS` (current) or `VmHWM` (peak)."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     (size,) = (line.split()[1] for line in lines if line.startswith(f"{name}:"))
     return int(size) / 1024
@@ -51,8 +53,8 @@ def with_children(pid: int) -> tuple[int, ...]:
             try:
                 stat = (folder / "stat").read_text()
             except OSError:
-                continue  # the process has ended
-            # After the name, which may contain anything: state, parent, ...
+                continue  # the process has exited
+            # The process name may contain any character. The state and the parent PID follow it.
             parents[int(folder.name)] = int(stat.rpartition(")")[2].split()[1])
     found = [pid]
     for each in found:  # the list grows during the loop

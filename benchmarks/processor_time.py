@@ -1,4 +1,4 @@
-"""Processor time of processes on this machine, in nanoseconds."""
+"""Reads the CPU time of local processes with nanosecond resolution."""
 
 import time
 from dataclasses import dataclass
@@ -6,42 +6,42 @@ from pathlib import Path
 from typing import Self
 
 CLOCK_OF_PROCESS = 2
-"""CPUCLOCK_SCHED, as in clock_getcpuclockid(3), because /proc/PID/stat counts in steps of 10 ms."""
+"""Linux's CPUCLOCK_SCHED clock type. It is more precise than the 10 ms steps of /proc/PID/stat."""
 
 
 def process_s(pid: int) -> float:
-    """Return the seconds used by all threads of a process, including ended ones."""
+    """Return the CPU seconds used by all threads of a process, including finished threads."""
     return time.clock_gettime((~pid << 3) | CLOCK_OF_PROCESS)
 
 
 def main_thread_s(pid: int) -> float:
-    """Return the seconds used by its main thread: for a node, the loop that does everything except
-    disk writes.
+    """Return the CPU seconds used by a process's main thread, which in a node runs the event
+    loop.
     """
     return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 @dataclass(frozen=True, slots=True)
 class Used:
-    """Seconds used by the parts of a cluster and its client; subtract two of them for the time
-    between.
+    """CPU seconds used by a cluster's nodes and its client. Subtract two readings to get an
+    interval.
     """
 
     leader: float
     loop: float
-    """The leader's main thread."""
+    """CPU time of the leader's event loop thread."""
     follower: float
-    """The mean of all followers."""
+    """Mean CPU time of the followers."""
     client: float
 
     @classmethod
     def until_now(cls, leader: int, followers: list[int]) -> Self:
-        """Read the values for these processes, and for this one as the client."""
+        """Read the CPU time of the given nodes, and of the current process as the client."""
         mean = sum(process_s(pid) for pid in followers) / len(followers)
         return cls(process_s(leader), main_thread_s(leader), mean, time.process_time())
 
     def __sub__(self, earlier: "Used") -> "Used":
-        """Return what was used since."""
+        """Return the CPU time used since the earlier reading."""
         return Used(
             self.leader - earlier.leader,
             self.loop - earlier.loop,
@@ -50,7 +50,7 @@ class Used:
         )
 
     def share_of(self, seconds: float) -> "Used":
-        """Return the values as shares of one core over this many seconds."""
+        """Return each CPU time as a fraction of one core over an interval of `seconds`."""
         return Used(
             self.leader / seconds,
             self.loop / seconds,

@@ -1,4 +1,4 @@
-"""Released versions, from the repository's history, to run beside the present code."""
+"""Unpacks released versions from git history, so that they can run beside the current code."""
 
 import os
 import shutil
@@ -7,12 +7,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 RELEASES = {"0.1": "2904a27", "0.2": "a96bc7b", "0.3": "b4288447"}
-"""The commit of each version, the newest last."""
+"""The commit of each release, oldest first."""
 LAST_RELEASE = list(RELEASES)[-1]
 
 
 def is_in_clone(release: str) -> bool:
-    """Return whether git has the release here; a shallow clone or an archive lacks it."""
+    """Return whether this git clone contains the release; a shallow clone or an archive does
+    not.
+    """
     if shutil.which("git") is None:
         return False
     command = ["git", "cat-file", "-e", f"{RELEASES[release]}^{{commit}}"]
@@ -20,12 +22,12 @@ def is_in_clone(release: str) -> bool:
 
 
 def unpack(folder: Path, release: str) -> dict[str, str]:
-    """Unpack the release into a folder; return the environment in which its code runs."""
+    """Unpack a release into `folder`; return environment variables that make Python import it."""
     archive = folder / "release.zip"
     sources = "kvraft", "client", "chaos", "benchmarks"
     command = ["git", "archive", "-o", str(archive), RELEASES[release], *sources]
     subprocess.run(command, cwd=ROOT, check=True)
     shutil.unpack_archive(archive, folder)
     paths = [str(folder), str(folder / "client"), str(folder / "chaos")]
-    # A safe path, or `python -m` takes the code of the current folder.
+    # Without PYTHONSAFEPATH, `python -m` would import the code in the current directory instead.
     return {**os.environ, "PYTHONPATH": os.pathsep.join(paths), "PYTHONSAFEPATH": "1"}

@@ -1,4 +1,4 @@
-"""The results of a run: a table for people, JSON for programs."""
+"""Benchmark results, and their output as a terminal table and as JSON."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from rich.table import Table
 from benchmarks.machine import describe
 
 WIDTH = 120
-"""Minimum width of the table, also if the output is a file."""
+"""Minimum table width in columns, also when the output is redirected to a file."""
 
 DETAILS = {
     "p50_ms": "p50",
@@ -27,16 +27,14 @@ DETAILS = {
     "unknown": "unknown",
     "failed": "failed",
 }
-"""The headings of `Row.details`."""
+"""The column heading for each key of `Row.details`."""
 
 SCALE_UNIT = "puts per second"
 """Unit of the rows of the `scale` benchmark, which get a Markdown table of their own."""
 
 Step = Callable[[], None]
 Progress = Callable[[str, int], Step]
-"""Opens a progress bar with a text and a number of steps; returns the function that does one
-step.
-"""
+"""Opens a progress bar with a label and a step count, and returns a function that advances it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +50,7 @@ class Spread:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One result with its unit and upper limits (for `median` or `high` of its spread)."""
+    """One benchmark result. `goals` holds upper limits for fields of `spread`, such as `median`."""
 
     name: str
     unit: str
@@ -60,23 +58,23 @@ class Row:
     goals: Mapping[str, float] = field(default_factory=dict)
     note: str = ""
     least: Mapping[str, float] = field(default_factory=dict)
-    """Lower limits, if more is better."""
+    """Lower limits for fields of `spread`, used when higher values are better."""
     workload: str = ""
-    """The workload, if several stores ran it."""
+    """The benchmark case, if this row belongs to a comparison of several stores."""
     store: str = ""
-    """The store that ran it; empty: the goal for our store."""
+    """The measured store. Empty in a row that holds the ratio between kvraft and another store."""
     details: Mapping[str, float] = field(default_factory=dict)
-    """Medians over the rounds: `rate`, `p50_ms`, ..., `leader_us` of processor time per
-    operation.
+    """Medians over the rounds, such as `rate`, `p50_ms`, and `leader_us` (CPU time per
+    operation).
     """
     servers_us: tuple[float, float] | None = None
-    """Beside a ratio of rates: the processor time per operation on our servers and on the other
-    store's, which depends less on what else the machine does.
+    """In a ratio row: the server CPU time per operation of kvraft and of the other store. CPU time
+    is less sensitive to machine load than throughput is.
     """
 
     @property
     def met(self) -> bool | None:
-        """Whether every goal is met; None: there is none."""
+        """Whether all goals are met, or None if the row has no goal."""
         if not self.goals and not self.least:
             return None
         within = all(getattr(self.spread, which) <= most for which, most in self.goals.items())
@@ -84,7 +82,7 @@ class Row:
 
 
 def spread(values: Sequence[float]) -> Spread:
-    """Summarise measurements (at least one)."""
+    """Summarize a non-empty sequence of measurements."""
     ordered = sorted(values)
     p95 = ordered[min(len(ordered) - 1, int(len(ordered) * 0.95))]
     return Spread(ordered[0], statistics.median(ordered), p95, ordered[-1], len(ordered))
@@ -101,19 +99,17 @@ def machine() -> str:
 
 
 def load() -> float:
-    """Return the machine's load over the last minute; above the number of cores, results are
-    unreliable.
-    """
+    """Return the one-minute load average. Results are unreliable if it exceeds the core count."""
     return round(os.getloadavg()[0], 2)
 
 
 def shown(value: float) -> str:
-    """Return a number with at least three digits."""
+    """Format a number with three significant digits, or as a whole number from 100 upward."""
     return f"{value:.3g}" if value < 100 else f"{value:,.0f}"
 
 
 def against(servers_us: Sequence[float]) -> str:
-    """Return the processor times of two stores, e.g. "1,500 against 1,350 µs"."""
+    """Format the CPU times of two stores, such as "1,500 against 1,350 µs"."""
     return f"{' against '.join(map(shown, servers_us))} µs"
 
 
@@ -135,7 +131,7 @@ def show(rows: Sequence[Row]) -> None:
 
 
 def _details(rows: Sequence[Row]) -> Table:
-    """Print latencies, and the processor time per operation, which grows on a slower machine."""
+    """Return a table of the latencies and the CPU time per operation."""
     title = "medians: milliseconds, and microseconds of processor an operation"
     table = Table("figure", *DETAILS.values(), title=title)
     for row in rows:
@@ -162,8 +158,8 @@ def save(
     loads: Mapping[str, float],
     where: Mapping[str, str] | None = None,
 ) -> None:
-    """Write the results as JSON: `loads` is the machine's load before each part, `where` describes
-    the machine.
+    """Write the results as JSON. `loads` has the load average before each part, and `where`
+    describes the machine.
     """
     file.parent.mkdir(parents=True, exist_ok=True)
     content = {

@@ -1,4 +1,4 @@
-"""A closed loop of callers in one client process, and the cost of a put for each process."""
+"""Runs closed-loop puts from one client process, and measures the CPU time of each process."""
 
 import asyncio
 import time
@@ -12,12 +12,12 @@ from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster
 from kvraft_client import AsyncClient, NodeStatus
 
 WARM_S = 0.5
-"""Longest time to open connections and a session."""
+"""Maximum warm-up time, in which the client opens its connections and its session."""
 TRIES = 3
-"""How often a round is repeated if the leader changed during it."""
+"""Maximum attempts per round. A round is discarded if the leader changes during it."""
 
 Put = Callable[[int], Awaitable[object]]
-"""Runs the operation with this number."""
+"""Runs one put, given its sequence number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,11 +31,11 @@ class Round:
 
 
 class _Callers:
-    """Callers that run until stopped; the first error ends them all."""
+    """Closed-loop callers that run until `stop` is called."""
 
     def __init__(self, put: Put, count: int) -> None:
         self.took: list[tuple[float, float]] = []
-        """When each operation ended, and the seconds it took."""
+        """The finish time and the duration of each operation, in seconds."""
         self._put = put
         self._stopping = False
         self._numbers = iter(range(1 << 62))
@@ -51,7 +51,7 @@ class _Callers:
             took.append(((ended := clock()), ended - begun))
 
     async def wait(self, seconds: float) -> None:
-        """Let them run for some seconds."""
+        """Let the callers run for `seconds`; raise the error of any caller that fails."""
         done, _ = await asyncio.wait(
             self._tasks, timeout=seconds, return_when=asyncio.FIRST_EXCEPTION
         )
@@ -59,7 +59,7 @@ class _Callers:
             task.result()
 
     async def stop(self) -> None:
-        """Let current operations finish."""
+        """Stop the callers, and wait for the operations in flight."""
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
@@ -85,7 +85,7 @@ async def measured(
 
 
 async def _round(cluster: LocalCluster, load: _Callers, seconds: float) -> Round | None:
-    """Measure one round; None: the leader changed, so its processor time is meaningless."""
+    """Measure one round. Return None if the leader changed, which invalidates the CPU times."""
     node, _ = await asyncio.to_thread(leader, cluster)
     pids = [pid_of(each) for each in cluster.nodes if each is not node]
     async with AsyncClient(node.endpoint, timeout=30.0) as observer:
@@ -93,7 +93,7 @@ async def _round(cluster: LocalCluster, load: _Callers, seconds: float) -> Round
         first, begun = len(load.took), time.monotonic()
         before = Used.until_now(pid_of(node), pids)
         await load.wait(seconds)
-        while len(load.took) == first:  # with large values, none may have ended yet
+        while len(load.took) == first:  # with large values, no put may have finished yet
             await load.wait(seconds)
         used = Used.until_now(pid_of(node), pids) - before
         took, elapsed = load.took[first:], time.monotonic() - begun

@@ -1,7 +1,7 @@
-"""Compares compare-and-set and linearizable reads with those of other stores.
+"""Compares kvraft's compare-and-set and linearizable reads with those of other stores.
 
-The stores run in interleaved rounds, on the same file system and with an fsync before each answer.
-Redis is a single server without replicas.
+The stores run in interleaved rounds on the same file system, and fsync before each response. Redis
+runs as a single server without replicas.
 """
 
 from collections.abc import Iterable
@@ -26,13 +26,13 @@ HEATS = {
     ),
     "unary": (Heat(UNARY, 64, times=(("etcd", 1.1),)),),
 }
-"""By part: callers swap or read their own keys; `unary` swaps with separate calls instead of a
+"""The benchmark cases of each part. The `unary` part uses unary gRPC calls instead of the
 pipeline.
 """
 
 
 def run(parts: Iterable[str], progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure these parts, with the same servers in each round."""
+    """Measure the given parts, which share one set of servers per store and round."""
     given = [_sized(heat, sizes) for part in parts for heat in HEATS[part]]
     contest = Contest([heat for heat in given if heat.callers <= sizes.heat_callers])
     workloads = {heat.workload for heat in contest.heats}

@@ -1,61 +1,59 @@
-"""How much is measured: a full run, or a quick test of the benchmarks themselves."""
+"""Benchmark sizes for a full run, and for a quick test of the benchmarks themselves."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """Counts and durations of every part."""
+    """The counts and durations that the benchmarks use."""
 
     starts: int = 7
     kills: int = 20
     silences: int = 5
     settle_s: float = 1.0
-    """Seconds of writes between two failures."""
+    """Seconds of normal writes between two leader failures."""
     keys: int = 100_000
     overwrites: int = 1_000_000
     restarts: int = 3
     snapshot_keys: tuple[int, ...] = (100_000, 2_000_000)
     snapshots: int = 3
     quiet_s: float = 5.0
-    """Seconds of writes without a snapshot, for comparison, because the machine itself pauses
-    too.
-    """
+    """Seconds of writes without a snapshot, as a baseline for the machine's own pauses."""
     callers: tuple[int, ...] = (1, 16, 64)
     writes_s: float = 5.0
     rounds: int = 5
-    """Interleaved rounds of comparisons with other stores."""
+    """Number of interleaved rounds in comparisons with other stores."""
     heat_s: float = 1.5
-    """Seconds for each store, workload and number of callers in each round."""
+    """Seconds for which each store runs each benchmark case in each round."""
     heat_warm_s: float = 0.3
     heat_callers: int = 256
-    """Largest number of callers."""
+    """Benchmark cases with more callers than this limit are skipped."""
     heat_processes: int = 16
-    """Largest number of client processes."""
+    """Maximum number of client processes in a benchmark case."""
     hot_s: float = 3.0
     locks_s: float = 2.5
     lock_waiters: int = 64
-    """Waiters for one lock."""
+    """Number of callers that compete for one lock."""
     watchers: tuple[tuple[int, int], ...] = ((1_000, 50), (20, 1_000))
-    """Pairs of watchers of one prefix, and writes per second."""
+    """Watch scenarios, as pairs of the number of watchers and the writes per second."""
     watch_s: float = 20.0
     overload_s: float = 5.0
     overload_callers: tuple[int, ...] = (256, 512, 1_024)
-    """Numbers of callers that saturate the cluster; the best result is the peak."""
+    """Caller counts that are tried in order to find the cluster's peak rate."""
     overload_leases: int = 200
     checks: int = 20
-    """Histories of each kind."""
+    """Number of histories of each kind in the checker benchmark."""
     checked_operations: int = 1_000
     checked_keys: int = 100
     scale_rounds: int = 3
     scale_s: float = 2.0
-    """Seconds of a round for one point of a curve."""
+    """Duration of one round of the `scale` benchmark."""
     scale_keys: tuple[int, ...] = (10_000, 100_000, 500_000, 2_000_000)
     scale_values: tuple[int, ...] = (16, 256, 4 << 10, 64 << 10, 1 << 20)
     leases: int = 20_000
     leases_ttl_s: float = 30.0
     leases_periods: int = 2
-    """Renewal periods, each a third of the TTL, in which every lease is renewed once."""
+    """Number of lease renewal periods to measure. Each period is a third of the TTL."""
 
 
 FULL = Sizes()
@@ -96,4 +94,4 @@ QUICK = Sizes(
     leases_ttl_s=3.0,
     leases_periods=1,
 )
-"""Tests that the benchmarks work; the results mean nothing."""
+"""Tiny sizes that only test whether the benchmarks run. Their results are meaningless."""

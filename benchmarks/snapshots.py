@@ -1,7 +1,7 @@
 """Measures how snapshots delay concurrent writes, with 100,000 and with 2,000,000 keys.
 
-`kvraft snapshot save` in another process requests a snapshot and then copies the file; the leader's
-counter of finished snapshots separates the two phases.
+`kvraft snapshot save` first requests a snapshot and then downloads the file. The benchmark tells
+the two phases apart by polling the leader's snapshot counter.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from kvraft_client import AsyncClient
 CALLERS = 4
 PAUSE_MS = 50.0
 WARM_S = 1.0
-"""Longest time to open connections and fill caches."""
+"""Maximum warm-up time, for opening connections and filling caches."""
 POLL_S = 0.02
 SAVE_S = 300.0
 STATE_MIB = 1024
-"""Two million keys of 256 bytes exceed the default limit for keys and values."""
+"""Raised size limit of the store: two million values of 256 bytes exceed the default."""
 
 
 Window = tuple[float, float]
@@ -33,8 +33,8 @@ Window = tuple[float, float]
 
 @dataclass(slots=True)
 class _Found:
-    """The time windows without a snapshot, during a snapshot and during the copy, and the finished
-    load.
+    """The write latencies, and the time windows without a snapshot, during a snapshot, and during
+    its download.
     """
 
     load: Latencies
@@ -44,7 +44,7 @@ class _Found:
     slice_ms: float = 0.0
 
     def longest_ms(self, windows: list[Window]) -> list[float]:
-        """Return the longest write in progress in each window."""
+        """Return the duration of the slowest write that overlaps each window."""
         return [max(self.load.took_ms(*window)) for window in windows]
 
 

@@ -1,4 +1,4 @@
-"""Measures the start of three fresh nodes, up to the first acknowledged write."""
+"""Measures the time from starting three new nodes to the first acknowledged write."""
 
 import contextlib
 import time
@@ -14,7 +14,6 @@ GIVE_UP_S = 60.0
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure start-up."""
     step, took = progress("start of three fresh nodes", sizes.starts), []
     for _ in range(sizes.starts):
         with private_cluster() as cluster:

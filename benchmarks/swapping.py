@@ -1,4 +1,4 @@
-"""Callers that swap the value of their own key, each knowing the current one."""
+"""Benchmark callers that each run compare-and-set on their own key, without conflicts."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 from kvraft.cli.testing.workloads import value_of
 
 Known = TypeVar("Known")
-"""What a store compares: a revision, a version or a value."""
+"""The type that a store's compare-and-set compares: a revision, a version or a value."""
 
 
 def key(caller: int) -> str:
@@ -16,15 +16,15 @@ def key(caller: int) -> str:
 
 
 class Swaps(Generic[Known]):
-    """The same for every store, except for how a key is written and swapped."""
+    """Tracks the expected state of each caller's key, for any store's compare-and-set."""
 
     def __init__(
         self,
         write: Callable[[str, bytes], Awaitable[Known]],
         swap: Callable[[int, bytes, Known], Awaitable[Known | None]],
     ) -> None:
-        """`write` creates a key; `swap` swaps a caller's key, and returns None if it was not as
-        expected.
+        """`write` creates a key. `swap` runs compare-and-set on a caller's key, and returns None on
+        a conflict.
         """
         self._write = write
         self._swap = swap
@@ -32,13 +32,13 @@ class Swaps(Generic[Known]):
         self._written = 0
 
     async def prepare(self, callers: range) -> None:
-        """Write the keys that these callers need."""
+        """Create the keys of the given callers, unless they exist."""
         new = [caller for caller in callers if caller not in self._known]
         written = await asyncio.gather(*(self._write(key(each), self._value()) for each in new))
         self._known.update(zip(new, written, strict=True))
 
     async def swap(self, caller: int) -> None:
-        """Swap a caller's value once."""
+        """Run one compare-and-set on a caller's key."""
         found = await self._swap(caller, self._value(), self._known[caller])
         if found is None:
             raise RuntimeError(f"{key(caller)} is not as expected, and nobody else writes it")

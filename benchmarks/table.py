@@ -17,7 +17,7 @@ VERDICTS = {True: "met", False: "**missed**", None: ""}
 
 
 def markdown(content: Mapping[str, Any]) -> str:
-    """Return the results of one run: medians, with the lowest and the highest round."""
+    """Return the results of one benchmark run as Markdown tables."""
     rows = [row for row in content["rows"] if row["unit"] != SCALE_UNIT]
     scale = [row for row in content["rows"] if row["unit"] == SCALE_UNIT]
     blocks = [_where(content)]
@@ -43,7 +43,7 @@ def _table(lines: Sequence[Sequence[str]]) -> str:
 
 
 def _side_by_side(rows: Sequence[Row]) -> list[list[str]]:
-    """Return a line for each workload with a column for each store, and the goals for ours."""
+    """Return the comparison table: a row per case, a column per store, and kvraft's goals."""
     rates = {(row["workload"], row["store"]): row for row in rows if row["store"]}
     if not rates:
         return []
@@ -58,7 +58,7 @@ def _side_by_side(rows: Sequence[Row]) -> list[list[str]]:
 
 
 def _alone(rows: Sequence[Row]) -> list[list[str]]:
-    """Return all other results."""
+    """Return the table of results that are not part of a store comparison."""
     others = [row for row in rows if not row["workload"]]
     if not others:
         return []
@@ -72,7 +72,7 @@ def _alone(rows: Sequence[Row]) -> list[list[str]]:
 
 
 def _costs(rows: Sequence[Row]) -> list[list[str]]:
-    """Return the latencies and the processor time per operation."""
+    """Return the table of latencies and CPU time per operation."""
     found = [row for row in rows if row["details"]]
     if not found:
         return []
@@ -121,7 +121,7 @@ def _goals(row: Row) -> Iterable[str]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Print the tables of a file."""
+    """Print the results in a JSON file as Markdown."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.table", description=__doc__)
     parser.add_argument("file", type=Path, help="what `python -m benchmarks --json` wrote")
     options = parser.parse_args(arguments)

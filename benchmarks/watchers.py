@@ -22,9 +22,7 @@ from kvraft_client import AsyncClient
 PREFIX = "watched/"
 KEYS = 100
 LAG_MS = 1_000.0
-"""Highest 95th percentile allowed: events are collected for up to 200 ms, the rest depends on this
-machine.
-"""
+"""Goal for the p95 event latency. The server itself batches events for up to 200 ms."""
 DRAIN_S = 30.0
 VALUE = b"." * 200
 
@@ -44,13 +42,13 @@ class Sight:
     """Acknowledged writes per second."""
 
     async def write(self, client: AsyncClient, number: int) -> None:
-        """Write one number."""
+        """Write the sequence number to a watched key, and record the send time."""
         self.sent.append(time.monotonic())
         entry = await client.put(f"{PREFIX}{number % KEYS}", b"%d/%s" % (number, VALUE))
         self.written.append((entry.mod_revision, number))
 
     async def follow(self, client: AsyncClient, ready: asyncio.Semaphore) -> None:
-        """Watch until there are as many events as writes."""
+        """Watch the prefix until one event has arrived for every write."""
         numbers: list[int] = []
         self.seen.append(numbers)
         async with client.watch(prefix=PREFIX) as watch:
@@ -63,7 +61,7 @@ class Sight:
                     return
 
     def judge(self) -> None:
-        """Raise AssertionError unless each watcher got every write once, in order of revisions."""
+        """Raise AssertionError unless each watcher received every write once, in revision order."""
         expected = [number for _, number in sorted(self.written)]
         wrong = [numbers for numbers in self.seen if numbers != expected]
         if wrong:
@@ -123,7 +121,7 @@ async def _stalled_watch(endpoint: str) -> AsyncIterator[None]:
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure the delay of events; the run fails if one is missed, repeated or out of order."""
+    """Measure event latency. The run fails if an event is missed, duplicated or reordered."""
     rows: list[Row] = []
     step = progress("watchers", len(sizes.watchers))
     for watchers, rate in sizes.watchers:

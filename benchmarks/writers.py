@@ -19,13 +19,13 @@ def key(number: int) -> str:
 
 
 async def write_keys(endpoints: str, numbers: range, keys: int, step: Step) -> None:
-    """Write `numbers` (modulo `keys`)."""
+    """Write one key for each number, wrapping around after `keys` distinct keys."""
     async with AsyncClient(endpoints, timeout=30.0) as client:
         await write_all(lambda number: client.put(key(number % keys), VALUE), numbers, step)
 
 
 async def write_all(put: Callable[[int], Awaitable[object]], numbers: range, step: Step) -> None:
-    """Write `numbers` with many callers; advance the progress bar every `STEP` writes."""
+    """Call `put` for each number with many concurrent callers, and advance the progress bar."""
     pending = iter(numbers)
     done = 0
 
@@ -37,13 +37,13 @@ async def write_all(put: Callable[[int], Awaitable[object]], numbers: range, ste
             if done % STEP == 0:
                 step()
 
-    async with asyncio.TaskGroup() as group:  # the first error ends them all
+    async with asyncio.TaskGroup() as group:  # the first error cancels all callers
         for _ in range(CALLERS):
             group.create_task(caller())
 
 
 class Latencies:
-    """A few closed-loop writers that run until stopped, and the time of each write."""
+    """Closed-loop writers that run until stopped, and record the latency of each write."""
 
     def __init__(self, client: AsyncClient, callers: int, keys: int = 100_000) -> None:
         self._client = client
@@ -63,11 +63,13 @@ class Latencies:
 
     @staticmethod
     def now() -> float:
-        """Return the current time of the samples' clock."""
+        """Return the current time on the clock that timestamps the samples."""
         return time.monotonic()
 
     async def stop(self) -> None:
-        """Finish the writes under way; a write that failed raises here."""
+        """Stop the writers and wait for the writes in flight; raise the error of any failed
+        write.
+        """
         self._stopping = True
         await asyncio.gather(*self._tasks)
 

@@ -13,7 +13,7 @@ WARM_S = 0.5
 
 
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
-    """Measure a put with each number of callers."""
+    """Measure put latency and throughput for each number of callers."""
     rows, step = [], progress("puts", len(sizes.callers))
     with private_cluster() as cluster:
         start(cluster)

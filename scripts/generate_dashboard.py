@@ -12,13 +12,13 @@ from kvraft.frontends.http.metrics import PREFIX, TABLE, Kind, Metric
 
 DASHBOARD = Path(__file__).parent.parent / "monitoring/dashboard.json"
 COLUMNS, WIDTH, HEIGHT = 3, 8, 7
-"""Panels side by side, and their size on Grafana's grid, which has 24 columns."""
+"""Panels per row, and the size of a panel on Grafana's 24-column grid."""
 SOURCE = {"type": "prometheus", "uid": "${source}"}
 RATE = "[$__rate_interval]"
 
 
 def targets(metric: Metric) -> Iterator[tuple[str, str]]:
-    """Yield each query of a metric with the legend of its lines."""
+    """Yield each PromQL query for a metric, with its legend format."""
     name, chosen = f"{PREFIX}{metric.name}", '{job=~"$job"}'
     by = ", ".join(metric.labels or ("instance",))
     legend = " ".join(f"{{{{{label}}}}}" for label in metric.labels or ("instance",))
@@ -27,20 +27,20 @@ def targets(metric: Metric) -> Iterator[tuple[str, str]]:
             rate = f"sum by (le, {by}) (rate({name}_bucket{chosen}{RATE}))"
             for share, title in ((0.5, "median"), (0.99, "p99")):
                 yield f"histogram_quantile({share}, {rate})", f"{legend} {title}"
-        case Kind.COUNTER if metric.labels:  # most combinations never occur
+        case Kind.COUNTER if metric.labels:  # hide the many label combinations whose rate is zero
             yield f"sum by ({by}) (rate({name}{chosen}{RATE})) > 0", legend
         case Kind.COUNTER:
             yield f"rate({name}{chosen}{RATE})", legend
         case Kind.INFO:
             yield f"{name}{chosen}", legend
-        case _ if name.endswith("_timestamp_seconds"):  # Grafana counts milliseconds
+        case _ if name.endswith("_timestamp_seconds"):  # Grafana expects timestamps in milliseconds
             yield f"{name}{chosen} * 1000 > 0", f"{{{{instance}}}} {legend}".strip()
         case _:
             yield f"{name}{chosen}", f"{{{{instance}}}} {legend}" if metric.labels else legend
 
 
 def unit(metric: Metric) -> str:
-    """Return Grafana's name of the unit."""
+    """Return the Grafana unit for a metric."""
     name = metric.name.removesuffix("_total")
     is_rate = metric.kind is Kind.COUNTER
     for ending, of_value, of_rate in (
@@ -55,13 +55,13 @@ def unit(metric: Metric) -> str:
 
 
 def titled(metric: Metric) -> str:
-    """Return a metric's name as a title, without what the axis says."""
+    """Return a panel title: the metric's name without its `_total` or timestamp suffix."""
     name = metric.name.removesuffix("_total").removesuffix("_timestamp_seconds")
     return name.replace("_", " ").capitalize()
 
 
 def panel(metric: Metric, place: int, top: int) -> dict[str, Any]:
-    """Return the panel of one metric; `place` is its number below the row's title."""
+    """Return the panel of one metric. `place` is the panel's position within its dashboard row."""
     down, across = divmod(place, COLUMNS)
     is_time, is_info = metric.name.endswith("_timestamp_seconds"), metric.kind is Kind.INFO
     return {
@@ -80,7 +80,7 @@ def panel(metric: Metric, place: int, top: int) -> dict[str, Any]:
 
 
 def panels() -> Iterator[dict[str, Any]]:
-    """Yield the rows' titles and their panels."""
+    """Yield each dashboard row, followed by its panels."""
     top = 0
     for title, metrics in TABLE.items():
         yield {
@@ -97,7 +97,7 @@ def panels() -> Iterator[dict[str, Any]]:
 
 
 def variables() -> Sequence[dict[str, Any]]:
-    """Return what the user chooses: the data source and the cluster."""
+    """Return the dashboard's variables: the data source and the cluster."""
     query = f"label_values({PREFIX}node_info, job)"
     return [
         {"name": "source", "label": "Prometheus", "type": "datasource", "query": "prometheus"},
@@ -120,7 +120,7 @@ def dashboard() -> str:
     """Return the dashboard as JSON."""
     content = {
         "title": "kvraft",
-        "uid": "kvraft-cluster",  # 8 to 40 characters
+        "uid": "kvraft-cluster",  # Grafana accepts 8 to 40 characters
         "schemaVersion": 39,
         "refresh": "30s",
         "time": {"from": "now-1h", "to": "now"},

@@ -24,7 +24,7 @@ SUFFIXES = ("_pb2.py", "_pb2.pyi", "_pb2_grpc.py")
 
 
 def require_tools() -> None:
-    """Refuse any version of the generator except the pinned one."""
+    """Exit with an error unless the pinned version of grpcio-tools is installed."""
     try:
         found = version("grpcio-tools")
     except PackageNotFoundError:
@@ -37,7 +37,7 @@ def require_tools() -> None:
 
 
 def generate(protos: Path, out: Path) -> None:
-    """Write the modules of every proto below `protos` under `out`."""
+    """Compile every proto file in the directory `protos` to Python modules in `out`."""
     sources = sorted(str(path.relative_to(protos)) for path in protos.rglob("*.proto"))
     command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{protos}"]
     command += [f"--{kind}_out={out}" for kind in ("python", "grpc_python", "pyi")]
@@ -63,7 +63,7 @@ def drift(root: Path, fresh: Path) -> list[str]:
 
 
 def main(arguments: list[str]) -> int:
-    """Generate, or with --check compare; return 1 if they differ."""
+    """Generate the modules. With --check, only compare them, and return 1 if they are stale."""
     parser = argparse.ArgumentParser(description="Generate kvraft/v1 from protos/.")
     parser.add_argument("--check", action="store_true", help="compare instead of writing")
     parser.add_argument("--protos", type=Path, default=PROTOS, help="where the protos are")

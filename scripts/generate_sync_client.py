@@ -1,7 +1,7 @@
-"""Write `_sync` from `_async`, for the client and its recipes; with --check, only compare.
+"""Generate the `_sync` packages of the client and its recipes from their `_async` packages.
 
-Replaces words from a table, like httpcore's `unasync.py`. A rule that matches nothing in the whole
-source is an error, because it would hide a change of the source.
+The script applies a table of text replacements, like httpcore's `unasync.py`. A rule that matches
+nothing is an error, because the source has probably changed without the rule.
 """
 
 import argparse
@@ -11,7 +11,7 @@ from pathlib import Path
 
 CLIENT = Path(__file__).parent.parent / "client" / "kvraft_client"
 PACKAGES = (CLIENT, CLIENT / "recipes")
-"""Each has an `_async` and a `_sync` package."""
+"""The packages that contain an `_async` and a `_sync` subpackage."""
 HEADER = "# Generated from {source} by scripts/generate_sync_client.py: do not edit.\n"
 
 RULES: tuple[tuple[str, str], ...] = (
@@ -33,7 +33,7 @@ RULES: tuple[tuple[str, str], ...] = (
     (r"\baclosing\b", "closing"),
     (r"\bAsyncClient\b", "Client"),
     (r"\bAsyncLease\b", "Lease"),
-    (r"\bAsync(?=[A-Z])", ""),  # the recipes' classes
+    (r"\bAsync(?=[A-Z])", ""),  # class names of the recipes
     (r"\b__aenter__\b", "__enter__"),
     (r"\b__aexit__\b", "__exit__"),
     (r"\bkvraft_client\._async\b", "kvraft_client._sync"),
@@ -48,7 +48,7 @@ FORBIDDEN = re.compile(r"\b(async|await|asyncio|aio|a(?:enter|exit|iter|next))\b
 
 
 def translate(source: str, name: str, used: set[str]) -> str:
-    """Return the sync version of a module; note which rules were used."""
+    """Return the sync version of a module, and add the rules that matched to `used`."""
     for pattern, replacement in RULES:
         source, count = re.subn(pattern, replacement, source)
         if count:
@@ -60,7 +60,7 @@ def translate(source: str, name: str, used: set[str]) -> str:
 
 
 def twins(*sources: Path) -> list[dict[str, str]]:
-    """Return, for each source, the generated text of every module by file name."""
+    """Return the generated modules of each source directory, as text by file name."""
     used: set[str] = set()
     found = [
         {
@@ -84,7 +84,9 @@ def differences(wanted: dict[str, str], target: Path) -> list[str]:
 
 
 def main() -> int:
-    """Generate, or check."""
+    """Write the `_sync` packages. With --check, only compare them, and return 1 if they are
+    stale.
+    """
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="compare, write nothing")
     check = parser.parse_args().check

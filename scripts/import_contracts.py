@@ -1,7 +1,7 @@
 """An Import Linter contract that forbids import cycles between modules.
 
-The built-in `acyclic_siblings` treats a subpackage as one unit. That does not suit the client:
-some modules of `policy/` lie below its errors and requests, and others above them.
+The built-in `acyclic_siblings` contract treats a subpackage as one unit. That is too strict for the
+client, whose `policy/` subpackage has modules in both lower and higher layers.
 """
 
 from graphlib import CycleError, TopologicalSorter
@@ -11,12 +11,12 @@ from importlinter import Contract, ContractCheck, fields, output
 
 
 class AcyclicModules(Contract):
-    """No module of `package` imports itself through others; deferred and typing imports count."""
+    """Forbids import cycles in `package`, including deferred and type-checking imports."""
 
     package = fields.StringField()
 
     def check(self, graph: ImportGraph, verbose: bool) -> ContractCheck:  # noqa: ARG002, FBT001
-        """Look for a cycle."""
+        """Search the package's import graph for a cycle."""
         modules = {str(self.package), *graph.find_descendants(str(self.package))}
         imports = {
             module: sorted(graph.find_modules_directly_imported_by(module) & modules)
@@ -29,5 +29,5 @@ class AcyclicModules(Contract):
         return ContractCheck(kept=True)
 
     def render_broken_contract(self, check: ContractCheck) -> None:
-        """Print the cycle, with each module before the one that it imports."""
+        """Print the import cycle."""
         output.print_error(" -> ".join(check.metadata["cycle"]))

@@ -1,8 +1,8 @@
-"""Count the files that a request runs through: python scripts/trace_requests.py [-v]
+"""Count the source files that a request passes through: python scripts/trace_requests.py [-v]
 
-The shipped client and services run in one process, on the simulator's network. Generated code does
-not count, nor do functions that also run in the two seconds after another request. With -v it
-names the files, and their functions.
+The real client and server run in one process on the simulated network. The count excludes generated
+code, and background functions that also run while the cluster is idle. With -v, the script lists
+the files and their functions.
 """
 
 import asyncio
@@ -48,13 +48,14 @@ async def functions_of(request: Callable[[], Awaitable[object]]) -> set[Function
 
 
 async def trace(kv: AsyncClient) -> dict[str, int]:
-    """Return the number of files for each request.
+    """Return the number of source files that each kind of request passes through.
 
-    One of its kind runs before it: after a pause, the client asks for the node's status first.
+    A warm-up request precedes each traced request, because an idle client first asks for the node's
+    status.
     """
     async with kv.lock("a") as first:
         pass
-    idle = await functions_of(pause)  # with what trails any request
+    idle = await functions_of(pause)  # background work, including the cleanup after a request
     entry = await kv.put("k", "0")
     found = {"cas": await functions_of(lambda: kv.cas("k", "1", expect=entry))}
     await pause()
@@ -74,7 +75,7 @@ async def trace(kv: AsyncClient) -> dict[str, int]:
             await heard
 
         found["put with its watch event"] = await functions_of(put_and_hear)
-    del first, second  # not before: dropping a lock calls functions too
+    del first, second  # kept until now, so that their finalizers are not traced
     if "-v" in sys.argv:
         for name, each in found.items():
             for file in sorted({file for file, _ in each - idle}):
@@ -84,7 +85,7 @@ async def trace(kv: AsyncClient) -> dict[str, int]:
 
 
 async def pause() -> None:
-    """Wait until the followers have applied what came before."""
+    """Wait long enough for the followers to apply all earlier requests."""
     await asyncio.sleep(2.0)
 
 

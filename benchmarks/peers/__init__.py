@@ -1,1 +1,1 @@
-"""Alternative stores, driven in the same way from the same process."""
+"""Servers and clients of the other stores that the benchmarks compare with kvraft."""

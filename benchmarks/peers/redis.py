@@ -1,7 +1,7 @@
-"""Starts a Redis server that fsyncs each write, and drives it with two kinds of clients.
+"""Starts a Redis server that fsyncs each write, and provides two clients for it.
 
-`PipelinedRedis` uses one connection on which the calls of many callers are combined: the cheapest
-possible client in Python. `RedisPy` is what people install.
+`PipelinedRedis` is a minimal client that pipelines all calls on one connection. `RedisPy` uses the
+standard `redis` package.
 """
 
 import asyncio
@@ -23,7 +23,9 @@ HOST = "127.0.0.1"
 READY_S = 30.0
 POLL_S = 0.02
 CONNECTIONS_MAX = 1_024
-"""More than the number of callers: `redis-py` refuses a call that would need another connection."""
+"""Connection pool size. It exceeds the number of callers, because redis-py fails when its pool is
+empty.
+"""
 SWAP = b"""\
 if redis.call('GET', KEYS[1]) == ARGV[1] then
   redis.call('SET', KEYS[1], ARGV[2])
@@ -31,16 +33,16 @@ if redis.call('GET', KEYS[1]) == ARGV[1] then
 end
 return 0
 """
-"""Compare-and-set, which Redis only has as a script."""
+"""A Lua script that implements compare-and-set in Redis."""
 
 
 def find_redis() -> str | None:
-    """Return the server's binary; None: not installed."""
+    """Return the path of `redis-server`, or None if it is not installed."""
     return shutil.which("redis-server")
 
 
 def has_redis_py() -> bool:
-    """Whether the usual client is installed."""
+    """Return whether the redis-py package is installed."""
     return importlib.util.find_spec("redis") is not None
 
 
@@ -52,7 +54,7 @@ def version(binary: str) -> str:
 
 @contextlib.contextmanager
 def redis_server(binary: str) -> Iterator[Servers]:
-    """Yield a server that fsyncs its log before it answers; stop and remove it afterwards."""
+    """Start a Redis server that fsyncs every write; stop it and delete its data on exit."""
     directory = Path(tempfile.mkdtemp(prefix="redis-bench-"))
     (port,) = free_ports(1)
     command = [binary, "--bind", HOST, "--port", str(port), "--dir", str(directory)]
@@ -70,7 +72,7 @@ def redis_server(binary: str) -> Iterator[Servers]:
 
 
 class PipelinedRedis(asyncio.Protocol):
-    """Sends all commands of one cycle of the loop in one write, on one connection."""
+    """A Redis client that sends all commands of one event loop iteration in one socket write."""
 
     def __init__(self) -> None:
         self._transport: asyncio.WriteTransport | None = None
@@ -82,7 +84,7 @@ class PipelinedRedis(asyncio.Protocol):
     @classmethod
     @contextlib.asynccontextmanager
     async def connected(cls, servers: Servers) -> "AsyncIterator[PipelinedRedis]":
-        """Yield a client once the server answers."""
+        """Yield a client once the server accepts connections."""
         host, port = servers.endpoints[0].split(":")
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(READY_S):
@@ -103,16 +105,16 @@ class PipelinedRedis(asyncio.Protocol):
         self._transport = transport
 
     async def load(self) -> None:
-        """Load the script of `cas`."""
+        """Load the compare-and-set script into the server."""
         self._script = await self.call(b"SCRIPT", b"LOAD", SWAP)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         if self._transport is not None:
             self._transport.close()
 
     async def call(self, *words: bytes) -> Any:
-        """Send a command and return its answer. RuntimeError: the answer is an error."""
+        """Send a command and return its response. Raises RuntimeError for an error response."""
         if not self._unsent:
             asyncio.get_running_loop().call_soon(self._flush)
         parts = [b"$%d\r\n%b\r\n" % (len(word), word) for word in words]
@@ -171,7 +173,7 @@ class PipelinedRedis(asyncio.Protocol):
 
 
 class RedisPy:
-    """The client of the package `redis`, with a connection for each call in progress."""
+    """A client based on redis-py, which uses one connection per concurrent call."""
 
     def __init__(self, client: Any, script: str) -> None:
         self._client = client
@@ -180,7 +182,7 @@ class RedisPy:
     @classmethod
     @contextlib.asynccontextmanager
     async def connected(cls, servers: Servers) -> "AsyncIterator[RedisPy]":
-        """Yield a client once the server answers."""
+        """Yield a client once the server accepts connections."""
         async with PipelinedRedis.connected(servers):
             pass
         host, port = servers.endpoints[0].split(":")

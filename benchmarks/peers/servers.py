@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Servers:
-    """The servers of one store, always in the same order."""
+    """The endpoints and process IDs of one store's servers, both in the same order."""
 
     endpoints: list[str]
     pids: list[int]

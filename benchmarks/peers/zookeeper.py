@@ -21,7 +21,7 @@ from kvraft_chaos.machine import free_ports
 
 HOST = "127.0.0.1"
 DEBIANS = "/usr/share/zookeeper/bin"
-"""Debian's package puts the script here, which is not on PATH."""
+"""The directory in which Debian installs `zkServer.sh`. It is not on PATH."""
 READY_S = 60.0
 CALLERS_MOST = 64
 SETTINGS = """\
@@ -35,7 +35,7 @@ clientPortAddress=127.0.0.1
 
 
 def find_zookeeper() -> str | None:
-    """Return the server's script; None: it or kazoo is not installed."""
+    """Return the path of `zkServer.sh`, or None if ZooKeeper or kazoo is not installed."""
     if importlib.util.find_spec("kazoo") is None:
         return None
     return shutil.which("zkServer.sh", path=os.pathsep.join([os.environ["PATH"], DEBIANS]))
@@ -43,7 +43,7 @@ def find_zookeeper() -> str | None:
 
 @contextlib.contextmanager
 def zookeeper_servers(script: str) -> Iterator[Servers]:
-    """Yield a cluster with durable defaults; stop and remove it afterwards."""
+    """Start three ZooKeeper servers; stop them and delete their data on exit."""
     directory = Path(tempfile.mkdtemp(prefix="zookeeper-bench-"))
     ports = free_ports(9)
     members = "".join(
@@ -75,11 +75,14 @@ def zookeeper_servers(script: str) -> Iterator[Servers]:
 
 
 class ZooKeeperClient:
-    """A session for each caller, which is the lease of all its locks; kazoo uses threads."""
+    """A lock client with one ZooKeeper session per caller. Kazoo's blocking calls run on
+    threads.
+    """
 
     def __init__(self, endpoints: list[str]) -> None:
         self._kazoo: Any = importlib.import_module("kazoo.client")
-        logging.getLogger("kazoo").setLevel(logging.ERROR)  # the servers are still starting
+        # hide connection warnings while the servers start
+        logging.getLogger("kazoo").setLevel(logging.ERROR)
         self._endpoints = endpoints
         self._sessions: dict[int, Any] = {}
         self._threads = ThreadPoolExecutor(CALLERS_MOST)
@@ -113,7 +116,7 @@ class ZooKeeperClient:
 
     @contextlib.asynccontextmanager
     async def held(self, name: str, caller: int) -> AsyncIterator[None]:
-        """Hold a lock by kazoo's recipe: a sequential node of the caller's session."""
+        """Hold a lock through kazoo's lock recipe, on the caller's session."""
         lock = (await self._run(lambda: self._session(caller))).Lock(f"/{name}")
         await self._run(lock.acquire)
         try:

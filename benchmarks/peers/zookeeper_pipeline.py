@@ -1,4 +1,4 @@
-"""Drives ZooKeeper with many concurrent calls on one session of kazoo."""
+"""A ZooKeeper client that runs many concurrent calls on one kazoo session."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,7 @@ WORD_S = 5.0
 
 
 class PipelinedZooKeeper:
-    """Awaits kazoo's asynchronous calls."""
+    """An asyncio wrapper around kazoo's asynchronous calls."""
 
     def __init__(self, session: Any) -> None:
         self._session = session
@@ -25,8 +25,9 @@ class PipelinedZooKeeper:
     @classmethod
     @contextlib.asynccontextmanager
     async def connected(cls, servers: Servers) -> "AsyncIterator[PipelinedZooKeeper]":
-        """Yield a client once the servers answer."""
-        logging.getLogger("kazoo").setLevel(logging.ERROR)  # the servers are still starting
+        """Yield a client once the servers accept a session."""
+        # hide connection warnings while the servers start
+        logging.getLogger("kazoo").setLevel(logging.ERROR)
         kazoo = importlib.import_module("kazoo.client")
         session = kazoo.KazooClient(",".join(servers.endpoints), randomize_hosts=False)
         await asyncio.to_thread(session.start, READY_S)
@@ -38,7 +39,7 @@ class PipelinedZooKeeper:
             await asyncio.to_thread(session.close)
 
     async def _answer(self, asked: Any) -> Any:
-        """Await a call of kazoo, which completes it in a thread of its own."""
+        """Await the result of a kazoo call, which kazoo completes on its own thread."""
         answer = self._loop.create_future()
 
         def settle() -> None:
@@ -53,18 +54,16 @@ class PipelinedZooKeeper:
         return await answer
 
     async def create(self, name: str, value: bytes) -> None:
-        """Create a node."""
+        """Create a znode."""
         await self._answer(self._session.create_async(f"{ROOT}/{name}", value))
 
     async def cas(self, name: str, value: bytes, version: int) -> int:
-        """Write a node if its version is as given; return the new version. Raises an error if it is
-        not.
-        """
+        """Write a znode and return its new version. Raises an error if `version` does not match."""
         stat = await self._answer(self._session.set_async(f"{ROOT}/{name}", value, version))
         return int(stat.version)
 
     async def get(self, name: str) -> bytes:
-        """Read a value linearizably: the server first catches up, within the same round trip."""
+        """Read a znode linearizably, by sending `sync` and `get` in the same round trip."""
         caught_up = self._session.sync_async(f"{ROOT}/{name}")
         found = self._session.get_async(f"{ROOT}/{name}")
         await self._answer(caught_up)
@@ -73,7 +72,7 @@ class PipelinedZooKeeper:
 
 
 def _told(endpoint: str) -> dict[str, str]:
-    """Return a server's answer to the command `srvr`; empty while it is starting."""
+    """Return the fields of a server's `srvr` response; empty while the server is starting."""
     host, port = endpoint.split(":")
     try:
         with socket.create_connection((host, int(port)), WORD_S) as connection:
@@ -86,7 +85,7 @@ def _told(endpoint: str) -> dict[str, str]:
 
 
 def version_and_leader(endpoints: list[str]) -> tuple[str, int]:
-    """Wait until the servers answer; return e.g. "ZooKeeper 3.8.0", and the index of the leader."""
+    """Return the version, such as "ZooKeeper 3.8.0", and the leader's position in `endpoints`."""
     words = [_told(each) for each in endpoints]
     leader = [each.get("Mode") for each in words].index("leader")
     number = words[leader]["Zookeeper version"].split("-")[0].split(",")[0]
