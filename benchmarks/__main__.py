@@ -41,7 +41,7 @@ PARTS: dict[str, Part] = {
     "startup": startup.run,
     "failover": failover.run,
     "writes": writes.run,
-    **{name: partial(side_by_side.run, [name]) for name in side_by_side.HEATS},
+    **{name: partial(side_by_side.run, [name]) for name in side_by_side.CASES},
     "memory": memory.run,
     "memory-peers": memory_peers.run,
     "snapshots": snapshots.run,
@@ -57,19 +57,21 @@ PARTS: dict[str, Part] = {
 
 def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; or all")
-    parser.add_argument("--quick", action="store_true", help="tiny sizes: does it work at all?")
+    parser.add_argument(
+        "parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}; default: all"
+    )
+    parser.add_argument("--quick", action="store_true", help="use tiny sizes, as a smoke test")
     parser.add_argument("--json", type=Path, default=Path("runs/bench.json"), metavar="FILE")
     options = parser.parse_args(arguments)
     for part in options.parts:
         if part not in PARTS:
-            parser.error(f"no part {part!r}; there are {', '.join(PARTS)}")
+            parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
     return options
 
 
 def _together(names: Sequence[str]) -> Iterator[tuple[str, Part]]:
     """Yield each part with its name, merging the store comparisons so that they share servers."""
-    shared = [name for name in names if name in side_by_side.HEATS]
+    shared = [name for name in names if name in side_by_side.CASES]
     for name in names:
         if name not in shared:
             yield name, PARTS[name]
@@ -105,7 +107,7 @@ def main(arguments: list[str] | None = None) -> int:
     show(rows)
     for name, value in where.items():
         errors.print(f"{name}: {value}", markup=False, highlight=False)
-    errors.print(f"load of the machine before each part: {loads}; written to {options.json}")
+    errors.print(f"load average before each part: {loads}; results written to {options.json}")
     return 0
 
 

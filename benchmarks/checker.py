@@ -44,7 +44,7 @@ SORTS = (
 def run(progress: Progress, sizes: Sizes) -> list[Row]:
     """Measure the check time for each kind of history, and for one history with many keys."""
     rounds, operations = sizes.checks, sizes.checked_operations
-    step = progress("checks of histories", len(SORTS) * rounds)
+    step = progress("checking histories", len(SORTS) * rounds)
     rows = []
     for sort in SORTS:
         took = []
@@ -65,7 +65,7 @@ def _checked(events: list[Event], *, stale: bool, clock: Callable[[], float]) ->
     verdict = check(events).verdict
     took = clock() - begun
     if verdict is not (Verdict.INVALID if stale else Verdict.VALID):
-        raise RuntimeError(f"the checker is wrong: {verdict}")
+        raise RuntimeError(f"the checker returned the wrong verdict: {verdict}")
     return took
 
 

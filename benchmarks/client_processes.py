@@ -46,7 +46,7 @@ class ClientProcesses:
     def _answers(self) -> list[Any]:
         lines = [each.stdout.readline() if each.stdout else "" for each in self._processes]
         if not all(lines):
-            raise RuntimeError("a client process has ended; its error is above")
+            raise RuntimeError("a client process exited early; see its error above")
         return [json.loads(line) for line in lines]
 
 

@@ -18,7 +18,7 @@ SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 
 
 @dataclass(frozen=True, slots=True)
-class Heat:
+class BenchmarkCase:
     """A workload with a number of callers, and kvraft's throughput goals for it."""
 
     workload: str
@@ -41,10 +41,10 @@ Figures = dict[str, float]
 class Contest:
     """The benchmark cases of a comparison, and their results."""
 
-    heats: Sequence[Heat]
+    cases: Sequence[BenchmarkCase]
     names: dict[str, str] = field(default_factory=dict)
     """The name and version of each kind of store."""
-    figures: dict[tuple[str, Heat], list[Figures]] = field(
+    figures: dict[tuple[str, BenchmarkCase], list[Figures]] = field(
         default_factory=lambda: defaultdict(list)
     )
     """The results of each round, by kind of store and benchmark case."""
@@ -61,57 +61,59 @@ class Contest:
     ) -> None:
         async with contender.client(servers) as store:
             self.names[contender.kind] = store.name
-            for heat in self.heats:
-                if heat.workload in contender.does:
-                    figures = await _heat(heat, contender.kind, store, servers, sizes)
-                    self.figures[contender.kind, heat].append(figures)
+            for case in self.cases:
+                if case.workload in contender.does:
+                    figures = await _run_case(case, contender.kind, store, servers, sizes)
+                    self.figures[contender.kind, case].append(figures)
                 step()
 
     def rows(self, note: str = "") -> list[Row]:
         """Return each store's rate for each case, and the ratios for which kvraft has a goal."""
         rows: list[Row] = []
-        for heat in self.heats:
-            kinds = [kind for kind in self.names if (kind, heat) in self.figures]
+        for case in self.cases:
+            kinds = [kind for kind in self.names if (kind, case) in self.figures]
             rows += [
-                self._rate(kind, heat, "" if rows or n else note) for n, kind in enumerate(kinds)
+                self._rate(kind, case, "" if rows or n else note) for n, kind in enumerate(kinds)
             ]
-            rows += [self._ratio(kind, heat, x) for kind, x in heat.times if kind in kinds]
+            rows += [self._ratio(kind, case, x) for kind, x in case.times if kind in kinds]
         return rows
 
-    def _rate(self, kind: str, heat: Heat, note: str) -> Row:
-        figures = self.figures[kind, heat]
+    def _rate(self, kind: str, case: BenchmarkCase, note: str) -> Row:
+        figures = self.figures[kind, case]
         own = kind == OWN
         return Row(
-            heat.name if own else f"{self.names[kind]}: {heat.name}",
+            case.name if own else f"{self.names[kind]}: {case.name}",
             "1/s",
             spread([each["rate"] for each in figures]),
             note=note,
-            workload=heat.name,
+            workload=case.name,
             store=self.names[kind],
             details=medians(figures),
         )
 
-    def _ratio(self, kind: str, heat: Heat, least: float) -> Row:
-        ours, theirs = self.figures[OWN, heat], self.figures[kind, heat]
+    def _ratio(self, kind: str, case: BenchmarkCase, least: float) -> Row:
+        ours, theirs = self.figures[OWN, case], self.figures[kind, case]
         pairs = zip(ours, theirs, strict=True)
         return Row(
-            f"{heat.name} / {self.names[kind]}",
+            f"{case.name} / {self.names[kind]}",
             "times",
             spread([own["rate"] / peer["rate"] for own, peer in pairs]),
             least={"median": least},
-            workload=heat.name,
+            workload=case.name,
             servers_us=(medians(ours)["servers_us"], medians(theirs)["servers_us"]),
         )
 
 
-async def _heat(heat: Heat, kind: str, store: Store, servers: Servers, sizes: Sizes) -> Figures:
-    what = f"{store.name}, {heat.name}"
-    if heat.workload == PROCESSES:
-        with client_processes(kind, servers, heat.callers) as clients:
+async def _run_case(
+    case: BenchmarkCase, kind: str, store: Store, servers: Servers, sizes: Sizes
+) -> Figures:
+    what = f"{store.name}, {case.name}"
+    if case.workload == PROCESSES:
+        with client_processes(kind, servers, case.callers) as clients:
             meter = Meter(servers.pids, store.leader, clients.pids)
             return await _figures(what, clients.closed_loop, meter, sizes)
-    await store.prepare(range(heat.callers))
-    loop = partial(closed_loop, store.operations[heat.workload], heat.callers)
+    await store.prepare(range(case.callers))
+    loop = partial(closed_loop, store.operations[case.workload], case.callers)
     return await _figures(what, loop, Meter(servers.pids, store.leader), sizes)
 
 
@@ -119,12 +121,12 @@ async def _figures(
     what: str, loop: Callable[..., Awaitable[Measured]], meter: Meter, sizes: Sizes
 ) -> Figures:
     # If no operation finished, the machine probably stalled, so measure again for longer.
-    for seconds in (sizes.heat_s, 10 * sizes.heat_s):
-        measured = await loop(seconds, warm_s=sizes.heat_warm_s, at_edge=meter.mark)
+    for seconds in (sizes.case_s, 10 * sizes.case_s):
+        measured = await loop(seconds, warm_s=sizes.case_warm_s, at_edge=meter.mark)
         if measured.took_ms:
             break
     else:
-        raise RuntimeError(f"{what}: nothing was done; {measured.first_error}")
+        raise RuntimeError(f"{what}: no operation finished; first error: {measured.first_error}")
     times = {name: measured.quantile_ms(share) or 0.0 for name, share in SHARES.items()}
     return {
         "rate": measured.rate,

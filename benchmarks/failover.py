@@ -65,7 +65,7 @@ class Load:
             if done:
                 return min(done) - moment
             await asyncio.sleep(POLL_S)
-        raise ClusterError(f"no write was acknowledged {GIVE_UP_S:.0f} s after the failure")
+        raise ClusterError(f"no write succeeded within {GIVE_UP_S:.0f} s of the leader failure")
 
 
 async def _measure(
@@ -123,7 +123,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
     rows = []
     for name, count, silent, goals in (
         ("kill -9 of the leader", sizes.kills, False, {"median": 0.3, "high": 1.0}),
-        ("leader silent (SIGSTOP)", sizes.silences, True, {"high": 2.0}),
+        ("SIGSTOP of the leader", sizes.silences, True, {"high": 2.0}),
     ):
         with private_cluster() as cluster:
             start(cluster)
@@ -132,6 +132,6 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
                 _measure(cluster, count, silent=silent, settle_s=sizes.settle_s, step=step)
             )
         counts = ", ".join(f"{count} {outcome}" for outcome, count in outcomes.most_common())
-        note = f"{CALLERS} callers, patience {CALL_S:.0f} s a write; writes: {counts}"
+        note = f"{CALLERS} callers, write timeout {CALL_S:.0f} s; writes: {counts}"
         rows.append(Row(f"failover, {name}", "s", spread(took), goals, note))
     return rows

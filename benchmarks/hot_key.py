@@ -103,7 +103,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
                 peers.append(one_loop.run(_etcd(servers, sizes.hot_s)))
                 step()
     rows = [
-        _rates("update add, 64 callers", updates, "" if binary else "no etcd here to compare"),
+        _rates("update add, 64 callers", updates, "" if binary else "etcd is not installed"),
         _rates("modify, 64 callers", modifies),
         Row(
             "modify, 64 callers, p99",

@@ -58,7 +58,7 @@ def _rows(found: _Found, sizes: Sizes, way: str) -> list[Row]:
     alive = spread([found.alive])
     return [
         Row(name, "% of a core", shares, {"median": LEADER_SHARE}, note),
-        Row(f"alive of {count}, granted {way}", "leases", alive, least={"low": count}),
+        Row(f"leases kept of {count}, granted {way}", "leases", alive, least={"low": count}),
     ]
 
 
@@ -111,5 +111,5 @@ async def _leading(observer: AsyncClient) -> int:
     """Return the node's commit index. Raises ClusterError if the node is no longer the leader."""
     [status] = await observer.status(timeout=30.0)
     if status.role != "leader":
-        raise ClusterError(f"{status.endpoint} leads no more: {status.error or status.role}")
+        raise ClusterError(f"{status.endpoint} lost leadership: {status.error or status.role}")
     return status.commit_index

@@ -171,11 +171,11 @@ def _own_rows(own: Figures, sizes: Sizes, *, etcd: bool, zookeeper: bool) -> lis
         _cycles_of(ONE),
         "1/s",
         one,
-        note="no ZooKeeper here to compare: the goal is its figure from elsewhere",
+        note="ZooKeeper is not installed, so the goal is its rate on a similar machine",
         least={"median": ZOOKEEPERS_CYCLES},
         details=costs[ONE],
     )
-    lacking = "" if etcd else "no etcd here to compare"
+    lacking = "" if etcd else "etcd is not installed"
     return [
         Row(_cycles_of(ONE), "1/s", one, details=costs[ONE]) if zookeeper else alone,
         Row(_cycles_of(MANY), "1/s", many, note=lacking, details=costs[MANY]),

@@ -43,7 +43,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
 def _resident(cluster: LocalCluster, name: str, most_mib: float | None = None) -> Row:
     now, peak = zip(*(memory_mib(node) for node in cluster.nodes), strict=True)
     goals = {} if most_mib is None else {"high": most_mib}
-    return Row(name, "MiB", spread(now), goals, f"highest so far {max(peak):.0f} MiB")
+    return Row(name, "MiB", spread(now), goals, f"peak {max(peak):.0f} MiB")
 
 
 def _restart(cluster: LocalCluster, keys: int) -> float:
@@ -60,5 +60,5 @@ def _restart(cluster: LocalCluster, keys: int) -> float:
         for number in range(0, keys, max(1, keys // SAMPLES)):
             found = client.get(key(number))
             if found is None or found.value != VALUE:
-                raise ClusterError(f"{key(number)} is lost after the restart")
+                raise ClusterError(f"{key(number)} is missing or wrong after the restart")
     return took

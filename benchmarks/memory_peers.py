@@ -35,7 +35,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
         if binary is not None:
             theirs.append(_etcd(binary, keys, step))
     if binary is None:
-        return [_row(what, ours, "; no etcd here to compare")]
+        return [_row(what, ours, "; etcd is not installed")]
     name = version(binary)
     ratios = spread([own.whole / peer.whole for own, peer in zip(ours, theirs, strict=True)])
     return [
@@ -47,7 +47,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
 
 def _row(name: str, rounds: Sequence[Resident], more: str = "") -> Row:
     mapped = median(each.mapped for each in rounds)
-    note = f"{mapped:.0f} MiB of it are files that are mapped{more}"
+    note = f"{mapped:.0f} MiB of this memory is mapped files{more}"
     return Row(name, "MiB", spread([each.whole for each in rounds]), note=note)
 
 

@@ -79,12 +79,17 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
             spread([flood.rate for flood in floods]),
             note=f"{offered:.0f}/s offered, {refused:.0%} of them refused",
         ),
-        Row("... / saturated", "times", spread(ratios), least={"median": SHARE}),
         Row(
-            "... p99 of the acknowledged",
+            "ratio of overloaded to saturated rate",
+            "times",
+            spread(ratios),
+            least={"median": SHARE},
+        ),
+        Row(
+            "p99 of acknowledged puts under overload",
             "ms",
             spread([flood.p99_ms for flood in floods]),
             {"high": P99_MS},
         ),
-        Row(f"leases kept alive beside it, of {leases}", "", spread(kept), least={"low": leases}),
+        Row(f"leases kept under overload, of {leases}", "", spread(kept), least={"low": leases}),
     ]

@@ -49,7 +49,7 @@ def start(cluster: LocalCluster, extra: Sequence[str] = ()) -> None:
 def pid_of(node: LocalNode) -> int:
     """Return the process ID of a running node."""
     pid = node.pid()
-    assert pid is not None, f"{node.name} does not run: {node.last_words()}"
+    assert pid is not None, f"{node.name} is not running: {node.last_words()}"
     return pid
 
 
@@ -81,7 +81,7 @@ def leader(cluster: LocalCluster) -> tuple[LocalNode, NodeStatus]:
             if node.pid() is not None and (found := status(node)).role == "leader":
                 return node, found
         time.sleep(POLL_S)
-    raise ClusterError(f"no node leads for {LEADER_S:.0f} s; logs: {cluster.directory}")
+    raise ClusterError(f"no leader was elected within {LEADER_S:.0f} s; logs: {cluster.directory}")
 
 
 def meter(cluster: LocalCluster) -> Meter:
@@ -98,7 +98,7 @@ def wait_caught_up(cluster: LocalCluster) -> None:
         if all(status(node).applied_index >= leading.commit_index for node in cluster.nodes):
             return
         time.sleep(POLL_S)
-    raise ClusterError(f"a node does not catch up for {READY_S:.0f} s; logs: {cluster.directory}")
+    raise ClusterError(f"a follower still lags after {READY_S:.0f} s; logs: {cluster.directory}")
 
 
 def memory_mib(node: LocalNode) -> tuple[float, float]:

@@ -132,7 +132,7 @@ def show(rows: Sequence[Row]) -> None:
 
 def _details(rows: Sequence[Row]) -> Table:
     """Return a table of the latencies and the CPU time per operation."""
-    title = "medians: milliseconds, and microseconds of processor an operation"
+    title = "median latency (ms) and CPU time per operation (µs)"
     table = Table("figure", *DETAILS.values(), title=title)
     for row in rows:
         if row.details:

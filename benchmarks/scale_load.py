@@ -78,7 +78,7 @@ async def measured(
                     found.append(each)
                     break
             else:
-                raise ClusterError(f"another node began to lead in each of {TRIES} rounds")
+                raise ClusterError(f"the leader changed in each of {TRIES} attempts")
     finally:
         await load.stop()
     return found
@@ -107,5 +107,5 @@ async def _round(cluster: LocalCluster, load: _Callers, seconds: float) -> Round
 async def _status(observer: AsyncClient) -> NodeStatus:
     [status] = await observer.status(timeout=30.0)
     if status.error is not None:
-        raise ClusterError(f"{status.endpoint} does not answer: {status.error}")
+        raise ClusterError(f"{status.endpoint} does not respond: {status.error}")
     return status

@@ -23,12 +23,12 @@ class Sizes:
     writes_s: float = 5.0
     rounds: int = 5
     """Number of interleaved rounds in comparisons with other stores."""
-    heat_s: float = 1.5
+    case_s: float = 1.5
     """Seconds for which each store runs each benchmark case in each round."""
-    heat_warm_s: float = 0.3
-    heat_callers: int = 256
+    case_warm_s: float = 0.3
+    case_callers: int = 256
     """Benchmark cases with more callers than this limit are skipped."""
-    heat_processes: int = 16
+    case_processes: int = 16
     """Maximum number of client processes in a benchmark case."""
     hot_s: float = 3.0
     locks_s: float = 2.5
@@ -71,10 +71,10 @@ QUICK = Sizes(
     callers=(1, 16),
     writes_s=0.1,
     rounds=1,
-    heat_s=0.1,
-    heat_warm_s=0.05,
-    heat_callers=64,
-    heat_processes=2,
+    case_s=0.1,
+    case_warm_s=0.05,
+    case_callers=64,
+    case_processes=2,
     hot_s=0.1,
     locks_s=0.2,
     lock_waiters=8,

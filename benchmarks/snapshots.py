@@ -66,7 +66,7 @@ def _rows(keys: int, found: _Found) -> list[Row]:
     quiet = found.longest_ms(found.quiet)
     seconds = median(end - begin for begin, end in found.during)
     note = (
-        f"the goal is {PAUSE_MS:.0f} ms above the median of quiet times; a snapshot took "
+        f"the goal is {PAUSE_MS:.0f} ms above the median without a snapshot; a snapshot took "
         f"{seconds:.1f} s, longest slice {found.slice_ms:.1f} ms"
     )
     during, copied = found.longest_ms(found.during), found.longest_ms(found.copied)
@@ -74,7 +74,7 @@ def _rows(keys: int, found: _Found) -> list[Row]:
     return [
         Row(f"longest write, quiet, {keys} keys", "ms", spread(quiet)),
         Row(f"longest write, snapshot, {keys} keys", "ms", spread(during), goals, note),
-        Row(f"longest write, its file is copied, {keys} keys", "ms", spread(copied)),
+        Row(f"longest write, snapshot download, {keys} keys", "ms", spread(copied)),
     ]
 
 
@@ -120,5 +120,5 @@ async def _snapshot(node: LocalNode, observer: AsyncClient, found: _Found) -> No
 async def _counters(observer: AsyncClient) -> dict[str, int]:
     [status] = await observer.status(timeout=10.0)
     if status.error is not None:
-        raise ClusterError(f"{status.endpoint} does not answer: {status.error}")
+        raise ClusterError(f"{status.endpoint} does not respond: {status.error}")
     return dict(status.counters)

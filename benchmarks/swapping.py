@@ -41,7 +41,7 @@ class Swaps(Generic[Known]):
         """Run one compare-and-set on a caller's key."""
         found = await self._swap(caller, self._value(), self._known[caller])
         if found is None:
-            raise RuntimeError(f"{key(caller)} is not as expected, and nobody else writes it")
+            raise RuntimeError(f"unexpected conflict on {key(caller)}, which has only one writer")
         self._known[caller] = found
 
     def _value(self) -> bytes:

@@ -12,7 +12,7 @@ from typing import Any
 from benchmarks.report import DETAILS, SCALE_UNIT, against, shown
 
 Row = Mapping[str, Any]
-UNITS = {"1/s": " a second", "times": " times"}
+UNITS = {"1/s": " per second", "times": " times"}
 VERDICTS = {True: "met", False: "**missed**", None: ""}
 
 
@@ -22,7 +22,7 @@ def markdown(content: Mapping[str, Any]) -> str:
     scale = [row for row in content["rows"] if row["unit"] == SCALE_UNIT]
     blocks = [_where(content)]
     if content["quick"]:
-        blocks.append("A run with `--quick`: it shows that the benchmarks work, and nothing else.")
+        blocks.append("This `--quick` run only shows that the benchmarks work. Ignore its numbers.")
     tables = _side_by_side(rows), _alone(rows), _costs(rows), _scale(scale)
     blocks += [_table(each) for each in tables if each]
     return "\n\n".join(blocks) + "\n"
@@ -32,7 +32,7 @@ def _where(content: Mapping[str, Any]) -> str:
     told = "; ".join(f"{name}: {value}" for name, value in content["machine"].items())
     loads = ", ".join(f"{value} ({part})" for part, value in content["load_before"].items())
     stores = ", ".join(each for each in content["stores"] if each != "kvraft")
-    against = f" Beside {stores}." if stores else ""
+    against = f" Versus {stores}." if stores else ""
     return f"Measured on {told}; load before each part: {loads}.{against}"
 
 
@@ -48,7 +48,7 @@ def _side_by_side(rows: Sequence[Row]) -> list[list[str]]:
     if not rates:
         return []
     stores = list(dict.fromkeys(store for _, store in rates))
-    lines = [["operations a second", *stores, "kvraft's goal"]]
+    lines = [["operations per second", *stores, "kvraft's goal"]]
     for workload in dict.fromkeys(workload for workload, _ in rates):
         found = (rates.get((workload, store)) for store in stores)
         promised = (r for r in rows if r["workload"] == workload and not r["store"])
@@ -123,7 +123,7 @@ def _goals(row: Row) -> Iterable[str]:
 def main(arguments: list[str] | None = None) -> int:
     """Print the results in a JSON file as Markdown."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.table", description=__doc__)
-    parser.add_argument("file", type=Path, help="what `python -m benchmarks --json` wrote")
+    parser.add_argument("file", type=Path, help="results written by `python -m benchmarks`")
     options = parser.parse_args(arguments)
     try:
         content = json.loads(options.file.read_text())

@@ -68,8 +68,8 @@ class Sight:
             pairs = itertools.zip_longest(expected, wrong[0])
             first = next((want, got) for want, got in pairs if want != got)
             raise AssertionError(
-                f"{len(wrong)} of {len(self.seen)} watchers missed, repeated or reordered; the "
-                f"first of them should have got write {first[0]} and got {first[1]}"
+                f"{len(wrong)} of {len(self.seen)} watchers missed, repeated or reordered "
+                f"events; the first such watcher expected write {first[0]} but got {first[1]}"
             )
 
 
@@ -132,10 +132,10 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
             sight = one_loop.run(_round(cluster, watchers, rate, sizes.watch_s))
             after, _ = memory_mib(node)
         sight.judge()
-        name = f"lag of an event, {watchers} watchers, {rate} writes/s"
+        name = f"event latency, {watchers} watchers, {rate} writes/s"
         note = (
-            f"{sight.rate:.0f} writes a second; {len(sight.lag_ms)} events, none missed, repeated "
-            f"or out of order, beside one watch that never reads; the leader's memory grew by "
+            f"{sight.rate:.0f} writes/s; {len(sight.lag_ms)} events, none missed, repeated "
+            f"or out of order, despite one stalled watch; the leader's memory grew by "
             f"{after - before:.0f} MiB"
         )
         rows.append(Row(name, "ms", spread(sight.lag_ms), {"p95": LAG_MS}, note))

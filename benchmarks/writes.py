@@ -19,7 +19,7 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
         start(cluster)
         for callers in sizes.callers:
             took_ms, seconds = one_loop.run(_measure(cluster.endpoints, callers, sizes.writes_s))
-            note = f"{len(took_ms) / seconds:.0f} puts a second"
+            note = f"{len(took_ms) / seconds:.0f} puts per second"
             rows.append(Row(f"put, {callers} callers", "ms", spread(took_ms), note=note))
             step()
     return rows

@@ -66,7 +66,7 @@ def main(arguments: list[str]) -> int:
     """Generate the modules. With --check, only compare them, and return 1 if they are stale."""
     parser = argparse.ArgumentParser(description="Generate kvraft/v1 from protos/.")
     parser.add_argument("--check", action="store_true", help="compare instead of writing")
-    parser.add_argument("--protos", type=Path, default=PROTOS, help="where the protos are")
+    parser.add_argument("--protos", type=Path, default=PROTOS, help="directory of the proto files")
     options = parser.parse_args(arguments)
     require_tools()
     with tempfile.TemporaryDirectory() as directory:

@@ -88,7 +88,7 @@ def main() -> int:
     stale.
     """
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="compare, write nothing")
+    parser.add_argument("--check", action="store_true", help="compare instead of writing")
     check = parser.parse_args().check
     every = twins(*(package / "_async" for package in PACKAGES))
     stale = False

@@ -147,7 +147,7 @@ class PipelinedRedis(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         for answer in self._waiting:
             if not answer.done():
-                answer.set_exception(exc or ConnectionError("the server has ended the connection"))
+                answer.set_exception(exc or ConnectionError("Redis closed the connection"))
 
     def _settle(self, kind: bytes, found: Any) -> None:
         answer = self._waiting.popleft()

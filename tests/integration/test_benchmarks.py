@@ -21,7 +21,7 @@ from kvraft_client import KvraftError
 ROOT = Path(__file__).resolve().parents[2]
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},
-    "failover": {"failover, kill -9 of the leader", "failover, leader silent (SIGSTOP)"},
+    "failover": {"failover, kill -9 of the leader", "failover, SIGSTOP of the leader"},
     "writes": {"put, 1 callers", "put, 16 callers"},
     "memory": {
         "resident, no keys",
@@ -42,14 +42,14 @@ FIGURES = {
     "snapshots": {
         "longest write, quiet, 1000 keys",
         "longest write, snapshot, 1000 keys",
-        "longest write, its file is copied, 1000 keys",
+        "longest write, snapshot download, 1000 keys",
     },
     "hot-key": {
         "update add, 64 callers",
         "modify, 64 callers",
         "modify, 64 callers, p99",
     },
-    "watchers": {"lag of an event, 20 watchers, 20 writes/s"},
+    "watchers": {"event latency, 20 watchers, 20 writes/s"},
     "lock": {
         "lock cycles, 1 callers",
         "lock cycles, 16 callers",
@@ -58,9 +58,9 @@ FIGURES = {
     "overload": {
         "puts, saturated",
         "puts acknowledged, 4 times as many offered",
-        "... / saturated",
-        "... p99 of the acknowledged",
-        "leases kept alive beside it, of 20",
+        "ratio of overloaded to saturated rate",
+        "p99 of acknowledged puts under overload",
+        "leases kept under overload, of 20",
     },
     "checker": {
         "100 operations, with revisions",
@@ -75,9 +75,9 @@ FIGURES = {
     "scale": {"1,000 keys", "values of 65,536 B"},
     "leases": {
         "leader, 50 leases of 3 s, granted at once",
-        "alive of 50, granted at once",
+        "leases kept of 50, granted at once",
         "leader, 50 leases of 3 s, granted evenly",
-        "alive of 50, granted evenly",
+        "leases kept of 50, granted evenly",
     },
 }
 
@@ -149,8 +149,8 @@ def test_a_store_that_is_not_installed_is_named_and_left_out(tmp_path, monkeypat
     assert table.main([str(file)]) == 0
     markdown = capsys.readouterr().out
 
-    assert "not installed here, so not compared: etcd" in told
-    assert "| operations a second | kvraft | kvraft's goal |" in markdown
+    assert "skipped because not installed: etcd" in told
+    assert "| operations per second | kvraft | kvraft's goal |" in markdown
     assert "\n| CAS by unary calls, 64 callers | " in markdown
     assert "etcd" not in markdown
 
@@ -180,4 +180,4 @@ def test_an_unknown_part_is_one_clear_line():
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
     assert done.returncode == 2
-    assert "no part 'failovr'; there are startup, failover" in done.stderr
+    assert "unknown part 'failovr'; choose from startup, failover" in done.stderr

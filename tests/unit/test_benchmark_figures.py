@@ -12,7 +12,7 @@ import pytest
 from benchmarks import __main__ as command
 from benchmarks import machine, memory_peers, one_loop
 from benchmarks.client_processes import added
-from benchmarks.contest import Contest, Heat
+from benchmarks.contest import BenchmarkCase, Contest
 from benchmarks.machine import file_system
 from benchmarks.peers.redis import PipelinedRedis
 from benchmarks.process import Meter, memory_mib, with_children
@@ -22,7 +22,7 @@ from benchmarks.swapping import Swaps
 from benchmarks.table import markdown
 from kvraft.cli.testing.closed_loop import Measured
 
-HEAT = Heat("CAS", 16, times=(("etcd", 2.0), ("Redis", 1.0)))
+CASE = BenchmarkCase("CAS", 16, times=(("etcd", 2.0), ("Redis", 1.0)))
 
 
 def figures(rate):
@@ -31,9 +31,9 @@ def figures(rate):
 
 
 def contest(own, etcd):
-    found = Contest([HEAT], {"kvraft": "kvraft", "etcd": "etcd 3"})
-    found.figures["kvraft", HEAT] = own
-    found.figures["etcd", HEAT] = etcd
+    found = Contest([CASE], {"kvraft": "kvraft", "etcd": "etcd 3"})
+    found.figures["kvraft", CASE] = own
+    found.figures["etcd", CASE] = etcd
     return found
 
 
@@ -110,9 +110,9 @@ def test_the_figures_as_markdown():
     promised = "/ etcd 3: 3 (200 against 600 µs), at least 2: met"
     costs = "leader µs | follower µs | all servers µs | client µs"
     assert markdown(content(rows)).splitlines() == [
-        "Measured on processor: P; cores: 2; load before each part: 0.1 (cas). Beside etcd 3.",
+        "Measured on processor: P; cores: 2; load before each part: 0.1 (cas). Versus etcd 3.",
         "",
-        "| operations a second | kvraft | etcd 3 | kvraft's goal |",
+        "| operations per second | kvraft | etcd 3 | kvraft's goal |",
         "| --- | --- | --- | --- |",
         f"| CAS, 16 callers | 3,000 | 1,000 | {promised} |",
         "",
