@@ -21,7 +21,7 @@ def describe() -> dict[str, str]:
     """
     folder = Path(tempfile.gettempdir())
     kind = file_system(folder)
-    no_disk = " (in memory, so fsync is free; point TMPDIR at a disk)" if kind in IN_MEMORY else ""
+    no_disk = " (in memory, so fsync is free; set TMPDIR to a disk)" if kind in IN_MEMORY else ""
     return {
         "processor": _processor(),
         "cores": str(os.cpu_count()),

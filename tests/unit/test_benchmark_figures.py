@@ -240,7 +240,7 @@ def test_a_redis_that_ends_ends_its_calls():
         client = PipelinedRedis()
         client._waiting.append(asyncio.get_running_loop().create_future())
         client.connection_lost(None)
-        with pytest.raises(ConnectionError, match="ended the connection"):
+        with pytest.raises(ConnectionError, match="closed the connection"):
             await asyncio.wait_for(client._waiting[0], 30)
 
     asyncio.run(run())
@@ -272,7 +272,7 @@ def test_each_caller_changes_only_its_own_value():
         assert len(set(map(str, values))) == 4
         assert {len(value) for value in held.values()} == {256}
         held["bench-00000002"] = b"another"
-        with pytest.raises(RuntimeError, match="nobody else"):
+        with pytest.raises(RuntimeError, match="unexpected conflict"):
             await swaps.swap(2)
 
     asyncio.run(run())
