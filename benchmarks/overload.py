@@ -62,10 +62,13 @@ def run(progress: Progress, sizes: Sizes) -> list[Row]:
             floods.append(flood)
             kept.append(alive)
             step()
+    return _rows(peaks, floods, kept, sizes.overload_leases)
+
+
+def _rows(peaks: list[Flooded], floods: list[Flooded], kept: list[float], leases: int) -> list[Row]:
     ratios = [flood.rate / peak.rate for flood, peak in zip(floods, peaks, strict=True)]
     offered = spread([flood.offered / flood.seconds for flood in floods]).median
     refused = spread([flood.refused for flood in floods]).median
-    leases = sizes.overload_leases
     return [
         Row(
             "puts, saturated",
