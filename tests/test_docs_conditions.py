@@ -4,19 +4,21 @@ import re
 from pathlib import Path
 
 import pytest
-from core_states import apply, bootstrapped
+from core_states import apply, upgraded
 
 from kvraft.api.keys import update_command
 from kvraft.api.requests import condition_of
 from kvraft.core.commands import Put, Request
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import PutResult, Refused, Unmet
+from kvraft.core.versions import NEWEST_VERSION
 from kvraft.v1 import kv_pb2
 from kvraft_client import actions, conditions
 from kvraft_client.requests import action_protos, condition_proto
 from kvraft_client.text import TextError, parse_action, parse_condition
 
 PAGE = (Path(__file__).resolve().parent.parent / "docs/conditions.md").read_text()
+PROSE = " ".join(PAGE.split())
 KEY = b"item/456"
 BUILDERS = {name: getattr(conditions, name) for name in (
     "count", "create_revision", "exists", "fence", "json", "lease_id", "mod_revision", "number",
@@ -39,7 +41,7 @@ ACTIONS = table("| text | Python | before | after |")
 
 @pytest.fixture
 def machine():
-    machine = bootstrapped()
+    machine = upgraded(NEWEST_VERSION)
     for key, value in STATE:
         done = apply(machine, Put(key.encode(), value.encode()))
         assert isinstance(done, PutResult)
@@ -106,7 +108,7 @@ def leaves(condition):
 
 
 def test_a_mismatch_is_reported_as_documented(machine):
-    assert '`value("seat/1") > 5` is false, and its index is in `mismatched`' in PAGE
+    assert '`value("seat/1") > 5` is false, and its index is in `mismatched`' in PROSE
     sent = condition_proto(parse_condition('value("seat/1") > 5'))
     wrapped = Request(Put(b"probe", b""), condition_of(sent, RequestLimits()), None)
     result = apply(machine, wrapped)
@@ -125,7 +127,7 @@ def test_the_documented_caret_points_where_the_parser_does():
 def test_the_grammar_of_the_page_has_the_words_of_the_real_one():
     whole = (Path(conditions.__file__).parent / "text/grammar.lark").read_text()
     grammar = "\n".join(line for line in whole.splitlines() if ": /" not in line)
-    page = PAGE[PAGE.index("## Grammar") : PAGE.index("Instead of any string")]
+    page = PAGE[PAGE.index("## Grammar") : PAGE.index("Keywords are case-insensitive")]
     real = set(re.findall(r'"([^"]+)"', grammar)) - {"[", "]", "{", "}", ":"}
     scalars = {"true", "false", "null"}
     assert len(real) > 30

@@ -1,80 +1,25 @@
 """Every command and example that README and docs show, as a newcomer would type them."""
 
 import json
-import os
 import re
 import shlex
-import signal
-import subprocess
-import sys
-import warnings
 from pathlib import Path
 
 import pytest
 from command_line import kvraft
+from doc_examples import blocks, commands, run_python, run_shell, run_watch
 from released import RELEASES, text_of
 
-import kvraft_client
 from kvraft.config import parser
 from kvraft_chaos.simulation.__main__ import main as simulate
-from kvraft_client import Client
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
-CONDITIONS = (ROOT / "docs/conditions.md").read_text()
 MONITORING = (ROOT / "docs/monitoring.md").read_text()
 PERFORMANCE = (ROOT / "docs/performance.md").read_text()
 MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring")
 COMMANDS = "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start"
 """That the manual shows with options."""
-DEFAULT_ENDPOINTS = "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
-
-
-def blocks(text: str, language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", text, flags=re.MULTILINE | re.DOTALL)
-
-
-def commands(text: str, program: str) -> list[list[str]]:
-    lines = [line for block in blocks(text, "console") for line in block.splitlines()]
-    return [
-        shlex.split(line.removeprefix("$ "), comments=True)
-        for line in lines
-        if line.startswith(f"$ {program}")
-    ]
-
-
-def run_shell(words, cluster, folder):
-    """Run a command, and return its output; a measurement is only begun."""
-    little = ["--workload", "put", "--seconds", "0.1"]  # all: `test_bench_command.py`
-    arguments = [*words[1:], *(little if words[1] == "bench" else [])]
-    programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    done = kvraft(*arguments, folder=folder, KVRAFT_ENDPOINTS=cluster.endpoints, PATH=programs)
-    halted = words[1] == "bench" and "callers" in done.stdout  # status 1: nothing was done
-    assert done.exit_code == 0 or halted, (words, done.output)
-    return done.stdout
-
-
-def run_watch(words, cluster):
-    """Run a command that never ends by itself until it stands, and then Ctrl-C."""
-    with subprocess.Popen(
-        [sys.executable, "-m", "kvraft", *words[1:]], stderr=subprocess.PIPE, text=True,
-        env={**os.environ, "KVRAFT_ENDPOINTS": cluster.endpoints},
-    ) as process:  # fmt: skip
-        assert process.stderr.readline().startswith("watching from revision ")
-        process.send_signal(signal.SIGINT)
-        _, error = process.communicate(timeout=60)
-    assert process.returncode == 0, error
-
-
-def run_python(code, cluster):
-    assert DEFAULT_ENDPOINTS in code
-    assert "\n\n " not in code  # pasted into Python, an empty line would end the block
-    code = code.replace(DEFAULT_ENDPOINTS, cluster.endpoints)
-    run = subprocess.run(
-        [sys.executable, "-W", "error", "-c", code], check=False, capture_output=True, text=True
-    )
-    assert run.returncode == 0, run.stderr
-    return run.stdout
 
 
 def test_the_shell_examples_run(cluster, tmp_path):
@@ -106,27 +51,6 @@ def test_the_python_examples_run(cluster, tmp_path):
         "put alice",
         "1 at work",
     ]
-
-
-def test_the_examples_of_the_page_on_conditions_run(cluster, tmp_path):
-    for each in commands(CONDITIONS, "kvraft"):
-        printed = run_shell(each, cluster, tmp_path)
-    assert "sold = 3 (version 2, " in printed
-
-    outputs = [run_python(code, cluster) for code in blocks(CONDITIONS, "python")]
-    assert outputs == ["clause 0 is false: it is 500\n", "", "True 2\n", "bob alice\n"]
-
-
-def test_the_lines_of_the_page_on_the_client_do_what_it_says(module_cluster):
-    page = (ROOT / "docs/client.md").read_text()
-    child, compared, strict = blocks(page, "python")[:3]  # the last: `test_client_network.py`
-    exec(child.replace('"nobody"', str(os.getuid())), {"subprocess": subprocess, "command": "true"})
-    with warnings.catch_warnings(), Client(module_cluster.endpoints) as kv:
-        exec(strict, {"warnings": warnings, "kvraft_client": kvraft_client})
-        kv.put("seat", "free")
-        assert [eval(line, {"kv": kv}) for line in compared.splitlines()] == [True] * 3
-        with pytest.raises(kvraft_client.MisleadingUse):
-            kv.put("seat", "free", ttl=30_000)
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -1,5 +1,7 @@
 """Helpers that create state machines in the unit tests of the core."""
 
+from dataclasses import replace
+
 from kvraft.core.commands import (
     Acquire,
     Bootstrap,
@@ -10,6 +12,7 @@ from kvraft.core.commands import (
     LeaseGrant,
     LockMode,
     Member,
+    MemberDisk,
     Put,
     Release,
     Request,
@@ -17,9 +20,11 @@ from kvraft.core.commands import (
     SessionOpen,
     SessionRequestId,
     SetInvariant,
+    Upgrade,
 )
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
+from kvraft.core.results import UpgradeResult
 from kvraft.core.snapshot import StateLoader, state_hash
 
 MEMBERS = (Member("n1", 11), Member("n2", 12), Member("n3", 13))
@@ -28,6 +33,18 @@ MEMBERS = (Member("n1", 11), Member("n2", 12), Member("n3", 13))
 def bootstrapped(**limits):
     machine = StateMachine()
     apply(machine, Bootstrap(7, MEMBERS, ApplyLimits(**limits)))
+    return machine
+
+
+def knowing(version):
+    """Return the commands that make every member know a version."""
+    return [MemberDisk(replace(member, command_version=version)) for member in MEMBERS]
+
+
+def upgraded(version=3, **limits):
+    machine = bootstrapped(**limits)
+    apply(machine, *knowing(version))
+    assert apply(machine, Upgrade(version)) == UpgradeResult(version)
     return machine
 
 

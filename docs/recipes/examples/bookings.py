@@ -1,4 +1,4 @@
-"""Five places: three are sold in one order, and the next order gets all it wants or none."""
+"""Book seats in a hall of five. Each order gets all of its seats or none."""
 
 import os
 

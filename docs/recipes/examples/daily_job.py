@@ -1,4 +1,4 @@
-"""Three processes offer to run the nightly job: one runs it, on each of two days."""
+"""Three processes try to run a nightly job on two days. Only one process runs it each day."""
 
 import os
 
@@ -9,13 +9,13 @@ ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,12
 
 
 def count(run: Once) -> None:
-    """Count this run; refused if another process has taken over."""
+    """Count this run. The store rejects the write if this process has lost the lock."""
     kv.update("example/nightly/runs", actions.add(1), fence=run)
 
 
 with Client(ENDPOINTS) as kv:
     kv.delete_prefix("example/nightly/")
-    kv.delete_prefix("kvraft/once/example/nightly/")  # start afresh
+    kv.delete_prefix("kvraft/once/example/nightly/")  # delete the records of earlier runs
     for day in ("2026-11-20", "2026-11-21"):
         for process in ("one", "two", "three"):
             job = DailyJob(kv, "example/nightly")

@@ -1,4 +1,4 @@
-"""A balance in SQLite is changed under a lock, and the row refuses a former holder's write."""
+"""Update a balance in SQLite under a lock. The database rejects a former holder's write."""
 
 import os
 import sqlite3
@@ -19,7 +19,7 @@ with Client(ENDPOINTS) as kv, closing(sqlite3.connect(":memory:", isolation_leve
         row.update(balance=balance + 10)
     print("balance:", *db.execute("SELECT balance FROM accounts").fetchone())
 
-    # A bare fence does not know when its lock ends, just like a holder that is paused.
+    # Simulate a paused holder: unlike `lock`, `lock.fence` does not notice the release.
     with kv.lock("example/accounts/7") as lock:
         late = FencedRow(kv, db, "accounts", key={"id": 7}, fence=lock.fence, paramstyle="qmark")
         (outdated,) = late.claim("balance")

@@ -1,4 +1,4 @@
-"""Three guests, two seats: the third guest gets none, and asking twice does not take two."""
+"""Three guests compete for two seats. A repeated request does not take a second seat."""
 
 import os
 

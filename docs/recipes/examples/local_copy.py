@@ -1,4 +1,4 @@
-"""Settings kept in memory as they change, and a bad change rolled back."""
+"""Keep a local copy of some settings up to date, and roll back a bad change."""
 
 import os
 
@@ -9,7 +9,7 @@ PREFIX = "example/settings/"
 
 
 def apply(event: Event, copy: dict[str, str]) -> None:
-    """Take over one change; what was there at the beginning comes as puts."""
+    """Apply one watch event to the copy. Existing keys arrive as put events."""
     key = event.key.decode()
     if event.type == "put":
         copy[key] = event.entry.value.decode()
@@ -31,7 +31,7 @@ with Client(ENDPOINTS) as kv:
         kv.put(PREFIX + "beta", "on")
 
         before = {each.key.decode(): each.value.decode() for each in kv.list(PREFIX, revision=good)}
-        with kv.transaction() as back:  # atomic: nobody sees half of it
+        with kv.transaction() as back:  # the rollback is atomic
             for entry in back.list(PREFIX):
                 if entry.key.decode() not in before:
                     back.delete(entry.key)

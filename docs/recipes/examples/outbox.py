@@ -1,4 +1,4 @@
-"""An order and its message are written together; the message is delivered, and settled once."""
+"""Write each order and its message in one transaction, and then deliver the messages."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Five partitions: one member owns all, shares them with a second, and gets them back."""
+"""Rebalance five partitions when a second member joins, and again when it leaves."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Two regions spend one quota of 100; neither can spend what the other has drawn."""
+"""Two regions share a quota of 100. Neither region can spend the other region's share."""
 
 import os
 from uuid import uuid4

@@ -1,4 +1,4 @@
-"""Three calls a second are allowed, then none until the window has moved on."""
+"""Limit calls to three per second, and then take permits in batches."""
 
 import os
 import time

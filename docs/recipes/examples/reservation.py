@@ -1,4 +1,4 @@
-"""Two rooms: one is confirmed, the other is held, abandoned, and becomes free again."""
+"""Reserve two rooms. One order is confirmed; the other hold expires and frees its room."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""Mails are sent from a queue. One address is wrong, so its item is retried and then set aside."""
+"""Send mails from a queue. An invalid address is retried and then becomes a dead letter."""
 
 import os
 import threading
@@ -10,7 +10,7 @@ ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,12
 
 
 def send(address: bytes) -> list[Operation]:
-    """Send a mail, and count it in the same step that removes it from the queue."""
+    """Send a mail, and count it in the transaction that removes the item from the queue."""
     if b"@" not in address:
         raise ValueError(address.decode())
     return [operations.update("example/sent", actions.add(1))]

@@ -1,4 +1,4 @@
-"""Two trips of three steps: one completes; the other fails at its last step and is undone."""
+"""Run two sagas. The first completes; the second fails at its last step and is undone."""
 
 import os
 
@@ -16,27 +16,27 @@ def reserve(_key: str) -> Effect:
 
 
 def unreserve(_key: str) -> Effect:
-    """Give it back."""
+    """Release the seat."""
     return Effect([operations.update(SEATS, actions.add(1))])
 
 
 def charge(_key: str) -> Effect:
-    """Take the money, if there is enough."""
+    """Charge the price if the balance covers it."""
     return Effect([operations.update(MONEY, actions.add(-80))], when=number(MONEY) >= 80)
 
 
 def refund(_key: str) -> Effect:
-    """Give it back."""
+    """Refund the price."""
     return Effect([operations.update(MONEY, actions.add(80))])
 
 
 def ship(_key: str) -> Effect:
-    """Call another system, with the key of this step."""
+    """Stand in for an external call, which would use the step's key as its idempotency key."""
     return Effect()
 
 
 def cannot_ship(key: str) -> Effect:
-    """Get a refusal."""
+    """Simulate a permanent failure of the external system."""
     print(key, "was refused")
     raise Abort
 

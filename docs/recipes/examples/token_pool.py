@@ -1,4 +1,4 @@
-"""Five vouchers: an order gets all it asks for or none, and the same ones if it asks again."""
+"""Sell five vouchers. A repeated order gets the same vouchers; an oversized order gets none."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Money moves both ways between two accounts; a transfer that is sent twice is applied once."""
+"""Transfer money between two accounts. A transfer that is sent twice is applied once."""
 
 import os
 

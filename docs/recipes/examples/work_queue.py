@@ -1,4 +1,4 @@
-"""Two workers, two keys: the items of each key are processed in order, one at a time."""
+"""Two workers share a queue with two keys. The items of each key are processed in order."""
 
 import os
 from threading import Thread
@@ -10,7 +10,7 @@ ENDPOINTS = os.environ.get("KVRAFT_ENDPOINTS", "127.0.0.1:4379,127.0.0.1:4389,12
 
 
 def handle(key: str, body: bytes) -> list[Operation]:
-    """Append the item to the result, in the same step that removes it."""
+    """Append the item to the result, in the transaction that removes the item."""
     return [operations.update(f"example/done/{key}", actions.append(body))]
 
 

@@ -3,7 +3,17 @@
 from dataclasses import replace
 
 import pytest
-from core_states import MEMBERS, apply, bootstrapped, digest, encoding, loaded, with_locks
+from core_states import (
+    MEMBERS,
+    apply,
+    bootstrapped,
+    digest,
+    encoding,
+    knowing,
+    loaded,
+    upgraded,
+    with_locks,
+)
 
 from kvraft.core import commands
 from kvraft.core.commands import (
@@ -37,18 +47,6 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import LimitsResult, LockRequestState, NameResult, Refused, UpgradeResult
 from kvraft.core.snapshot import restored
 from kvraft.core.versions import FIRST_VERSION, HELD, NEWEST_VERSION, RELEASES, known_version
-
-
-def knowing(version):
-    """Return the commands that make every member know a version."""
-    return [MemberDisk(replace(member, command_version=version)) for member in MEMBERS]
-
-
-def upgraded(version=3, **limits):
-    machine = bootstrapped(**limits)
-    apply(machine, *knowing(version))
-    assert apply(machine, Upgrade(version)) == UpgradeResult(version)
-    return machine
 
 
 def test_every_version_has_a_release():

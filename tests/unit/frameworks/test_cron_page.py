@@ -55,12 +55,12 @@ def test_a_failed_run_is_listed_and_repeated(kv, tmp_path):
 
 
 def test_the_documented_times_are_those_of_the_code():
-    guarantees = (DOCS / "guarantees.md").read_text()
-    section = guarantees.split("## Commands under a lock")[1].split("\n## ")[0]
+    section = (DOCS / "locks.md").read_text().split("## Commands under a lock")[1]
+    prose = " ".join(PAGE.split())
     kill_s = LeaseClock(TTL_S, 0.0).deadline
 
     times = [float(each) for each in re.findall(r"\| ([\d.]+) s \|\n", section)]
     assert times == [TTL_S / RENEWALS_PER_TTL, kill_s - GRACE_S, kill_s, TTL_S]
     assert f"at least {INTERVAL_MIN_S:g} s and at most {INTERVAL_MAX_S:g} s" in section
-    assert f"{WAIT_TTLS:g} times `--ttl`, {WAIT_TTLS * TTL_S:g} s" in PAGE
-    assert f"{GRACE_S:g} s later SIGKILL" in PAGE
+    assert f"{WAIT_TTLS:g} times `--ttl`, {WAIT_TTLS * TTL_S:g} s" in prose
+    assert f"{GRACE_S:g} s later SIGKILL" in prose

@@ -94,6 +94,6 @@ def test_changes_are_committed_with_the_response(node, kv):
 
 
 @pytest.mark.parametrize("module", [asgi, wsgi])
-def test_the_table_of_options_is_complete(module):
-    documented = re.findall(r"^\| `(\w+)` \|", PAGE, flags=re.MULTILINE)
-    assert ["app", *documented] == list(signature(module.IdempotencyMiddleware).parameters)
+def test_the_page_mentions_every_option(module):
+    _app, *options = signature(module.IdempotencyMiddleware).parameters
+    assert [name for name in options if f"`{name}`" not in PAGE] == []

@@ -1,0 +1,63 @@
+"""The examples of the guides on conditions, the client and locks run as they are shown."""
+
+import os
+import subprocess
+import warnings
+from pathlib import Path
+
+import pytest
+from doc_examples import blocks, commands, run_python, run_shell
+
+import kvraft_client
+from kvraft_client import Client
+
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+CONDITIONS = (DOCS / "conditions.md").read_text()
+CLIENT = (DOCS / "client.md").read_text()
+LOCKS = (DOCS / "locks.md").read_text()
+
+
+def test_the_examples_of_conditions(module_cluster, tmp_path):
+    with Client(module_cluster.endpoints) as kv:
+        kv.delete("sold")
+    printed = [run_shell(each, module_cluster, tmp_path) for each in commands(CONDITIONS, "kvraft")]
+    assert "sold = 2 (version 1, " in printed[-1]
+
+    outputs = [run_python(code, module_cluster) for code in blocks(CONDITIONS, "python")]
+    assert outputs == ["clause 0 is false, value is 500\n", "", "bob alice\n"]
+
+
+def test_the_first_example_of_the_client(module_cluster):
+    assert run_python(blocks(CLIENT, "python")[0], module_cluster).splitlines() == [
+        "not applied, value is 500",
+        "sold",
+        "put free",
+        "put alice",
+        "1 worker",
+    ]
+
+
+def test_the_snippets_of_the_client(module_cluster):
+    _, strict, child, _ = blocks(CLIENT, "python")  # test_client_network.py runs the last block
+    exec(child.replace('"nobody"', str(os.getuid())), {"subprocess": subprocess, "command": "true"})
+    with warnings.catch_warnings(), Client(module_cluster.endpoints) as kv:
+        exec(strict, {"warnings": warnings, "kvraft_client": kvraft_client})
+        kv.put("seat", "free")
+        for line, result in ('kv.get(key) == "free"', True), ('kv.get(key).value == "free"', False):
+            assert f"`{line}`" in CLIENT
+            assert eval(line, {"kv": kv, "key": "seat"}) is result
+        with pytest.raises(kvraft_client.MisleadingUse):
+            kv.put("seat", "free", ttl=30_000)
+
+
+def test_the_examples_of_locks(module_cluster, tmp_path):
+    fenced, elected = (run_python(code, module_cluster) for code in blocks(LOCKS, "python"))
+    assert fenced == "rejected: STALE_FENCE\nrejected: FENCE_REQUIRED\n"
+    assert elected == "True\nNone\n"
+
+    shown = commands(LOCKS, "kvraft")
+    assert [words[1] for words in shown] == ["lock", "guard", "locks", "contention"]
+    for words in shown:
+        run_shell(words, module_cluster, tmp_path)
+    with Client(module_cluster.endpoints) as kv:
+        assert kv.get("report/today") == "done"
