@@ -1,6 +1,10 @@
-"""Actions that change one value: `kv.update("stock", actions.add(-1), ...)`, applied in order.
+"""Actions that change a value in place: `kv.update("stock", actions.add(-1))`.
 
-Import the module, not its names: `set`, `min` and `max` are actions here.
+Import the module rather than its functions, because `set`, `min` and `max` would shadow Python's
+built-ins.
+
+The JSON actions rewrite the whole value without whitespace. They convert integers with more than 19
+digits to floats, so store such numbers as strings.
 """
 # ruff: noqa: A001 - see above
 
@@ -22,7 +26,7 @@ from kvraft_client.errors import InvalidRequest
 
 
 class Kind(IntEnum):
-    """The kinds of action; their numbers are those on the wire."""
+    """The kinds of action. The values match the wire protocol."""
 
     SET = 1
     DELETE = 2
@@ -38,7 +42,13 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One step of an update. `operand`: bytes, a number, JSON text (JSON_SET), or None."""
+    """One step of an update. Create actions with the functions in `kvraft_client.actions`.
+
+    Attributes:
+        kind: The kind of action.
+        operand: The argument: bytes, a number, JSON text for JSON_SET, or None.
+        pointer: The JSON pointer of a JSON action.
+    """
 
     kind: Kind
     operand: bytes | int | float | str | None = None
@@ -46,44 +56,74 @@ class Action:
 
 
 def set(value: Data) -> Action:
-    """Write the value."""
+    """Replace the value, or create the key.
+
+    Args:
+        value: The new value.
+    """
     return Action(Kind.SET, _bytes(value))
 
 
 def delete() -> Action:
-    """Delete the key; has no effect if it is absent."""
+    """Delete the key. Does nothing if the key is absent."""
     return Action(Kind.DELETE)
 
 
 def add(delta: int) -> Action:
-    """Add to an int64 in ASCII decimal; an absent key counts as 0, an overflow is refused."""
+    """Add to an integer value, stored as a decimal int64. An absent key counts as 0.
+
+    The update raises `WrongType` if the value is not an integer, and `InvariantViolated` on
+    overflow.
+
+    Args:
+        delta: The amount to add. May be negative.
+    """
     return Action(Kind.ADD, int64(delta))
 
 
 def min(bound: int) -> Action:
-    """Keep the smaller of the value and `bound`; an absent key becomes `bound`."""
+    """Set an integer value to the smaller of itself and `bound`.
+
+    Args:
+        bound: The upper bound. An absent key is set to this number.
+    """
     return Action(Kind.MIN, int64(bound))
 
 
 def max(bound: int) -> Action:
-    """Keep the larger of the value and `bound`; an absent key becomes `bound`."""
+    """Set an integer value to the larger of itself and `bound`.
+
+    Args:
+        bound: The lower bound. An absent key is set to this number.
+    """
     return Action(Kind.MAX, int64(bound))
 
 
 def append(tail: Data) -> Action:
-    """Append bytes; an absent key counts as empty."""
+    """Append to the value. An absent key counts as empty.
+
+    Args:
+        tail: The bytes or text to append.
+    """
     return Action(Kind.APPEND, _bytes(tail))
 
 
 def set_if_absent(value: Data) -> Action:
-    """Write the value only if the key is absent."""
+    """Create the key if it is absent, and otherwise leave it unchanged.
+
+    Args:
+        value: The value of the new key.
+    """
     return Action(Kind.SET_IF_ABSENT, _bytes(value))
 
 
 def json_set(pointer: str, value: Any) -> Action:
-    """Set the member at `pointer` (RFC 6901) of a JSON value; its parent must exist.
+    """Set one member of a JSON value.
 
-    `value` is anything that json.dumps accepts, except NaN and infinities.
+    Args:
+        pointer: A JSON pointer (RFC 6901) to the member, such as `"/price"`. The member's parent
+            must exist. An absent key counts as an empty object.
+        value: Anything that `json.dumps` accepts, except NaN and infinities.
     """
     try:
         text = json.dumps(
@@ -95,14 +135,23 @@ def json_set(pointer: str, value: Any) -> Action:
 
 
 def json_add(pointer: str, delta: float) -> Action:
-    """Add to the number at `pointer`; a missing member counts as 0."""
+    """Add to a number inside a JSON value.
+
+    Args:
+        pointer: A JSON pointer (RFC 6901) to the number. A missing member counts as 0.
+        delta: The amount to add. May be negative.
+    """
     plain = plain_number(delta)
     operand = plain if isinstance(plain, float) else int64(delta)
     return Action(Kind.JSON_ADD, operand, as_pointer(pointer))
 
 
 def json_remove(pointer: str) -> Action:
-    """Remove the member at `pointer` of a JSON value; has no effect if it is missing."""
+    """Remove one member of a JSON value. Does nothing if the member is missing.
+
+    Args:
+        pointer: A JSON pointer (RFC 6901) to the member.
+    """
     return Action(Kind.JSON_REMOVE, None, as_pointer(pointer))
 
 
@@ -115,7 +164,11 @@ def _bytes(given: object) -> bytes:
 
 
 def int64(given: object) -> int:
-    """Check an integer operand."""
+    """Internal: validate an integer operand.
+
+    Args:
+        given: An integer of any type that fits int64.
+    """
     plain = plain_int(given)
     if plain is None:
         raise TypeError(f"an action takes an int here, not {type(given).__name__}")

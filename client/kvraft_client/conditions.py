@@ -1,8 +1,10 @@
 """Conditions as Python expressions: `(number("stock") > 5) & ~exists("hold/7")`.
 
-Comparing a target with an operand makes a clause. Combine clauses with `&`, `|` and `~` (Python
-does not let libraries redefine `and`, `or` and `not`). For an absent key `!=` is true and every
-other comparison false.
+Compare a target, such as `value(key)`, with an operand to create a clause. Combine clauses with
+`&`, `|` and `~`; Python's `and`, `or` and `not` cannot be overloaded. Pass the result as `when=`.
+
+For an absent key or a missing JSON member, `!=` is true and every other comparison is false. If the
+stored value has a different type than the operand, every comparison is false, including `!=`.
 """
 
 import re
@@ -31,7 +33,7 @@ INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
 class Target(IntEnum):
-    """What a clause compares; the numbers are those on the wire."""
+    """The property that a clause compares. The values match the wire protocol."""
 
     EXISTS = 1
     VERSION = 2
@@ -46,7 +48,7 @@ class Target(IntEnum):
 
 
 class Operator(IntEnum):
-    """The comparison; the numbers are those on the wire."""
+    """The comparison operator of a clause. The values match the wire protocol."""
 
     EQ = 1
     NE = 2
@@ -60,7 +62,10 @@ class Operator(IntEnum):
 
 
 class Condition:
-    """A clause, or several combined with `&`, `|` and `~`."""
+    """A condition for `when=`: one clause, or several clauses combined with `&`, `|` and `~`.
+
+    Create conditions with the functions in `kvraft_client.conditions`.
+    """
 
     __slots__ = ()
 
@@ -81,7 +86,15 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class Clause(Condition):
-    """One comparison, evaluated by the store."""
+    """One comparison, evaluated by the store.
+
+    Attributes:
+        key: The key, prefix or lock name that the clause refers to.
+        target: The property to compare.
+        operator: The comparison operator.
+        operands: The values to compare with.
+        pointer: The JSON pointer, if the clause refers to a JSON member.
+    """
 
     key: bytes
     target: Target
@@ -92,21 +105,33 @@ class Clause(Condition):
 
 @dataclass(frozen=True, slots=True)
 class All(Condition):
-    """True if every part is true."""
+    """A condition that is true if all of its parts are true. Created by `&`.
+
+    Attributes:
+        parts: The combined conditions.
+    """
 
     parts: tuple[Condition, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class AnyOf(Condition):
-    """True if at least one part is true."""
+    """A condition that is true if at least one of its parts is true. Created by `|`.
+
+    Attributes:
+        parts: The combined conditions.
+    """
 
     parts: tuple[Condition, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Not(Condition):
-    """True if its part is false."""
+    """A condition that is true if its part is false. Created by `~`.
+
+    Attributes:
+        part: The negated condition.
+    """
 
     part: Condition
 
@@ -118,14 +143,17 @@ def _condition(given: object) -> Condition:
 
 
 def _joined(kind: type[All] | type[AnyOf], condition: Condition) -> tuple[Condition, ...]:
-    """Return the parts of a condition joined in the same way, so that chains stay flat."""
+    """Return the parts of a condition of the given kind, so that `a & b & c` is not nested."""
     if isinstance(condition, All | AnyOf) and isinstance(condition, kind):
         return condition.parts
     return (condition,)
 
 
 class Place(Generic[Operand]):
-    """A target to compare: `==`, `!=`, `<` ... make a clause."""
+    """The left side of a comparison, such as `number(key)`.
+
+    The operators `==`, `!=`, `<`, `<=`, `>` and `>=` return a `Clause`.
+    """
 
     __slots__ = ("_convert", "_key", "_pointer", "_target")
     __hash__ = None  # type: ignore[assignment]  # == makes a clause
@@ -137,7 +165,6 @@ class Place(Generic[Operand]):
         convert: Callable[[object], Scalar],
         pointer: str = "",
     ) -> None:
-        """Prepare a comparison; `convert` checks an operand."""
         self._key, self._target, self._convert, self._pointer = key, target, convert, pointer
 
     def _clause(self, operator: Operator, *operands: object) -> Clause:
@@ -167,7 +194,11 @@ class Place(Generic[Operand]):
         return self._clause(Operator.GE, other)
 
     def isin(self, operands: Iterable[Operand]) -> Clause:
-        """True if it equals one of several operands."""
+        """Return a clause that is true if the target equals one of the operands.
+
+        Args:
+            operands: One or more values to compare with.
+        """
         if isinstance(operands, str | bytes):
             raise TypeError(f"isin() takes several, not a {type(operands).__name__}")
         found = tuple(operands)
@@ -176,7 +207,12 @@ class Place(Generic[Operand]):
         return self._clause(Operator.IN, *found)
 
     def between(self, low: Operand, high: Operand) -> Clause:
-        """True if low <= it <= high."""
+        """Return a clause that is true if `low <= target <= high`.
+
+        Args:
+            low: The lower bound, inclusive.
+            high: The upper bound, inclusive.
+        """
         clause = self._clause(Operator.BETWEEN, low, high)
         if is_above(*clause.operands):
             warn(f"between({low!r}, {high!r}) is never true, because the smaller one comes first")
@@ -184,21 +220,29 @@ class Place(Generic[Operand]):
 
 
 NO_ZERO = "a version or revision is never 0, and an absent key has none: write "
-"""Before the condition that was meant. In etcd, both are 0 for an absent key; here, `!= 0` is true
-for it.
+"""Start of the warning about comparing a version or revision with 0; the correct condition is
+appended. In etcd, an absent key has version 0. In kvraft, `!= 0` is true for an absent key.
 """
 _FROM_ONE = frozenset({Target.VERSION, Target.MOD_REVISION, Target.CREATE_REVISION})
 
 
 def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ...]) -> bool:
-    """Whether a clause compares with 0 what is never 0."""
+    """Internal: return whether a clause tests a version or revision for equality with 0.
+
+    Args:
+        target: The clause's target.
+        operator: The clause's operator.
+        operands: The clause's operands.
+    """
     is_equality = operator in (Operator.EQ, Operator.NE)
     return is_equality and target in _FROM_ONE and operands == (0,)
 
 
 _ORDERS = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator.BETWEEN})
 _DIGITS = 3
-"""More are often a year, a time, a date or an ID, whose texts are all of one length."""
+"""Longest digit string that triggers the warning about comparing numbers as text. Longer strings
+are often years, dates or IDs of a fixed width, which compare correctly as text.
+"""
 
 
 def _is_number(operand: Scalar) -> bool:
@@ -208,75 +252,140 @@ def _is_number(operand: Scalar) -> bool:
 
 
 def is_above(low: Scalar, high: Scalar) -> bool:
-    """Whether nothing can be between two operands, in this order."""
+    """Internal: return whether the bounds of `between` are in the wrong order.
+
+    Args:
+        low: The lower bound.
+        high: The upper bound.
+    """
     pair: Any = (low, high)
     return type(low) is type(high) and low is not None and bool(pair[0] > pair[1])
 
 
 class Text(Place[Operand]):
-    """A target of bytes or JSON, which also has `startswith`."""
+    """The left side of a comparison with bytes or JSON. Also supports `startswith`."""
 
     __slots__ = ()
 
     def startswith(self, prefix: Operand) -> Clause:
-        """True if it starts with `prefix`."""
+        """Return a clause that is true if the target starts with a prefix.
+
+        Args:
+            prefix: The bytes or text that the target must start with.
+        """
         return self._clause(Operator.BEGINS_WITH, prefix)
 
 
 def value(key: Data) -> Text[Data]:
-    """The value of a key, as bytes."""
+    """Refer to a key's value as bytes: `value("seat") == "free"`.
+
+    Values are ordered bytewise, so "9" is greater than "10". Use `number` for integers.
+
+    Args:
+        key: The key whose value to compare.
+    """
     return Text(_key(key), Target.VALUE, _value)
 
 
 def number(key: Data) -> Place[int]:
-    """The value of a key as an int64 in ASCII decimal; any other value is a mismatch."""
+    """Refer to a key's value as a decimal int64: `number("stock") > 0`.
+
+    If the value is not an integer, every comparison is false.
+
+    Args:
+        key: The key whose value to compare.
+    """
     return Place(_key(key), Target.NUMBER, _integer)
 
 
 def json(key: Data, pointer: str) -> Text[JsonScalar]:
-    """The member at `pointer` (RFC 6901) of a key's JSON value."""
+    """Refer to a member of a key's JSON value: `json("order/7", "/price") >= 5`.
+
+    Args:
+        key: The key that holds the JSON value.
+        pointer: A JSON pointer (RFC 6901) to the member.
+    """
     return Text(_key(key), Target.JSON, _json_scalar, as_pointer(pointer))
 
 
 def version(key: Data) -> Place[int]:
-    """The version of a key's entry, which restarts at 1 after a delete."""
+    """Refer to a key's version, which counts the writes since the key was created.
+
+    The version restarts at 1 when a key is deleted and created again. To detect every change, use
+    `mod_revision`.
+
+    Args:
+        key: The key whose version to compare.
+    """
     return Place(_key(key), Target.VERSION, _integer)
 
 
 def mod_revision(key: Data) -> Place[int]:
-    """The revision of a key's last write; the only one of these that is safe against ABA."""
+    """Refer to the revision of a key's last write.
+
+    Revisions are never reused, so this comparison is safe against the ABA problem.
+
+    Args:
+        key: The key whose revision to compare.
+    """
     return Place(_key(key), Target.MOD_REVISION, _integer)
 
 
 def create_revision(key: Data) -> Place[int]:
-    """The revision at which a key's entry was created."""
+    """Refer to the revision at which a key was created.
+
+    Args:
+        key: The key whose revision to compare.
+    """
     return Place(_key(key), Target.CREATE_REVISION, _integer)
 
 
 def lease_id(key: Data) -> Place[int]:
-    """The ID of a key's lease; 0 if it has none."""
+    """Refer to the ID of a key's lease, which is 0 for a key without a lease.
+
+    Args:
+        key: The key whose lease ID to compare.
+    """
     return Place(_key(key), Target.LEASE_ID, _integer)
 
 
 def count(prefix: Data) -> Place[int]:
-    """The number of keys that start with `prefix` ("": all)."""
+    """Refer to the number of keys with a prefix: `count("seat/") < 10`.
+
+    Args:
+        prefix: The prefix of the keys to count. An empty prefix counts all keys.
+    """
     encoded = _bytes(prefix)
     warn_of_pattern(encoded)
     return Place(encoded, Target.COUNT, _integer)
 
 
 def exists(key: Data, pointer: str = "") -> Clause:
-    """True if the key exists (with `pointer`: that member of its JSON value)."""
+    """Return a clause that is true if a key exists. Write `~exists(key)` for an absent key.
+
+    Args:
+        key: The key to test.
+        pointer: A JSON pointer (RFC 6901). If given, test for this member of the key's JSON value.
+    """
     return Clause(_key(key), Target.EXISTS, Operator.EQ, (True,), as_pointer(pointer or ""))
 
 
 def fence(lock: Data, token: int) -> Clause:
-    """True while a current holder of the lock has exactly this token."""
+    """Return a clause that is true while a current holder of a lock has the given token.
+
+    Args:
+        lock: The name of the lock.
+        token: The fencing token.
+    """
     return Clause(_key(lock), Target.FENCE, Operator.EQ, (_integer(token),))
 
 
 def as_pointer(pointer: str) -> str:
-    """Check a JSON pointer; brackets, which are part of a name there, get a warning."""
+    """Internal: validate a JSON pointer, and warn about array indexes written as `[0]`.
+
+    Args:
+        pointer: The JSON pointer to validate.
+    """
     if not isinstance(pointer, str):
         raise TypeError(f"a JSON pointer is a str such as '/a/0', not {type(pointer).__name__}")
     if re.search(r"\[[0-9]+\]", pointer):
@@ -300,7 +409,9 @@ def _bytes(given: object) -> bytes:
 
 
 def _value(given: object) -> bytes:
-    """Encode the operand of a value, or name the condition that was probably meant."""
+    """Encode the operand of a `value` comparison. For None or a number, raise a TypeError that
+    suggests the right condition.
+    """
     if given is None:
         raise TypeError("a value is never None: for an absent key write ~exists(key)")
     if plain_number(given) is not None:

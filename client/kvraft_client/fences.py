@@ -1,4 +1,4 @@
-"""Fences: they prove that the caller still holds a lock, and the store checks them."""
+"""Fences: pairs of a lock name and a fencing token, which the store checks on a write."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol, Self, runtime_checkable
@@ -12,9 +12,9 @@ from kvraft_client.requests import Data, as_bytes
 
 
 FENCES_MAX = 64
-"""The store's limit for the fences of one mutation."""
+"""The maximum number of fences that the store accepts on one mutation."""
 TOKEN_MAX = (1 << 63) - 1
-"""Tokens are positive int64."""
+"""The largest fencing token. Tokens are positive int64 values."""
 
 
 class _Pair(NamedTuple):
@@ -23,36 +23,50 @@ class _Pair(NamedTuple):
 
 
 class Fence(_Pair):
-    """A lock's name and the token of one of its holders; pass it to whoever acts for the holder."""
+    """A `(lock, token)` pair that identifies one holder of a lock.
+
+    A fence can be pickled and sent to another process, which can pass it as `fence=` to write on
+    the holder's behalf.
+
+    Attributes:
+        lock: The name of the lock.
+        token: The holder's fencing token.
+    """
 
     cluster_id: int = 0
-    """The cluster that gave the token, if known; not part of the pair."""
+    """The ID of the cluster that issued the token, or 0 if unknown. Not an element of the tuple."""
 
     def of(self, cluster_id: int) -> Self:
-        """Note which cluster gave the token."""
+        """Internal: set `cluster_id`.
+
+        Args:
+            cluster_id: The ID of the cluster that issued the token.
+        """
         self.cluster_id = cluster_id
         return self
 
 
 @runtime_checkable
 class Fencing(Protocol):
-    """A lock that this process holds."""
+    """An object that can be passed as `fence=`, such as a lock or an election."""
 
     @property
     def fences(self) -> tuple[Fence, ...]:
-        """One fence for each name. LockLost: the lock is no longer held."""
+        """One fence for each lock name. Raises LockLost if the lock is no longer held."""
 
     def stale(self) -> None:
-        """Note that the store refused the lock's fence."""
+        """Record that the store rejected the lock's fencing token."""
 
 
 OneFence = Fencing | tuple[Data, int]
 FenceLike = OneFence | Sequence[OneFence]
-"""What `fence=` takes."""
+"""The type of the `fence=` argument: a held lock, election or job, a `(name, token)` pair, or a
+sequence of these.
+"""
 
 
 def as_lock_name(name: Data) -> bytes:
-    """Encode a lock's name; an empty one is refused."""
+    """Encode a lock name, and reject an empty name."""
     encoded = as_bytes("the name of a lock", name)
     if not encoded:
         raise InvalidRequest("the name of the lock is empty")
@@ -60,7 +74,7 @@ def as_lock_name(name: Data) -> bytes:
 
 
 def fence_of(name: Data, token: int) -> Fence:
-    """Check a fence given as a pair."""
+    """Validate a lock name and a token, and return them as a Fence."""
     plain = plain_int(token)
     if plain is None:
         raise TypeError(f"a token is an int, not {type(token).__name__}")
@@ -70,7 +84,9 @@ def fence_of(name: Data, token: int) -> Fence:
 
 
 def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
-    """Return all fences given. LockLost: one belongs to a lock that is no longer held."""
+    """Flatten a `fence=` argument into fences. Raises LockLost if one of the locks is no longer
+    held.
+    """
     found = [each for part in _parts(fence) for each in _fences(part)]
     if len(found) > FENCES_MAX:
         raise InvalidRequest(f"a mutation takes at most {FENCES_MAX} fences, not {len(found)}")
@@ -78,8 +94,8 @@ def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
 
 
 def tell_stale(fence: FenceLike | None) -> None:
-    """Tell the lock that its fence was refused; if there are several, it is unknown which one
-    was.
+    """Mark a lock as lost after the store rejected its fence. Does nothing for several locks,
+    because the rejected lock is not known.
     """
     parts = _parts(fence)
     if len(parts) == 1 and isinstance(parts[0], Fencing):
@@ -87,7 +103,7 @@ def tell_stale(fence: FenceLike | None) -> None:
 
 
 def fence_protos(fences: Iterable[Fence]) -> list[kv_pb2.Fence]:
-    """Convert fences."""
+    """Convert fences to protobuf messages."""
     return [kv_pb2.Fence(lock=each.lock, token=each.token) for each in fences]
 
 

@@ -1,34 +1,49 @@
-"""What the client returns about locks, guards and contention: frozen values."""
+"""Immutable results that describe locks, guards, elections and contention."""
 
 from dataclasses import dataclass
 from typing import Literal
 
 Mode = Literal["exclusive", "shared", "counted"]
 JobState = Literal["running", "done", "failed", "crashed"]
-""""crashed": it was begun, and whoever did that has lost its lock since, usually with its life."""
+"""The state of a run-once job. "crashed" means that the job started and its process then lost the
+lock, usually because the process died.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class LockPlace:
-    """A holder of a lock, or a waiter."""
+    """A lock request: one holder of a lock, or one waiter.
+
+    Attributes:
+        place: The sequence number of the request. Earlier requests have lower numbers.
+        owner: The owner ID that the client sent, normally naming a thread or task. May be empty.
+        lease_id: The ID of the lease that keeps the request alive.
+        mode: "exclusive", "shared" or "counted".
+        token: The fencing token of a holder. 0 for a waiter.
+        age_s: Seconds since the grant, or since a waiter joined the queue. The value can lag by up
+            to a quarter of the shortest lease TTL.
+    """
 
     place: int
-    """Lower numbers came first."""
     owner: bytes
-    """The task that asked for the lock, as named by its client; may be empty."""
     lease_id: int
     mode: Mode
     token: int
-    """0 for a waiter."""
     age_s: float
-    """Seconds since the grant, or since a waiter arrived. Cluster time advances with the log, so
-    this can lag by up to a quarter of the smallest TTL.
-    """
 
 
 @dataclass(frozen=True, slots=True)
 class LockDescription:
-    """A lock in use; `holders` and `waiters` have only the first few if there are many."""
+    """The holders and waiters of a lock.
+
+    Attributes:
+        name: The name of the lock.
+        capacity: The maximum number of holders of a counted lock.
+        holders: The current holders. A long list is truncated.
+        waiters: The waiters in queue order. A long list is truncated.
+        holder_count: The total number of holders.
+        waiter_count: The total number of waiters.
+    """
 
     name: bytes
     capacity: int
@@ -40,39 +55,52 @@ class LockDescription:
 
 @dataclass(frozen=True, slots=True)
 class Guard:
-    """A prefix that can be written only with a fence; the longest matching prefix applies."""
+    """A guarded prefix, whose keys can be written only with a lock's fencing token.
+
+    Attributes:
+        prefix: The guarded prefix. If several prefixes match a key, the longest applies.
+        lock: The lock whose exclusive holder may write. None if each key is protected by the lock
+            with the same name as the key.
+    """
 
     prefix: bytes
     lock: bytes | None
-    """The lock whose exclusive holder may write; None: the lock named like the key."""
 
     @property
     def per_key(self) -> bool:
-        """Whether each key requires the lock with its own name."""
+        """Whether each key is protected by the lock with the same name as the key."""
         return self.lock is None
 
 
 @dataclass(frozen=True, slots=True)
 class Histogram:
-    """How many values fell into each bucket: bucket i has values <= bounds[i], the last one the
-    rest.
+    """A histogram of durations.
+
+    Attributes:
+        bounds: The inclusive upper bound of each bucket, except the last bucket, which is
+            unbounded.
+        counts: The number of values in each bucket. The counts are not cumulative.
+        total: The sum of all values.
     """
 
     bounds: tuple[int, ...]
     counts: tuple[int, ...]
     total: int
-    """Sum of the values."""
 
     @property
     def count(self) -> int:
-        """How many values there were."""
+        """The number of values."""
         return sum(self.counts)
 
     def quantile(self, share: float) -> int | None:
-        """Return the upper bound of the bucket with that quantile (0.5: the median); None: no
-        values.
+        """Estimate a quantile.
 
-        For values above the last bound, returns the last bound.
+        Args:
+            share: The quantile, from 0 to 1. For example, 0.5 is the median.
+
+        Returns:
+            The upper bound of the bucket that contains the quantile, or the last bound for the
+                unbounded bucket. None if the histogram is empty.
         """
         left = share * self.count
         for index, count in enumerate(self.counts):
@@ -84,55 +112,79 @@ class Histogram:
 
 @dataclass(frozen=True, slots=True)
 class KeyContention:
-    """Conditional writes of a key, and how many of them failed."""
+    """Contention statistics for one key.
+
+    Attributes:
+        key: The key.
+        attempts: The number of conditional writes to the key.
+        conflicts: The number of conditional writes that failed.
+        error: The maximum overestimate of the counts. Nodes count in bounded memory, with the
+            space-saving algorithm.
+    """
 
     key: bytes
     attempts: int
     conflicts: int
     error: int
-    """By how much the counts may be too high, because memory is bounded (space-saving
-    algorithm).
-    """
 
 
 @dataclass(frozen=True, slots=True)
 class LockContention:
-    """Counts of the requests for a lock."""
+    """Contention statistics for one lock.
+
+    Attributes:
+        name: The name of the lock.
+        grants: The number of grants.
+        waits: The number of grants that had to wait.
+        abandoned: The number of waiters that left the queue without the lock.
+        wait_ms: The waiting times of the grants that had to wait, in milliseconds.
+        hold_ms: The holding times of former holders, in milliseconds.
+        queue_length: The current number of waiters.
+        overheld: The number of holders that exceeded their `max_hold`.
+        holders: The current holders.
+        blockers: A chain of owners that starts with the first waiter. Each owner is blocked by the
+            next.
+        error: The maximum overestimate caused by counting in bounded memory.
+    """
 
     name: bytes
     grants: int
     waits: int
-    """Grants after a wait."""
     abandoned: int
-    """Waits that ended without the lock."""
     wait_ms: Histogram
     hold_ms: Histogram
     queue_length: int
     overheld: int
-    """Holders that exceeded their `max_hold`."""
     holders: tuple[LockPlace, ...]
     blockers: tuple[str, ...]
-    """Who blocks whom, starting with the first waiter."""
     error: int
 
 
 @dataclass(frozen=True, slots=True)
 class Contention:
-    """The most contended keys and locks, as one node has seen them since it started."""
+    """The most contended keys and locks, as counted by one node since its start.
+
+    Attributes:
+        node: The name of the node.
+        keys: The keys with the most conflicts, in descending order.
+        locks: The locks with the longest total waiting time, in descending order.
+    """
 
     node: str
     keys: tuple[KeyContention, ...]
-    """Sorted by conflicts."""
     locks: tuple[LockContention, ...]
-    """Sorted by time waited."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader of an election, as it announced itself."""
+    """The leader of an election.
+
+    Attributes:
+        candidate: The name that the leader passed as `candidate`.
+        token: The leader's fencing token, which is larger than the token of every earlier leader.
+        revision: The store revision at which the leader announced itself.
+    """
 
     candidate: str
     token: int
-    """The fencing token of its lock, larger than that of any earlier leader."""
     revision: int
-    """The revision of its announcement."""

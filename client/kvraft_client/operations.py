@@ -1,6 +1,7 @@
-"""The operations of a transaction: `kv.txn(when=..., then=[operations.put("k", "v")], orelse=[])`.
+"""Operations for transactions: `kv.txn(when=..., then=[operations.put("k", "v")])`.
 
-A lease is given by ID, or as a lease object of this process, which is checked first.
+Each function builds an operation and sends nothing. The operation's result appears in
+`TxnResult.results`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -30,13 +31,22 @@ from kvraft_client.requests import (
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One operation, ready to be sent."""
+    """One step of a transaction. Create operations with the functions in
+    `kvraft_client.operations`.
+
+    Attributes:
+        message: The operation's protobuf message.
+    """
 
     message: kv_pb2.Operation
 
 
 def get(key: Data) -> Operation:
-    """Read a key, including earlier writes of the transaction. Returns an Entry, or None."""
+    """Read a key, seeing the transaction's earlier writes. The result is an `Entry` or None.
+
+    Args:
+        key: The key to read.
+    """
     return Operation(kv_pb2.Operation(get=kv_pb2.OperationGet(key=as_key(key))))
 
 
@@ -48,7 +58,15 @@ def list(  # noqa: A001 - used by the module's name
     limit: int = 0,
     keys_only: bool = False,
 ) -> Operation:
-    """Read a prefix, or start <= key < end, at most `limit` entries. Returns a ListResult."""
+    """Read the keys with a prefix, or in a range. The result is a `ListResult`.
+
+    Args:
+        prefix: Read the keys that start with this prefix. Cannot be combined with `start` or `end`.
+        start: The first key of the range, inclusive. None means no lower bound.
+        end: The end of the range, exclusive. None means no upper bound.
+        limit: Maximum number of entries. 0 uses the store's maximum.
+        keys_only: Omit the values.
+    """
     wanted = kv_pb2.OperationList(limit=as_limit("limit", limit), keys_only=keys_only)
     if start is None and end is None:
         wanted.prefix = as_prefix(prefix)
@@ -66,7 +84,18 @@ def put(
     keep_lease: bool = False,
     return_previous: bool = False,
 ) -> Operation:
-    """Write a key, like `kv.put`. Returns a PutResult."""
+    """Write a key. The result is a `PutResult`.
+
+    Args:
+        key: The key to write.
+        value: The new value.
+        lease: A lease, or a lease ID, to attach the key to. The key is deleted when the lease
+            expires or is revoked.
+        ttl: Seconds after which the key is deleted, from 1 to 86,400.
+        keep_lease: Keep the key's current lease or TTL. By default, a write without `lease` or
+            `ttl` makes the key permanent. Pass at most one of these three options.
+        return_previous: Include the key's previous entry in the result.
+    """
     wanted = kv_pb2.OperationPut(
         key=as_key(key), value=as_bytes("value", value), return_previous=return_previous
     )
@@ -75,19 +104,34 @@ def put(
 
 
 def delete(key: Data, *, return_previous: bool = False) -> Operation:
-    """Delete a key. Returns a DeleteResult."""
+    """Delete a key. The result is a `DeleteResult`.
+
+    Args:
+        key: The key to delete.
+        return_previous: Include the deleted entry in the result.
+    """
     wanted = kv_pb2.OperationDelete(key=as_key(key), return_previous=return_previous)
     return Operation(kv_pb2.Operation(delete=wanted))
 
 
 def delete_prefix(prefix: Data) -> Operation:
-    """Delete every key that starts with `prefix`. Returns a DeleteResult."""
+    """Delete every key that starts with a prefix. The result is a `DeleteResult`.
+
+    Args:
+        prefix: The prefix of the keys to delete. Must not be empty.
+    """
     wanted = kv_pb2.OperationDelete(prefix=some_prefix(prefix))
     return Operation(kv_pb2.Operation(delete=wanted))
 
 
 def delete_range(start: Data | None, end: Data | None) -> Operation:
-    """Delete every key with start <= key < end (None: no bound). Returns a DeleteResult."""
+    """Delete every key with `start <= key < end`. The result is a `DeleteResult`.
+
+    Args:
+        start: The first key of the range, inclusive. None means no lower bound.
+        end: The end of the range, exclusive. None means no upper bound. At least one bound is
+            required.
+    """
     wanted = kv_pb2.OperationDelete(range=some_range(start, end))
     return Operation(kv_pb2.Operation(delete=wanted))
 
@@ -100,7 +144,19 @@ def update(
     ttl: float | None = None,
     keep_lease: bool = True,
 ) -> Operation:
-    """Apply actions to a key, like `kv.update`. Returns an UpdateResult."""
+    """Apply actions to a key's value. The result is an `UpdateResult`.
+
+    Args:
+        key: The key to change.
+        *actions: Actions from `kvraft_client.actions`, or their text form.
+        values: Values for the `:name` placeholders in text. Always pass untrusted input here, never
+            in the text itself.
+        lease: A lease, or a lease ID, to attach the key to. The key is deleted when the lease
+            expires or is revoked.
+        ttl: Seconds after which the key is deleted, from 1 to 86,400.
+        keep_lease: By default, the key keeps its current lease or TTL unless you pass `lease` or
+            `ttl`. False detaches the key from its lease and makes the key permanent.
+    """
     wanted = kv_pb2.OperationUpdate(key=as_key(key))
     if actions or keep_lease:
         wanted.actions.extend(action_protos(parsed_actions(actions, values)))
@@ -117,7 +173,16 @@ def txn(
     then: Iterable[Operation] = (),
     orelse: Iterable[Operation] = (),
 ) -> Operation:
-    """A nested transaction: `when` sees the earlier writes. Returns a TxnResult."""
+    """Run a nested transaction, at most one level deep. The result is a `TxnResult`.
+
+    Args:
+        when: A condition, or its text form. The condition sees the outer transaction's earlier
+            writes.
+        values: Values for the `:name` placeholders in text. Always pass untrusted input here, never
+            in the text itself.
+        then: Operations to apply if the condition is true.
+        orelse: Operations to apply if the condition is false.
+    """
     wanted = kv_pb2.OperationTxn(
         condition=when_proto(when, None, values),
         then=messages(then),
@@ -127,10 +192,14 @@ def txn(
 
 
 def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
-    """Convert operations to protobuf messages, and check their types."""
+    """Internal: convert operations to protobuf messages.
+
+    Args:
+        operations: The operations. Any other object raises a TypeError.
+    """
     if isinstance(operations, Operation):
         raise TypeError("a transaction takes a list of operations: then=[operation]")
-    given = tuple(operations)  # a generator can be read only once
+    given = tuple(operations)  # A generator can be consumed only once.
     for each in given:
         if not isinstance(each, Operation):
             raise TypeError(
@@ -140,14 +209,24 @@ def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
 
 
 def key_range(prefix: Data, start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
-    """Build the range start <= key < end; refuse it together with a prefix."""
+    """Internal: build the range `start <= key < end`.
+
+    Args:
+        prefix: The caller's prefix argument, which must be empty.
+        start: The inclusive lower bound, or None.
+        end: The exclusive upper bound, or None.
+    """
     if as_bytes("prefix", prefix):
         raise InvalidRequest("give a prefix, or start= and end=, not both")
     return as_range(start, end)
 
 
 def some_prefix(prefix: Data) -> bytes:
-    """Encode a prefix to delete; an empty one, which would delete everything, is refused."""
+    """Internal: encode the prefix of a delete.
+
+    Args:
+        prefix: The prefix. An empty prefix is rejected, because it would delete all keys.
+    """
     encoded = as_prefix(prefix)
     if not encoded:
         raise InvalidRequest("the prefix is empty: that would delete everything")
@@ -155,7 +234,12 @@ def some_prefix(prefix: Data) -> bytes:
 
 
 def some_range(start: Data | None, end: Data | None) -> kv_pb2.KeyRange:
-    """Encode a range to delete; one without bounds is refused."""
+    """Internal: encode the range of a delete, and reject a range without bounds.
+
+    Args:
+        start: The inclusive lower bound, or None.
+        end: The exclusive upper bound, or None.
+    """
     span = as_range(start, end)
     if not span.start and not span.HasField("end"):
         raise InvalidRequest("the range has no bound: that would delete everything")

@@ -1,5 +1,5 @@
 # Generated from _async/announcing.py by scripts/generate_sync_client.py: do not edit.
-"""Keys that live as long as the program that wrote them."""
+"""Announcements: keys that exist only while the process that wrote them is running."""
 
 import logging
 from types import TracebackType
@@ -17,10 +17,15 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Announcement(ProcessLocal):
-    """`with kv.announce("workers/7", "up", ttl=10.0):` keeps a key while its body runs.
+    """A key that exists for the duration of a `with` block. Returned by `kv.announce()`.
 
-    The key is deleted at the end of the block, or `ttl` seconds after the program has died. If the
-    cluster was out of reach for longer than that, the key is written again.
+    The key is deleted at the end of the block, or `ttl` seconds after the process dies. If an
+    outage lasts long enough for the key to expire, the client writes the key again. An announcement
+    can be entered only once.
+
+    Attributes:
+        key: The announced key.
+        value: The announced value.
     """
 
     _instead_of_pickling = "Pass announcement.key instead, which other processes can read or watch"
@@ -35,7 +40,6 @@ class Announcement(ProcessLocal):
         value: bytes,
         ttl: float,
     ) -> None:
-        """Prepare it; nothing is sent yet."""
         self.key, self.value = key, value
         self._client, self._caller, self._keeper = client, caller, keeper
         self._ttl = ttl
@@ -75,7 +79,8 @@ class Announcement(ProcessLocal):
             _end(lease)
             raise
         self._put_in_place(lease)
-        if self._stopping.is_set():  # the block ended meanwhile, and may not have seen this lease
+        # The block exited concurrently, and may not have revoked this lease.
+        if self._stopping.is_set():
             _end(lease)
         else:
             lease.on_over(self._lease_over)
@@ -90,7 +95,7 @@ class Announcement(ProcessLocal):
             self._client.put(self.key, self.value, lease=lease)
 
     def _put_in_place(self, lease: Lease | None) -> Lease | None:
-        """Set the current lease; return the one before."""
+        """Replace the current lease, and return the previous lease."""
         with self._caller.lock:
             before, self._lease = self._lease, lease
         return before
@@ -100,8 +105,8 @@ class Announcement(ProcessLocal):
             self._repeating = backend.Task(self._announce_again, "kvraft-announce")
 
     def _announce_again(self) -> None:
-        """Write the key under a new lease, as soon as the cluster takes it."""
-        level = logging.WARNING  # the first failure is news, such as a write that is refused
+        """Write the key again with a new lease, retrying until the write succeeds."""
+        level = logging.WARNING  # Only the first failure is logged as a warning.
         while not self._stopping.is_set():
             try:
                 self._announce()
@@ -117,20 +122,28 @@ class Announcement(ProcessLocal):
 
 
 def _end(lease: Lease) -> None:
-    _ = lease.lost  # its loss is no news here
+    _ = lease.lost  # Reading `lost` suppresses the warning about an unnoticed loss of the lease.
     lease.__exit__(None, None, None)
 
 
 class AnnouncementMethods(KeyMethods):
-    """Keys that exist as long as this process runs."""
+    """Methods for keys that exist only while this process is running."""
 
     _keeper: LeaseKeeper
 
     def announce(self, key: Data, value: Data, *, ttl: float) -> Announcement:
-        """Create a key that lives as long as this program, to be used with `with`.
+        """Create a key that exists for the duration of a `with` block, for service discovery.
 
-        Others see that the program is gone at the latest `ttl` seconds after its end. A key that is
-        there already is replaced, with a line in the log: it may be from the program's last run.
+        If the key already exists, for example from the previous run of the program, the client
+        replaces it and logs a warning.
+
+        Args:
+            key: The key to write. Each running process needs its own key.
+            value: The value to write.
+            ttl: Maximum number of seconds for which the key outlives a process that has died.
+
+        Returns:
+            A context manager that writes the key on entry and deletes it on exit.
         """
         as_ttl_ms(ttl)
         encoded, content = as_key(key), as_bytes("value", value)

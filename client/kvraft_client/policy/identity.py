@@ -1,11 +1,16 @@
-"""The identities of mutations, by which the store recognises a repeated request."""
+"""Request IDs, by which the store recognises a retried mutation."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class SessionIdentity:
-    """The `sequence`-th mutation of a session."""
+    """A request ID that the client generated from its session. Pass it to `kv.outcome`.
+
+    Attributes:
+        session_id: The ID of the session.
+        sequence: The number of the mutation within the session, starting at 1.
+    """
 
     session_id: int
     sequence: int
@@ -13,7 +18,11 @@ class SessionIdentity:
 
 @dataclass(frozen=True, slots=True)
 class KeyIdentity:
-    """An idempotency key of your own, kept for at least ten minutes after the mutation."""
+    """A request ID that consists of an idempotency key. Pass it to `kv.outcome`.
+
+    Attributes:
+        key: The idempotency key. The store remembers it for ten minutes after the mutation.
+    """
 
     key: bytes
 
@@ -25,19 +34,24 @@ Identity = SessionIdentity | KeyIdentity
 
 
 REOPENINGS = 3
-"""How many ended sessions one call may meet before it gives up."""
+"""Maximum number of times that one call replaces an expired session."""
 KEPT_MAX = 64
-"""Former sessions kept because of unresolved mutations; the oldest are forgotten first."""
+"""Maximum number of old sessions that are kept for their unresolved mutations. The oldest session
+is dropped first.
+"""
 
 ACKS_A_WINDOW = 32
-"""How many times per window overlapping calls tell the store which outcomes it may forget, because
-forgetting costs work on every node. With one call at a time, each call acknowledges the one before.
+"""Number of times per sequence window that concurrent calls advance the acknowledged sequence
+number. Acknowledgements are batched because discarding outcomes costs work on every node.
+Sequential calls each acknowledge the previous call.
 """
 
 
 @dataclass(slots=True)
 class Ticket:
-    """A mutation's identity, and which outcomes the client no longer needs."""
+    """A mutation's request ID, plus the sequence number below which the store may discard
+    outcomes.
+    """
 
     session_id: int
     sequence: int
@@ -45,20 +59,20 @@ class Ticket:
 
     @property
     def identity(self) -> SessionIdentity:
-        """The identity without the acknowledgement."""
+        """The request ID without the acknowledgement."""
         return SessionIdentity(self.session_id, self.sequence)
 
 
 class SessionWindow:
-    """The sequence numbers of one session that are in use or unresolved."""
+    """Tracks the sequence numbers of one session that are in flight or have an unknown outcome."""
 
     def __init__(self, session_id: int, window: int) -> None:
-        """Begin a session that allows `window` unacknowledged sequence numbers at a time."""
+        """Track a session that allows `window` unacknowledged sequence numbers at a time."""
         self.session_id = session_id
         self._window = window
         self._next = 1
         self.first_unacked = 1
-        """The lowest unsettled sequence number."""
+        """The lowest sequence number whose outcome the client does not know yet."""
         self._told = 1
         self._step = window // ACKS_A_WINDOW
         self._open: set[int] = set()
@@ -66,20 +80,20 @@ class SessionWindow:
 
     @property
     def is_settled(self) -> bool:
-        """Whether nothing is in progress or unresolved."""
+        """Whether the outcomes of all mutations in this session are known."""
         return not self._open
 
     @property
     def has_room(self) -> bool:
-        """Whether to continue in this session; not once an unresolved mutation blocks half the
-        window.
+        """Whether the session can take another mutation. If the oldest open mutation has an unknown
+        outcome, only half of the window is used.
         """
         first = self.first_unacked
         limit = self._window // 2 if first in self._unresolved else self._window
         return self._next - first < limit - self._step
 
     def take(self) -> Ticket:
-        """Return the next identity."""
+        """Return the next request ID."""
         sequence, first = self._next, self.first_unacked
         if first - self._told >= self._step or not self._open:
             self._told = first
@@ -88,14 +102,16 @@ class SessionWindow:
         return Ticket(self.session_id, sequence, self._told)
 
     def settled(self, sequence: int) -> None:
-        """Note that the outcome is known, so that the store may forget it."""
+        """Record that a mutation's outcome is known, so that the store may discard the outcome."""
         self._open.discard(sequence)
         self._unresolved.discard(sequence)
         while self.first_unacked < self._next and self.first_unacked not in self._open:
             self.first_unacked += 1
 
     def unresolved(self, sequence: int) -> None:
-        """Note that the outcome is unknown; it is kept until somebody asks for it."""
+        """Record that a mutation's outcome is unknown, so that the store keeps the outcome for
+        `kv.outcome`.
+        """
         if sequence in self._open:
             self._unresolved.add(sequence)
 
@@ -104,22 +120,23 @@ class Sessions:
     """The sessions of one client: the current one, and former ones with unresolved mutations."""
 
     def __init__(self, cluster_id: int = 0) -> None:
-        """Start without sessions."""
         self.cluster_id = cluster_id
-        """The cluster that these sessions belong to; in another one their numbers mean other
-        sessions.
+        """The ID of the cluster that issued these sessions. Session IDs are not valid in any other
+        cluster.
         """
         self._current: SessionWindow | None = None
         self._kept: dict[int, SessionWindow] = {}
 
     def take(self) -> Ticket | None:
-        """Return the identity of the next mutation; None: open a session first."""
+        """Return the next request ID, or None if a session must be opened first."""
         if self._current is None or not self._current.has_room:
             return None
         return self._current.take()
 
     def opened(self, session_id: int, window: int) -> None:
-        """Switch to a new session; the former one is kept while anything in it is unresolved."""
+        """Switch to a new session. The previous session is kept while it has unresolved
+        mutations.
+        """
         if self._current is not None:
             self._kept[self._current.session_id] = self._current
         self._kept = {number: each for number, each in self._kept.items() if not each.is_settled}
@@ -128,26 +145,26 @@ class Sessions:
         self._current = SessionWindow(session_id, window)
 
     def expired(self, session_id: int) -> None:
-        """Note that the store says that a session has ended."""
+        """Forget a session that the store has reported as expired."""
         if self._current is not None and self._current.session_id == session_id:
             self._current = None
         self._kept.pop(session_id, None)
 
     def settled(self, identity: Identity | Ticket) -> None:
-        """Note that an outcome is known."""
+        """Record that a mutation's outcome is known."""
         if not isinstance(identity, KeyIdentity):
             window = self._window(identity.session_id)
             if window is not None:
                 window.settled(identity.sequence)
 
     def unresolved(self, identity: SessionIdentity | Ticket) -> None:
-        """Note that an outcome is unknown for now."""
+        """Record that a mutation's outcome is unknown."""
         window = self._window(identity.session_id)
         if window is not None:
             window.unresolved(identity.sequence)
 
     def finished(self) -> list[int]:
-        """Return the sessions that can be closed, because nothing in them is unresolved."""
+        """Return the IDs of the sessions that have no unresolved mutations and can be closed."""
         every = [*self._kept.values(), *([] if self._current is None else [self._current])]
         return [each.session_id for each in every if each.is_settled]
 

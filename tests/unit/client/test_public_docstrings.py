@@ -1,0 +1,112 @@
+"""Every public class, function, parameter and field of the client is documented."""
+
+import dataclasses
+import inspect
+import re
+
+import pytest
+
+import kvraft_client
+from kvraft_client import actions, conditions, operations
+from kvraft_client._async import leases as async_leases
+from kvraft_client._sync import leases
+
+MODULES = [kvraft_client, actions, conditions, operations]
+"""The public names of a module are its `__all__`, or else the names that it defines."""
+
+UNEXPORTED = [leases.Leases, async_leases.Leases]
+"""Classes that users reach only through an attribute or a return value."""
+
+FACTORY_MADE = {
+    "Announcement",
+    "Election",
+    "Lease",
+    "Leases",
+    "Lock",
+    "Once",
+    "Place",
+    "Transaction",
+    "Watch",
+}
+"""Classes whose constructor is not public, without the prefix `Async`."""
+
+
+def public_objects(module):
+    if hasattr(module, "__all__"):
+        found = [getattr(module, name) for name in module.__all__]
+    else:
+        found = [
+            each
+            for name, each in vars(module).items()
+            if not name.startswith("_") and getattr(each, "__module__", None) == module.__name__
+        ]
+    return [each for each in found if inspect.isclass(each) or inspect.isfunction(each)]
+
+
+def documented(docstring, section):
+    """Return the names that have a description in a section of a Google-style docstring."""
+    body = re.search(rf"^{section}:\n((?:    .*\n?)+)", inspect.cleandoc(docstring), re.MULTILINE)
+    return set(re.findall(r"^    \**(\w+): \S", body[1], re.MULTILINE)) if body else set()
+
+
+def parameter_problems(name, function, docstring):
+    if not docstring:
+        return [f"{name} has no docstring"]
+    parameters = set(inspect.signature(function).parameters) - {"self", "cls"}
+    described = documented(docstring, "Args")
+    return [
+        *(f"{name} does not document {each}" for each in sorted(parameters - described)),
+        *(f"{name} has no parameter {each}" for each in sorted(described - parameters)),
+    ]
+
+
+def field_problems(cls):
+    described = documented(cls.__doc__, "Attributes") | documented(cls.__doc__, "Args")
+    described |= set(re.findall(r'^    (\w+): .*\n    """', inspect.getsource(cls), re.MULTILINE))
+    return [
+        f"{cls.__name__} does not document {field.name}"
+        for field in dataclasses.fields(cls)
+        if field.name not in described and not field.name.startswith("_")
+    ]
+
+
+def member_problems(cls):
+    problems = []
+    for name in dir(cls):
+        if name.startswith("_"):
+            continue
+        member = inspect.getattr_static(cls, name)
+        member = getattr(member, "__func__", member)
+        label = f"{cls.__name__}.{name}"
+        if isinstance(member, property) and not member.__doc__:
+            problems.append(f"{label} has no docstring")
+        elif inspect.isfunction(member) and member.__module__.startswith("kvraft"):
+            problems += parameter_problems(label, member, member.__doc__)
+    return problems
+
+
+def problems_of(public):
+    name, docstring = public.__name__, public.__doc__
+    if inspect.isfunction(public):
+        return parameter_problems(name, public, docstring)
+    if not docstring or docstring.startswith(f"{name}("):  # `dataclass` generates the latter
+        return [f"{name} has no docstring"]
+    problems = member_problems(public)
+    if dataclasses.is_dataclass(public):
+        problems += field_problems(public)
+    elif "__init__" in vars(public) and name.removeprefix("Async") not in FACTORY_MADE:
+        problems += parameter_problems(name, public.__init__, docstring)
+    return problems
+
+
+@pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
+def test_a_public_module_is_documented(module):
+    found = public_objects(module)
+    assert module.__doc__
+    assert found
+    assert [problem for each in found for problem in problems_of(each)] == []
+
+
+@pytest.mark.parametrize("cls", UNEXPORTED, ids=lambda cls: cls.__module__)
+def test_an_unexported_class_is_documented(cls):
+    assert problems_of(cls) == []
