@@ -1,113 +1,145 @@
-"""Limits of the state machine and of requests, each with its unit and its reason."""
+"""Limits of the state machine and of requests."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 REVISION_LEAP = 1 << 32
-"""Added to revisions and token counters by a restore, so that no number that was used before or
-after the backup is ever used again."""
+"""A restore adds this offset to revisions and token counters, so that the restored cluster never
+reuses a number that the original cluster issued before or after the backup.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ApplyLimits:
-    """Limits that decide what `apply` answers.
+    """Limits that the state machine enforces when it applies a command.
 
-    They are part of the replicated state (set by `Bootstrap`), because nodes with different ones
-    would diverge.
+    These limits are part of the replicated state, because nodes with different values would
+    diverge.
     """
 
     touched_entries: int = 10_000
-    """Most keys that one command may write or delete: keeps one `apply` under 50 ms."""
+    """Maximum number of keys that one command may write, delete or scan. The default keeps the time
+    to apply a command under 50 ms.
+    """
     expiries_per_entry: int = 1_000
-    """Most leases that expire in one entry; the leader proposes the next one at once. As many
-    sessions, idempotency keys and obsolete outcomes may be dropped, besides two for each
-    command."""
+    """Maximum number of leases that expire in one log entry; the leader proposes further entries
+    for the rest. The same number, plus two per command in the entry, bounds the removal of expired
+    sessions, idempotency keys and stored results.
+    """
     leases: int = 20_000
-    """Most granted leases (each is renewed about every TTL/3)."""
+    """Maximum number of granted leases. Each lease costs about three renewals per TTL."""
     ttl_leases: int = 200_000
-    """Most implicit leases, made by `ttl_ms` on a write; each ends with its key."""
+    """Maximum number of keys that were written with `ttl_ms`. Each has an implicit lease."""
     keys_per_lease: int = 10_000
-    """Most keys of one lease, so that its end is bounded work."""
+    """Maximum number of keys attached to one lease. This bounds the work of revoking a lease."""
     ttl_min_ms: int = 1_000
-    """Shortest TTL. With a shorter one, an election would end the lease."""
+    """Minimum TTL of a lease. A lease with a shorter TTL could expire during an election."""
     ttl_max_ms: int = 24 * 3_600_000
-    """Longest TTL: a day. Longer ownership should be a key without a lease."""
+    """Maximum TTL of a lease. Use a key without a lease for longer ownership."""
     value_bytes: int = 1 << 20
-    """Largest value that an action (append, JSON) may produce: the same as for one in a request."""
+    """Maximum size of a value that an update (append or JSON action) may produce."""
     reply_bytes: int = 3 << 19
-    """Bytes of keys and values in one reply; further values are left out and marked."""
+    """Maximum total size of the values in one response. Values that do not fit are omitted and
+    flagged.
+    """
     json_bytes: int = 1 << 19
-    """Bytes of JSON that one command may parse or write: about 30 ms, 110 ms if it is nested 60
-    deep. Further JSON clauses are mismatches, further JSON actions are refused."""
+    """Maximum amount of JSON that one command may parse or write (about 30 ms of work, or 110 ms at
+    nesting depth 60). Beyond this limit, JSON conditions report a mismatch and JSON actions are
+    rejected.
+    """
     written_bytes: int = 4 << 20
-    """Most bytes of values that the updates of one command write. A short request can append to
-    many large values, and copying 256 MiB takes 50 ms."""
+    """Maximum total size of the values that the updates of one command produce. Without this limit,
+    a small request could append to many large values and stall the node.
+    """
     invariants: int = 1_000
-    """Most invariants: bounds memory, and the work of deleting a range with immutable ones."""
+    """Maximum number of invariants. This bounds their memory and the work of a range delete."""
     prefix_lengths: int = 32
-    """Most different lengths of their prefixes: each write does a look-up for each length."""
+    """Maximum number of distinct prefix lengths among invariants, and separately among guarded
+    prefixes. Every write performs one lookup per length.
+    """
     guards: int = 1_000
-    """Most guarded prefixes, with at most `prefix_lengths` different lengths."""
+    """Maximum number of guarded prefixes."""
     waiters_per_lock: int = 10_000
-    """Most places queued for one lock."""
+    """Maximum number of requests queued for one lock."""
     holders_per_lock: int = 1_000
-    """Most shared or counted holders of a lock: one release can cause as many grants."""
+    """Maximum number of holders of a shared or counted lock. One release can trigger this many
+    grants.
+    """
     locks_per_lease: int = 1_000
-    """Most locks that one lease holds or waits for, so that its end is bounded work."""
+    """Maximum number of locks that one lease holds or waits for. This bounds the work of revoking a
+    lease.
+    """
     grants_per_entry: int = 1_000
-    """Most grants in one entry, besides one for each of its commands; the next entry continues."""
+    """Maximum number of queued locks granted in one log entry; the next entry grants the rest."""
     deadlock_steps: int = 20_000
-    """Most places that one deadlock search visits, in about 50 ms: a full queue
-    (`waiters_per_lock`) and the other places of its owners. Beyond that the wait is refused."""
+    """Maximum number of lock requests that one deadlock search visits (about 50 ms). If the search
+    needs more steps, the new lock request is rejected.
+    """
     attach_ms: int = 10_000
-    """Time after which a waiting place without a sign of life ends, or a grant that was not
-    confirmed."""
+    """Time after which a queued lock request without a keepalive, or a grant that the client has
+    not confirmed, is cancelled.
+    """
     ended_places: int = 500_000
-    """Most ended acquisitions that are remembered, with about 200 bytes each; a full table
-    refuses."""
+    """Maximum number of active and recently finished lock requests that the cluster remembers
+    (about 200 bytes per finished request). At the limit, new lock requests are rejected.
+    """
     ended_ms: int = 600_000
-    """Time for which an ending is remembered: ten minutes, as for idempotency keys."""
+    """How long the cluster remembers a finished lock request, so that a delayed retry does not
+    acquire the lock again.
+    """
     released_ms: int = 60_000
-    """Time for which the ending is remembered if the holder has released the lock, or did not wait
-    for it: longer than a copy of the request can be on its way. There are thousands of these a
-    second."""
+    """Replaces `ended_ms` for a lock request that its holder released, or that failed without
+    waiting. There can be thousands of these per second, so they are kept only until no retry can
+    still be in flight.
+    """
     sessions: int = 10_000
-    """Most open sessions; a client process needs one."""
+    """Maximum number of open sessions. Each client process needs one session."""
     session_window: int = 1_024
-    """Most unacknowledged sequences of a session: enough for 256 callers and their retries."""
+    """Maximum number of unacknowledged mutations in one session. The default is enough for 256
+    concurrent callers and their retries.
+    """
     session_idle_ms: int = 3_600_000
-    """Idle time after which a session ends: an hour, longer than any client's retries."""
+    """Idle time after which a session expires. The default is longer than any client's retries."""
     key_retention_ms: int = 600_000
-    """Time for which an idempotency key is remembered after completion: ten minutes. The client
-    never re-sends later than half of it."""
+    """How long an idempotency key is remembered after its mutation completes. The Python client
+    stops retrying after half of the default time.
+    """
     outcome_records: int = 1_000_000
-    """Most stored outcomes of idempotency keys and sessions, however small."""
+    """Maximum number of mutation results stored to deduplicate retries."""
     outcome_bytes: int = 128 << 20
-    """Memory for these outcomes: about 300,000 small ones, or 500 mutations with a key a second.
-    None is dropped early: a full table refuses."""
+    """Memory for the mutation results stored to deduplicate retries. The default holds about
+    300,000 small results, or 500 mutations per second with idempotency keys. Results are never
+    evicted early: at the limit, new mutations are rejected.
+    """
     outcome_reply_bytes: int = 4_096
-    """Largest stored reply. Of a longer one the outline is kept, and the revision to read at. At
-    least one key (`key_bytes`) and 400 bytes, so that any outline fits."""
+    """Maximum size of one stored mutation result. A larger result is stored truncated, with the
+    revision at which to read the rest. The value must be at least `key_bytes` plus 400.
+    """
     history_revisions: int = 100_000
-    """Revisions that the history keeps at least, as far as `history_bytes` allows."""
+    """Minimum number of revisions kept in the history, unless `history_bytes` is reached first."""
     history_ms: int = 3_600_000
-    """Time that the history covers at least, as far as `history_bytes` allows: an hour of cluster
-    time."""
+    """Minimum period of cluster time that the history covers, unless `history_bytes` is reached
+    first.
+    """
     history_bytes: int = 64 << 20
-    """Memory for old values and events; under heavy writing this limit decides."""
+    """Memory for the history of old values and events. Under heavy writes, this limit determines
+    how far back the history reaches.
+    """
     history_removals: int = 1_000
-    """Events that one entry may drop from the history, besides as many as it adds, and again as
-    many up to this number. So dropping keeps up with writing, and never delays an `apply`."""
+    """Base number of history events that one log entry may compact. The budget grows with the
+    events that the entry adds, so compaction keeps up with writes without stalling the node.
+    """
 
     state_bytes: int = field(default=0, kw_only=True)
-    """Bytes of all keys and values, as leaders heed them (`RequestLimits`); 0: what most members
-    have in their settings."""
+    """Storage quota for all keys and values, enforced by the leader. The value 0 means that the
+    quota comes from the settings of a majority of the members.
+    """
 
     def changed(self, values: Mapping[str, int], version: int) -> "ApplyLimits | str":
-        """Return these limits with some changed, or why that is not possible.
+        """Return a copy with `values` changed, or an error message.
 
-        `version`: the one that the cluster uses.
+        `version` is the cluster version, which determines the limits that can be changed.
         """
         for name, value in values.items():
             if name not in CHANGEABLE or LIMITS_SINCE.get(name, version) > version:
@@ -119,7 +151,7 @@ class ApplyLimits:
 
 
 OF_ALL_VERSIONS: tuple[str, ...] = ApplyLimits.__match_args__
-"""The limits that every version of a cluster has, in order: all but those that are `kw_only`."""
+"""Names of the limits that exist in every cluster version: all fields that are not `kw_only`."""
 
 _DAY_MS = 24 * 3_600_000
 CHANGEABLE = {
@@ -139,114 +171,121 @@ CHANGEABLE = {
     "history_bytes": (16 << 20, 256 << 20),
     "state_bytes": (1 << 20, 1 << 40),
 }
-"""The least and the greatest value that a running cluster can give to some of its limits.
+"""The allowed range of each limit that can be changed in a running cluster.
 
-Clients of any version count on the others, or they keep one `apply` or message short. `apply`
-refuses what is outside, so a change of this table needs a new version of the cluster (`versions`).
+The other limits are fixed, because clients rely on them or because they bound the cost of one
+command. `apply` enforces these ranges, so changing this table requires a new cluster version.
 """
 LIMITS_SINCE = {"state_bytes": 4}
-"""The version of the cluster from which on a limit can be changed, if not with all others."""
+"""The cluster version needed to change a limit, for limits that are newer than `SetLimits`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequestLimits:
-    """Limits checked before a command is proposed, so that a refusal means NOT_APPLIED."""
+    """Limits checked before a command is proposed, so a rejected request is never applied."""
 
     key_bytes: int = 2_048
-    """Longest key. Keys are in memory on every node, and in every event."""
+    """Maximum key length. Every node keeps all keys in memory, and every event repeats its key."""
     value_bytes: int = 1 << 20
-    """Largest value: 1 MiB, similar to etcd (1.5 MiB a request). Larger data belongs elsewhere."""
+    """Maximum size of a value. Store larger data elsewhere."""
     request_bytes: int = 3 << 19
-    """Largest request: 1.5 MiB, etcd's default."""
+    """Maximum size of a request. The default is the same as etcd's."""
     page_entries: int = 10_000
-    """Most entries in one page of a list."""
+    """Maximum number of entries in one page of a range read."""
     page_bytes: int = 1 << 20
-    """Most bytes of keys and values in one page, which always has at least one entry."""
+    """Maximum total size of the keys and values in one page of a range read. A page can always hold
+    one entry, whatever its size.
+    """
     state_bytes: int = 512 << 20
-    """Bytes of all keys and values; above it only commands that free space are accepted."""
+    """Storage quota for all keys and values. Above the quota, only commands that free space are
+    accepted.
+    """
     clauses: int = 256
-    """Most clauses in all conditions of one command."""
+    """Maximum number of comparisons in all conditions of one command."""
     condition_depth: int = 8
-    """Most levels of AND, OR and NOT above a clause."""
+    """Maximum nesting depth of AND, OR and NOT in a condition."""
     txn_operations: int = 256
-    """Most operations of one transaction, including both branches and nested ones."""
+    """Maximum number of operations in a transaction, counting both branches and nested
+    transactions.
+    """
     actions: int = 64
-    """Most actions of one update."""
+    """Maximum number of actions in one update."""
     pointer_bytes: int = 1_024
-    """Longest JSON pointer."""
+    """Maximum length of a JSON pointer."""
     idempotency_key_bytes: int = 128
-    """Longest idempotency key."""
+    """Maximum length of an idempotency key."""
     lock_name_bytes: int = 512
-    """Longest lock name: room for two Kubernetes names. It is in every fence."""
+    """Maximum length of a lock name. The default fits two Kubernetes names."""
     owner_bytes: int = 64
-    """Longest owner id: a UUID with room."""
+    """Maximum length of a lock owner ID."""
     acquisition_key_bytes: int = 64
-    """Longest key of an acquisition."""
+    """Maximum length of the client-chosen key that identifies a lock request."""
     acquired_locks: int = 64
-    """Most locks of one acquisition."""
+    """Maximum number of locks that one request can acquire together."""
     fences: int = 64
-    """Most fences of one mutation: those of one acquisition."""
+    """Maximum number of fencing tokens attached to one mutation."""
     lock_capacity: int = 1_000
-    """Largest capacity of a counted lock, at most `holders_per_lock`."""
+    """Maximum capacity of a counted lock (semaphore). It must not exceed `holders_per_lock`."""
     attached_places: int = 1_000
-    """Most places that one Attach keeps alive: 5 ms."""
+    """Maximum number of queued lock requests that one keepalive command renews (about 5 ms)."""
     lease_id_max: int = (1 << 63) - 1
-    """Largest lease id: a positive int64."""
+    """Largest lease ID that a client may choose."""
 
 
 MEMBERS_MAX = 8
-"""Seven, and one more while a member is replaced."""
+"""Seven members, plus one while a member is being replaced."""
 PLACE_ENTRIES = 4
-"""What the end of an acquisition counts for in `touched_entries`, besides one for each of its
-locks: it takes 12 us, the end of a key 3 us."""
+"""Cost of finishing a lock request, in units of `touched_entries`; each of its locks adds one.
+Finishing a request takes 12 us, and deleting a key 3 us.
+"""
 
 JSON_DEPTH = 64
-"""Most levels of arrays and objects in a JSON value; conditions and actions treat a deeper one as
-no JSON."""
+"""Maximum nesting depth of a JSON value. Conditions and actions treat a deeper value as invalid."""
 
 TABLE_CHUNK_RECORDS = 512
-"""Records that a frozen view visits between two blocks: well under a millisecond."""
+"""Number of records that a frozen view reads per chunk; this takes well under a millisecond."""
 
 SNAPSHOT_BLOCK_BYTES = 1 << 16
-"""Largest block of a state's encoding: one piece on a peer link."""
+"""Maximum size of one block of an encoded state. A block is sent to a peer as one piece."""
 
 DISCARDED_PER_APPLY = 1_024
-"""Earlier records of a released view that are freed in one `apply`, besides twice as many as it
-wrote: few enough not to delay it."""
+"""Base number of old records that each `apply` frees after a frozen view was released. Freeing them
+all at once would stall the node.
+"""
 
 ENCODED_VALUE_BYTES = 1 << 26
-"""Largest value that a decoder accepts, 64 times the default `value_bytes`; a larger one is
-damage."""
+"""Largest value that the snapshot decoder accepts; a larger size indicates corruption."""
 
 ENCODED_DEPTH = 64
-"""Deepest condition that is encoded or decoded, 8 times the default `condition_depth`."""
+"""Maximum nesting depth of an encoded condition: 8 times the default `condition_depth`."""
 
 HISTORY_CHUNK_BYTES = 1 << 19
-"""Bytes of history, as accounted, that are kept and freed as one chunk: 2,600 events, 0.4 ms. A
-read of the past looks its key up in each chunk after its revision, 128 at most."""
+"""Accounted size of a history chunk (about 2,600 events, freed in 0.4 ms). A historical read looks
+up its key in every chunk after its revision, by default at most 128 chunks.
+"""
 
 HISTORY_EXTEND_EVENTS = 512
-"""Events of one revision that go into one chunk, however large they are."""
+"""Number of events of a large revision that are appended to a history chunk at a time."""
 
 PAST_KEY_STEPS = 20
-"""Cost of one key in a read of the past, in look-ups of about 0.1 us; one more for each chunk."""
+"""Base cost of one key in a historical read, in steps of about 0.1 us; each chunk adds one step."""
 
 PAST_READ_STEPS = 10_000
-"""Look-ups and indexed events in one turn of a read of the past: 1 to 2 ms."""
+"""Number of steps that a historical read takes before it yields to the event loop (1 to 2 ms)."""
 
 
 class Amounts(NamedTuple):
-    """The amounts of everything in a state that takes memory; cheap to read."""
+    """Sizes of the parts of the state that use memory."""
 
     keys: int
     state_bytes: int
-    """Bytes of keys and values."""
+    """Total size of keys and values."""
     leases: int
     """Number of granted and implicit leases."""
     outcome_bytes: int
-    """Memory of stored outcomes, as accounted."""
+    """Accounted memory of the stored mutation results."""
     places: int
     endings: int
     events: int
     history_bytes: int
-    """Memory of the history, as accounted: a value that was written and replaced counts twice."""
+    """Accounted memory of the history. A value that was written and then replaced counts twice."""
