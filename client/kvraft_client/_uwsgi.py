@@ -11,7 +11,9 @@ from kvraft_client.environment import boot_time
 
 _LOG = logging.getLogger("kvraft_client")
 STARTUP_S = 10.0
-"""How long background threads wait for the first workers; the import may be waiting for them."""
+"""Seconds for which a background thread waits for uWSGI's first workers. The wait is limited
+because the application's import may be waiting for that thread.
+"""
 POLL_S = 0.1
 
 _uwsgi: Any = sys.modules.get("uwsgi")
@@ -24,7 +26,8 @@ def is_uwsgi_master() -> bool:
     That process must keep neither connections nor threads: uWSGI forks without holding the global
     interpreter lock, and the worker deadlocks if another thread holds it at that moment.
     """
-    if _uwsgi is None or not hasattr(_uwsgi, "worker_id"):  # a project may have its own uwsgi.py
+    # A project may have its own module named uwsgi.
+    if _uwsgi is None or not hasattr(_uwsgi, "worker_id"):
         return False
     return not (_uwsgi.worker_id() or _uwsgi.mule_id() or _uwsgi.i_am_the_spooler())
 

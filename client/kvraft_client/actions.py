@@ -6,7 +6,7 @@ built-ins.
 The JSON actions rewrite the whole value without whitespace. They convert integers with more than 19
 digits to floats, so store such numbers as strings.
 """
-# ruff: noqa: A001 - see above
+# ruff: noqa: A001 - `set`, `min` and `max` are used as `actions.set` and so on
 
 import json
 from dataclasses import dataclass

@@ -1,34 +1,39 @@
-"""When a connection has failed for so long that another one is begun."""
+"""Detects that a gRPC channel has been failing for long enough to be replaced."""
 
 from collections.abc import Callable
 
 import grpc
 
 RENEW_S = 1.0
-"""How long a connection must have failed. A host may have a new address: gRPC looks a name up again
-after 30 s at the earliest, but at once for a new channel.
+"""Seconds of continuous failure after which a channel is replaced. The host may have a new IP
+address: gRPC waits at least 30 s before it resolves a name again, but a new channel resolves it
+immediately.
 """
 
 
 class Contact:
-    """What calls tell about one gRPC channel."""
+    """Tracks whether one gRPC channel is working, based on the results of its calls."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """Expect that it works. `now` returns seconds."""
+        """Assume that the channel works. `now` returns the time in seconds."""
         self._now = now
         self._lost_at: float | None = None
 
     def heard(self) -> None:
-        """Note that something was received."""
+        """Record that a response was received."""
         self._lost_at = None
 
     def failed(self, error: grpc.RpcError) -> None:
-        """Note the failure of a call, which may be that there is no connection."""
+        """Record a failed call. Only errors that gRPC itself reports as UNAVAILABLE count as
+        connection failures.
+        """
         if error.code() is grpc.StatusCode.UNAVAILABLE and not error.trailing_metadata():
             self._lost()
 
     def stream_ended(self, error: grpc.RpcError) -> None:
-        """Note the end of a pipeline. It lasts as long as the node, unless that has none."""
+        """Record the end of a pipeline stream. This counts as a connection failure, unless the node
+        does not support pipelines.
+        """
         if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
             self._lost()
 
@@ -38,5 +43,5 @@ class Contact:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the channel has failed for `RENEW_S`, so that a new one is better."""
+        """Whether the channel has been failing for `RENEW_S` seconds and should be replaced."""
         return self._lost_at is not None and self._now() - self._lost_at >= RENEW_S

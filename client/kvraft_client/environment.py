@@ -1,4 +1,4 @@
-"""The client's environment: clocks, replaced threads, owner IDs and backup files."""
+"""Interfaces to the process environment: clocks, thread checks, owner IDs and backup files."""
 
 import _thread
 import errno
@@ -22,7 +22,7 @@ from kvraft.v1 import cluster_pb2
 from kvraft_client.errors import ClientClosed, Exhausted, InvalidRequest, Unavailable
 from kvraft_client.values import SnapshotInfo
 
-# -- Clocks that tools for freezing time in tests do not replace
+# -- Clocks that keep working when a test freezes time
 
 
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
@@ -30,24 +30,26 @@ _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTO
 boot_time: Callable[[], float] = (
     time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 )
-"""Seconds of a clock that also runs while the machine is suspended, if there is one.
+"""Returns seconds on a monotonic clock that keeps running while the machine is suspended, where
+available.
 
-`time.monotonic` stops in suspend on Linux and macOS: a holder would wake up believing in a lease
-that ended hours ago. On macOS CLOCK_MONOTONIC does not, and there is no CLOCK_BOOTTIME.
+`time.monotonic` stops during suspend on Linux and macOS, so a process could wake up and trust a
+lease that expired hours ago. macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC keeps running.
 """
 
 
 def offset_s() -> float:
-    """Return what to add to a timeout for gRPC if `time.time` is not the real time.
+    """Return the correction to add to a gRPC timeout when a test has faked `time.time`.
 
-    gRPC's Python code adds the timeout to `time.time()`, but its core compares with the machine's
-    clock. Without this, each call in a test with frozen time would be late before it began.
+    gRPC's Python code computes the deadline from `time.time()`, but its C core compares the
+    deadline with the real clock. Without the correction, every call in a test with frozen time
+    would time out immediately.
     """
     clock = getattr(time, "clock_gettime", None)
     real = time.time() if clock is None else clock(time.CLOCK_REALTIME)
-    machine = sys.modules.get("time_machine")  # it replaces that clock too
+    machine = sys.modules.get("time_machine")  # time-machine also fakes `clock_gettime`.
     if machine is not None:
-        with suppress(ValueError):  # it is not active now
+        with suppress(ValueError):  # Raised if time-machine is not active.
             real = machine.escape_hatch.time.time()
     try:
         offset = real - time.time()
@@ -60,9 +62,8 @@ def offset_s() -> float:
 
 
 # -- Owner IDs: one for each task or thread, shared by all locks that it takes
-#
-# With them the store detects a task that would wait for itself, without mistaking two tasks of one
-# process for a deadlock.
+# The store uses owner IDs to detect deadlocks. Each task has its own ID, so that one task waiting
+# for another task of the same process is not reported as a deadlock.
 
 
 OWNER_BYTES = 64
@@ -73,13 +74,15 @@ _NAME_CHARACTERS = 16
 """Characters of the task's or thread's name kept in an owner ID."""
 
 _current: ContextVar[tuple[ref[Any], int, bytes] | None] = ContextVar("kvraft_owner", default=None)
-"""Runner, process and ID. A child task inherits its parent's context, and a forked process its
-parent's memory, so the ID is valid only for the runner and process it was made for.
+"""The current owner ID, with the task or thread and the process ID that it was created for. Child
+tasks and forked processes inherit this variable, and must not reuse the ID.
 """
 
 
 def owner_of(runner: Any, name: str) -> bytes:
-    """Return the owner ID of a task or thread, readable for somebody who inspects a queue."""
+    """Return the owner ID of a task or thread. The ID is human-readable, because operators see it
+    in lock queues.
+    """
     known = _current.get()
     if known is not None and known[0]() is runner and known[1] == os.getpid():
         return known[2]
@@ -89,7 +92,7 @@ def owner_of(runner: Any, name: str) -> bytes:
 
 
 def _new_owner(name: str) -> bytes:
-    """Return host/process/name/random: unique, and within the store's limit."""
+    """Return a unique owner ID of the form host/pid/name/random, within the store's size limit."""
     host = _ascii(socket.gethostname(), _HOST_CHARACTERS)
     label = _ascii(name, _NAME_CHARACTERS)
     return f"{host}/{os.getpid()}/{label}/{secrets.token_hex(5)}".encode()[-OWNER_BYTES:]
@@ -101,11 +104,11 @@ def _ascii(text: str, characters: int) -> str:
     ]
 
 
-# -- Limits on threads: where none can be started, gRPC ends the process, or waits forever
+# -- Thread limits: gRPC aborts or hangs if it cannot start a thread
 
 
 THREADS_OF_A_CALL = 3
-"""Threads that a call's stream may need: one of this package, and two of gRPC."""
+"""The number of threads that a call's stream may need: one for this package and two for gRPC."""
 NO_THREAD = (
     "this process can start no more threads: raise its limit (ulimit -u, TasksMax= of a service, "
     "pids.max of a container)"
@@ -113,7 +116,7 @@ NO_THREAD = (
 
 
 def check_room(threads: int = THREADS_OF_A_CALL) -> None:
-    """Raise Exhausted if fewer threads than this can be started."""
+    """Raise Exhausted unless the process can start the given number of threads."""
     gate, ended = threading.Lock(), threading.Semaphore(0)
 
     def wait() -> None:
@@ -121,7 +124,7 @@ def check_room(threads: int = THREADS_OF_A_CALL) -> None:
             ended.release()
 
     started = 0
-    gate.acquire()  # so that all of them exist at the same time
+    gate.acquire()  # Hold the threads, so that all of them exist at the same time.
     try:
         for _ in range(threads):
             _thread.start_new_thread(wait, ())
@@ -136,18 +139,20 @@ def check_room(threads: int = THREADS_OF_A_CALL) -> None:
 
 @cache
 def check_room_for_grpc() -> None:
-    """Do the same for the threads that gRPC starts with a process's first channel."""
-    pool = min(max(os.cpu_count() or 1, 4), 16)  # as in its `MakeThreadPool`
+    """Raise Exhausted unless the process can start the threads that gRPC needs for its first
+    channel.
+    """
+    pool = min(max(os.cpu_count() or 1, 4), 16)  # The same formula as gRPC's `MakeThreadPool`.
     check_room(pool + 2 + THREADS_OF_A_CALL)
 
 
-# -- Replaced threads: where a program has replaced Python's, gRPC may hang
+# -- Monkey patching: gRPC may hang if gevent, eventlet or a mock has replaced Python's threads
 
 
 _INIT = "grpc.experimental.gevent"
 _QUEUE = queue.SimpleQueue
-"""The class that this package uses; if the program has replaced it since, their threads cannot
-exchange items.
+"""The queue class at import time. If gevent replaces the class later, this package's threads and
+gevent's greenlets cannot exchange items.
 """
 
 
@@ -158,7 +163,9 @@ def check_python() -> None:
 
 
 def check_threads() -> None:
-    """Raise InvalidRequest if threads were replaced, and gRPC was not told or told too late."""
+    """Raise InvalidRequest if eventlet is active, or if gevent is set up in a way that makes gRPC
+    hang.
+    """
     if _has_patched("gevent.monkey", "is_module_patched", "threading"):
         if queue.SimpleQueue is not _QUEUE:
             raise InvalidRequest(
@@ -174,7 +181,7 @@ def check_threads() -> None:
 
 
 def check_thread_class() -> None:
-    """Raise InvalidRequest if a test has replaced the thread class."""
+    """Raise InvalidRequest if a test has mocked `threading.Thread`."""
     if not isinstance(threading.Thread, type):
         raise InvalidRequest(
             "a test has replaced threading.Thread, and gRPC would hang: replace it only in the "
@@ -183,7 +190,9 @@ def check_thread_class() -> None:
 
 
 def check_loop() -> None:
-    """Also refuse asyncio on green threads, where gRPC hangs even if it was told."""
+    """Raise InvalidRequest if gevent or eventlet is active, because gRPC's asyncio API hangs with
+    either.
+    """
     if _has_patched("gevent.monkey", "is_module_patched", "threading"):
         raise InvalidRequest(
             "gevent has replaced Python's threads, and gRPC's asyncio would hang: use Client "
@@ -209,26 +218,29 @@ def _has_patched(module: str, question: str, what: str) -> bool:
 
 
 class SnapshotFile:
-    """Writes `FILE.*.partial`, which `commit` renames; an existing FILE stays intact until then."""
+    """Writes a backup to `FILE.*.partial`, and renames it on `commit`. An existing FILE stays
+    intact until then.
+    """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Open the partial file."""
         if not os.fspath(path):
             raise InvalidRequest("the backup has no name: give the path of a file")
         self.path = Path(path)
-        if os.fspath(path).endswith(os.sep):  # `Path` drops the trailing separator
+        # Check the original string, because `Path` drops a trailing separator.
+        if os.fspath(path).endswith(os.sep):
             raise InvalidRequest(f"cannot write {path}: it names a directory, and no file in it")
         if not self.path.name or (self.path.exists() and not self.path.is_file()):
             # Renaming would replace a device such as /dev/null with the backup.
             raise InvalidRequest(f"cannot write {self.path}: it exists and is not an ordinary file")
-        # A unique name, so that two backups at once do not mix. In the directory of the real file,
-        # because renaming over a link would replace the link and not the file.
+        # Use a unique name, so that concurrent backups do not mix. Resolve symbolic links first,
+        # because the rename would otherwise replace the link instead of its target.
         self._target = Path(os.path.realpath(path))
         name = f"{self._target.name}.{secrets.token_hex(4)}.partial"
         self._partial = self._target.with_name(name)
         self._index = self._revision = self._total = self._written = 0
         try:
-            # Readable only by its owner, like a node's own files: it contains all keys and values.
+            # Make the backup readable only by its owner, because it contains all keys and values.
             private = os.open(self._partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             self._file: BinaryIO = os.fdopen(private, "wb")
         except FileNotFoundError as error:
@@ -238,13 +250,13 @@ class SnapshotFile:
             raise InvalidRequest(f"cannot write {self._partial}: {error.strerror}") from error
 
     def restart(self) -> None:
-        """Discard what was written, because another node sends another snapshot."""
+        """Discard the partial download before a retry, which receives a different snapshot."""
         self._file.seek(0)
         self._file.truncate()
         self._index = self._revision = self._total = self._written = 0
 
     def write(self, part: cluster_pb2.SnapshotResponse) -> None:
-        """Append one part; the first one has the metadata."""
+        """Append one chunk. The first chunk carries the snapshot's metadata."""
         if self._written == 0:
             self._index, self._revision, self._total = part.index, part.revision, part.total_bytes
         with self._naming_the_file():
@@ -252,7 +264,7 @@ class SnapshotFile:
         self._written += len(part.chunk)
 
     def commit(self) -> SnapshotInfo:
-        """Check the length, sync, and rename. Blocks on the disk."""
+        """Verify the length, fsync the file, and rename it. Blocks on disk I/O."""
         if self._written == 0 or (self._total and self._written != self._total):
             raise Unavailable(f"the snapshot ended after {self._written} of {self._total} bytes")
         with self._naming_the_file():
@@ -264,7 +276,8 @@ class SnapshotFile:
         try:
             os.fsync(directory)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # some network file systems cannot sync, and need not
+            # Some network file systems do not support fsync on a directory.
+            if error.errno != errno.EINVAL:
                 raise
         finally:
             os.close(directory)
@@ -272,7 +285,7 @@ class SnapshotFile:
 
     @contextmanager
     def _naming_the_file(self) -> Iterator[None]:
-        """Add the file to errors such as that of a full disk."""
+        """Add the file name to I/O errors, such as a full disk."""
         try:
             yield
         except OSError as error:
@@ -280,13 +293,14 @@ class SnapshotFile:
 
     def abort(self) -> None:
         """Remove the partial file; after `commit` this does nothing."""
-        with suppress(OSError):  # the disk may still be full
+        # Closing flushes the buffer, which fails if the disk is still full.
+        with suppress(OSError):
             self._file.close()
         self._partial.unlink(missing_ok=True)
 
 
 class SnapshotStream:
-    """Writes a backup to a stream, such as a pipe, where nothing can be taken back."""
+    """Writes a backup to a stream such as a pipe, which cannot be rewound."""
 
     def __init__(self, stream: BinaryIO) -> None:
         """Write to `stream`, which stays open."""
@@ -295,12 +309,12 @@ class SnapshotStream:
         self._total = 0
 
     def restart(self) -> None:
-        """Refuse another node's snapshot behind a part of this one."""
+        """Fail if part of a snapshot was already written, because a retry cannot overwrite it."""
         if self._info.size_bytes:
             raise Unavailable(f"{self._broken_off()}; save it again")
 
     def write(self, part: cluster_pb2.SnapshotResponse) -> None:
-        """Write one part; the first one has the metadata."""
+        """Write one chunk. The first chunk carries the snapshot's metadata."""
         if not self._info.size_bytes:
             self._info = SnapshotInfo("-", part.index, part.revision, 0)
             self._total = part.total_bytes
@@ -309,7 +323,7 @@ class SnapshotStream:
         self._info = replace(self._info, size_bytes=size_bytes)
 
     def commit(self) -> SnapshotInfo:
-        """Check the length, and pass on what is still here."""
+        """Verify the length and flush the stream."""
         if not self._info.size_bytes or (self._total and self._info.size_bytes != self._total):
             raise Unavailable(f"{self._broken_off()}; save it again")
         self._stream.flush()
@@ -320,9 +334,9 @@ class SnapshotStream:
         return f"the backup is incomplete: the connection was lost after {written}"
 
     def abort(self) -> None:
-        """Do nothing: the reader has what was written."""
+        """Do nothing, because data written to a stream cannot be removed."""
 
 
 def target_of(file: str | os.PathLike[str] | BinaryIO) -> SnapshotFile | SnapshotStream:
-    """Return what writes a backup there."""
+    """Return the backup writer for a path or a stream."""
     return SnapshotFile(file) if isinstance(file, str | os.PathLike) else SnapshotStream(file)

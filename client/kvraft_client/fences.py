@@ -111,10 +111,10 @@ def _parts(fence: FenceLike | None) -> list[OneFence]:
     if fence is None:
         return []
     if isinstance(fence, Fencing) or _is_pair(fence):
-        return [fence]  # type: ignore[list-item]  # told apart by its parts
+        return [fence]  # type: ignore[list-item]  # a single fence, not a sequence
     if isinstance(fence, str | bytes) or not isinstance(fence, Sequence):
         raise TypeError(_wrong(fence))
-    return list(fence)  # type: ignore[arg-type]  # ... so this is a sequence of them
+    return list(fence)  # type: ignore[arg-type]  # a sequence of fences
 
 
 def _fences(part: OneFence) -> tuple[Fence, ...]:

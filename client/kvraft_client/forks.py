@@ -1,13 +1,13 @@
-"""Keeps a forked process from using what belongs to its parent.
+"""Prevents a forked process from using its parent's clients.
 
-A child must not use its parent's clients: a session numbers the mutations of one process, so two
-processes would give different mutations the same request ID. In addition, gRPC only works in the
-child if no thread was inside it during the fork (src/core/lib/surface/fork_posix.cc); otherwise a
-new client hangs or ends the process. The parent must therefore be disconnected when it forks.
+A session numbers the mutations of one process, so a shared client would give different mutations
+the same request ID. In addition, gRPC works in the child only if no thread was inside gRPC during
+the fork (src/core/lib/surface/fork_posix.cc); otherwise a new client hangs or crashes. The parent
+must therefore be disconnected when it forks.
 
-`os.fork` runs Python's fork hooks, which disconnect the parent's clients for that moment. A fork
-made in C, such as uWSGI's, runs no hooks. The child detects it by its process ID (`detect_fork`),
-and uWSGI's master disconnects after every call (`_uwsgi`).
+`os.fork` runs Python's fork hooks, which briefly disconnect the parent's clients. A fork made in C,
+such as uWSGI's, runs no hooks. The child detects such a fork by its process ID (`detect_fork`), and
+uWSGI's master disconnects after every call (`_uwsgi`).
 """
 
 import os
@@ -23,17 +23,17 @@ class Inherited(Protocol):
     """An object that belongs to the process that created it."""
 
     def leave(self) -> None:
-        """Keep all threads out of gRPC until `go_on`."""
+        """Disconnect before a fork, and keep all threads out of gRPC until `go_on`."""
 
     def go_on(self) -> None:
-        """Connect again if needed."""
+        """Let calls continue in the parent after a fork."""
 
     def disown(self) -> bool:
         """Become unusable in this forked process; return whether a connection was open."""
 
 
 class _Forks:
-    """Handles one fork at a time."""
+    """Implements the fork hooks, and serializes concurrent forks."""
 
     def __init__(self) -> None:
         self.pid = os.getpid()
@@ -44,7 +44,9 @@ class _Forks:
         self._left: list[Inherited] = []
 
     def _lock(self) -> threading.RLock:
-        """Return this process's lock; a thread of the parent may have held the parent's."""
+        """Return a lock specific to this process ID, because the parent's lock may have been held
+        during the fork.
+        """
         return self._locks.setdefault(os.getpid(), threading.RLock())
 
     def before(self) -> None:
@@ -62,7 +64,7 @@ class _Forks:
 
     def in_child(self, *, ran_hooks: bool = True) -> None:
         with self._lock():
-            if self.pid == os.getpid():  # another thread was faster
+            if self.pid == os.getpid():  # Another thread has already handled the fork.
                 return
             self._left = []
             for each in list(self.objects):
@@ -70,24 +72,27 @@ class _Forks:
                     self.is_grpc_broken = True
             for reset in self.resets:
                 reset()
-            self.pid = os.getpid()  # last, so that other threads wait for the lock until now
+            # Set last, so that other threads block on the lock until the reset is complete.
+            self.pid = os.getpid()
 
 
 _forks = _Forks()
-if hasattr(os, "register_at_fork"):  # Windows has no fork
+if hasattr(os, "register_at_fork"):  # Windows has no fork.
     os.register_at_fork(
         before=_forks.before, after_in_parent=_forks.in_parent, after_in_child=_forks.in_child
     )
 
 
 def detect_fork() -> None:
-    """Catch up on a fork that ran no hooks. Call this before using any per-process state."""
+    """Detect and handle a fork that ran no fork hooks. Call this before using any per-process
+    state.
+    """
     if _forks.pid != os.getpid():
         _forks.in_child(ran_hooks=False)
 
 
 def belongs_here(made: Inherited) -> None:
-    """Register an object that must be told of forks."""
+    """Register an object to be notified of forks."""
     detect_fork()
     _forks.objects.add(made)
 

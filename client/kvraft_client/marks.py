@@ -1,9 +1,9 @@
-"""What the store keeps of a job or call that runs once: a mark, under `kvraft/once/NAME/KEY`.
+"""Run records: the stored state of a job or call that runs once, under `kvraft/once/NAME/KEY`.
 
-It is written before the work begins and replaced when it has ended. `kv.once` and
-`kvraft_client.idempotency` share it.
+A record is written before the work starts, and replaced when the work finishes. `kv.once` and
+`kvraft_client.idempotency` use the same format.
 """
-# ruff: noqa: N818 - public names say what happened
+# ruff: noqa: N818 - the public exception names have no "Error" suffix
 
 import json
 from collections.abc import Callable
@@ -22,42 +22,47 @@ from kvraft_client.policy.retry import Outcome
 from kvraft_client.values import Entry
 
 MARKER_PREFIX = b"kvraft/once/"
-"""A job's marker is this prefix, its name, a slash and its key, with slashes in the key as `%2F`.
+"""Key prefix of run records. The job's name, a slash and the job's key follow, with slashes in the
+key escaped as `%2F`.
 """
 
 
 def marker_of(name: bytes, key: bytes) -> bytes:
-    """Return where the mark stands. Names and keys with slashes stay distinct."""
+    """Return the store key of a run record. Escaping keeps the result unambiguous if `name` or
+    `key` contains slashes.
+    """
     return MARKER_PREFIX + name + b"/" + key.replace(b"%", b"%25").replace(b"/", b"%2F")
 
 
 def names_of(marker: bytes) -> tuple[bytes, bytes]:
-    """Return the name and the key again."""
+    """Split the store key of a run record into the job's name and key."""
     name, _, key = marker.removeprefix(MARKER_PREFIX).rpartition(b"/")
     return name, key.replace(b"%2F", b"/").replace(b"%25", b"%")
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A mark as it is stored; whoever holds `lock` with `token` has written it."""
+    """A run record, written by the process that held `lock` with the fencing token `token`."""
 
     state: JobState | Literal["again"]
-    """ "again": the next call begins anew."""
+    """The state of the run. "again" means that the next call runs the job again."""
     token: int
     lock: str = ""
-    """Empty: the lock has the job's name."""
+    """The name of the lock that the running process holds. If empty, the lock has the job's
+    name.
+    """
     run: int = 0
-    """Which one of the runs under that lock."""
+    """A sequence number that distinguishes the runs under the same lock."""
     by: str = ""
-    """The process and its task or thread."""
+    """The owner ID of the process and its task or thread."""
     at: str = ""
-    """When it began, by that process's clock."""
+    """The start time of the run, by the clock of its process."""
     request: str = ""
-    """A hash of what was asked for."""
+    """A hash of the request."""
     error: str = ""
     answer: Any = None
     lacks: str = ""
-    """Why there is no answer to repeat, though the work is done."""
+    """The reason why a completed run has no stored result."""
     fingerprint: str = ""
     """See `Digests`. Release 0.3.0 neither writes nor reads this field and the following ones."""
     final_fingerprint: str = ""
@@ -65,29 +70,35 @@ class Mark:
     arguments: str = ""
     """See `Digests`."""
     answer_type: str = ""
-    """The class that `answer` stands for, if the answer is known to be complete. With `lacks`, the
-    answer is kept all the same, but only a reader that rebuilds that class may return it."""
+    """The name of the class that `answer` represents, if the result is known to be complete. If
+    `lacks` is also set, only a reader that can rebuild this class may return the result.
+    """
 
     @property
     def is_kept(self) -> bool:
-        """Whether a completed run has an answer for repeated calls."""
+        """Whether a completed run has a stored result for repeated calls."""
         return not self.lacks or bool(self.answer_type)
 
     @property
     def text(self) -> bytes:
-        """The stored form, without what is empty. TypeError: the answer is no JSON."""
+        """The record as JSON, without empty fields. Raises TypeError if the result is not
+        JSON-serializable.
+        """
         found = {each: getattr(self, each) for each in self.__slots__ if each != "answer"}
         found = {name: value for name, value in found.items() if value or name == "token"}
         if self.answer is not None:
             found["answer"] = self.answer
         try:
             return json.dumps(found, default=_plain, allow_nan=False, ensure_ascii=False).encode()
-        except (ValueError, RecursionError) as error:  # NaN, a cycle, half a character
+        # Caused by NaN, a reference cycle, or a lone surrogate.
+        except (ValueError, RecursionError) as error:
             raise TypeError(str(error)) from error
 
 
 def _plain(value: Any) -> Any:
-    """Return what `json.dumps` accepts instead: a pydantic model as it can be read."""
+    """Convert a pydantic model or a numpy scalar for `json.dumps`. A model must survive a round
+    trip.
+    """
     if not hasattr(value, "model_dump"):
         return plain_json(value)
     found = value.model_dump(mode="json", by_alias=True)
@@ -97,7 +108,7 @@ def _plain(value: Any) -> Any:
 
 
 def mark_from(marker: Entry) -> Mark:
-    """Read a mark. InvalidRequest: something else stands there."""
+    """Parse a run record. Raises InvalidRequest if the entry holds other data."""
     try:
         found = json.loads(marker.value)
         known = {name: found[name] for name in Mark.__slots__ if name in found}
@@ -107,14 +118,16 @@ def mark_from(marker: Entry) -> Mark:
 
 
 class Digests(NamedTuple):
-    """What a call must have in common with the recorded call under its key."""
+    """The hashes that a repeated call must share with the recorded call that has the same key."""
 
     request: str = ""
     """A hash of the request, as release 0.3.0 computes it."""
     fingerprint: str = ""
-    """A digest of the objects and secrets whose text does not identify them, if there are any."""
+    """A digest of the objects and secrets in the key that their text form does not identify. May be
+    empty.
+    """
     arguments: str = ""
-    """A hash of arguments for which `request` can differ although they are equal."""
+    """A second hash of the arguments, for equal arguments whose `request` hashes can differ."""
 
     def check(self, marker: bytes, recorded: Mark) -> None:
         """Raise KeyReused unless this call repeats the recorded one."""
@@ -130,56 +143,72 @@ class Digests(NamedTuple):
 
 
 def new_mark(token: int, by: bytes, *, lock: str = "", run: int = 0, request: str = "") -> Mark:
-    """Return the mark of a run that begins now."""
+    """Return the record of a run that starts now."""
     at = datetime.now(UTC).isoformat(timespec="seconds")
     return Mark("running", token, lock, run, by.decode(errors="replace"), at, request)
 
 
 def failed_mark(begun: Mark, error: BaseException, *, again: bool = False) -> Mark:
-    """Return the mark of a run that raised an error; `again`: the next call begins anew."""
+    """Return the record of a run that raised an exception. With `again`, the next call runs the job
+    again.
+    """
     told = f"{type(error).__name__}: {error}"[:1_000]
-    text = told.encode(errors="backslashreplace").decode()  # file names may have half characters
+    # File names in the message may contain lone surrogates.
+    text = told.encode(errors="backslashreplace").decode()
     return replace(begun, state="again" if again else "failed", error=text)
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A job or call that was begun and has not ended well."""
+    """A job or idempotent call that has started but has not completed successfully.
+
+    Attributes:
+        name: The name of the job or function.
+        key: The key that identifies this run.
+        state: "running", "failed" or "crashed".
+        mark: The parsed run record, with the start time, the process and any error.
+        marker: The store entry that holds the run record.
+    """
 
     name: bytes
     key: bytes
     state: JobState
-    """ "running", "failed" or "crashed"."""
     mark: Mark
     marker: Entry
 
 
 def lock_of(marker: bytes, mark: Mark) -> bytes:
-    """Return the lock whose holder wrote the mark."""
+    """Return the name of the lock whose holder wrote a run record."""
     return mark.lock.encode() or names_of(marker)[0]
 
 
 class StillRunning(NotApplied):
-    """Another call with this key is under way, and did not end within `wait`."""
+    """Another call with the same key is in progress, and did not finish within `wait`.
+
+    This call did nothing. Call again later to get the other call's result.
+    """
 
     reason = "RUNNING"
 
 
 class Unfinished(KvraftError):
-    """An earlier call with this key was begun, and did not end well: it may have had an effect.
+    """A call with this key started but did not complete successfully, so it may have had an effect.
 
-    It is not repeated until somebody has looked and settled it.
+    The call is not repeated automatically. Check whether the effect happened, and then settle the
+    call or allow it to be repeated.
     """
 
     outcome = Outcome.UNKNOWN
     reason = "UNFINISHED"
     state: JobState = "crashed"
-    """ "failed": it raised an error; "crashed": its process died, or was cut off; "running": it has
-    ended here, and the store does not know yet."""
+    """"failed" if the call raised an exception, or "crashed" if its process died or lost its lock.
+    "running" if the call finished in this process but the store has not confirmed the result; call
+    again to learn the outcome.
+    """
 
 
 def unfinished(marker: bytes, mark: Mark, state: JobState) -> Unfinished:
-    """Say what is known of a run that did not end well."""
+    """Create the error that describes a failed or crashed run."""
     name, key = (each.decode(errors="replace") for each in names_of(marker))
     how = f"has failed ({mark.error})" if state == "failed" else f"has {state}"
     begun = f". It was begun by {mark.by} at {mark.at}" if mark.by else ""
@@ -192,21 +221,24 @@ def unfinished(marker: bytes, mark: Mark, state: JobState) -> Unfinished:
 
 
 class AnswerNotKept(NotApplied):
-    """An earlier call with this key has ended well, but its answer could not be stored."""
+    """An earlier call with this key succeeded, but its result could not be stored.
+
+    This call did nothing. The work is done, so do not repeat it with a new key.
+    """
 
     reason = "NOT_KEPT"
 
 
 KEEP_MIN_S = 1
 KEEP_S = 86_400.0
-"""How long an answer is kept: a day, the store's longest TTL."""
+"""Default and maximum retention of a result: one day, which is the store's longest TTL."""
 ANSWER_MAX_BYTES = 1_000_000
-"""Larger answers are not kept: a value has at most 1 MiB."""
+"""Maximum size of a run record with its result. The store limits a value to 1 MiB."""
 
 
 def as_keep(keep: float | None) -> float | None:
-    """Return for how many seconds to keep a mark. What the store would refuse after the work is
-    refused before it.
+    """Validate the `keep` argument before the work starts, so that the store does not reject the
+    result afterwards.
     """
     keep_s = None if keep is None else check_timeout(keep, "keep")
     if keep_s is not None and not KEEP_MIN_S <= keep_s <= KEEP_S:
@@ -218,13 +250,15 @@ def as_keep(keep: float | None) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Unkept:
-    """An answer that is given once, and why it is not kept."""
+    """Stands in for a result that must not be stored, and gives the reason."""
 
     why: str
 
 
 def ended(begun: Mark, answer: object) -> Mark:
-    """Return the mark of a run that has ended well. Its `answer` is as a repeated call gets it."""
+    """Return the record of a successful run. Its `answer` is the result after a JSON round trip, as
+    a repeated call would receive it.
+    """
     if isinstance(answer, Unkept):
         return replace(begun, state="done", lacks=answer.why)
     done = replace(begun, state="done", answer=answer)
@@ -238,7 +272,9 @@ def ended(begun: Mark, answer: object) -> Mark:
 
 
 def answer_of(marker: bytes, done: Mark) -> Any:
-    """Return the stored answer. AnswerNotKept: there is none."""
+    """Return the stored result of a completed run. Raises AnswerNotKept if the result was not
+    stored.
+    """
     if done.lacks:
         name, key = (each.decode(errors="replace") for each in names_of(marker))
         raise AnswerNotKept(
@@ -249,35 +285,41 @@ def answer_of(marker: bytes, done: Mark) -> Any:
 
 
 def settled(unfinished: Mark, answer: object) -> Mark:
-    """Return the record of a run that an operator completes. TypeError: the answer is no JSON."""
+    """Return the record of a run that an operator resolves as done. Raises TypeError if `answer` is
+    not JSON-serializable.
+    """
     done = replace(unfinished, state="done", error="", answer=answer)
     is_complete = answer is not None and json.loads(done.text)["answer"] == answer
     return replace(done, answer_type=type(answer).__name__) if is_complete else done
 
 
 class JsonResults:
-    """Stores the results of a function as JSON, and returns that form to every caller."""
+    """Stores a function's result as JSON. The first call and repeated calls all receive the decoded
+    JSON.
+    """
 
     def record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
-        """Return the record of a completed run, and what its caller gets."""
+        """Return the record of a completed run, and the value to return to its caller."""
         done = ended(begun, result)
         return done, result if done.lacks else done.answer
 
     def replay(self, marker: bytes, done: Mark) -> Any:
-        """Return what a repeated call gets. AnswerNotKept: the record has no answer."""
+        """Return the stored result for a repeated call. Raises AnswerNotKept if the record has no
+        result.
+        """
         return answer_of(marker, done)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One call that is to run once."""
+    """The parameters of one idempotent call."""
 
     name: str
     key: str
     request: str
-    """A hash of what is asked for."""
+    """A hash of the request."""
     harmless: tuple[type[BaseException], ...] = ()
-    """Errors that mean that nothing was done."""
+    """Exception types which guarantee that the call had no effect, so that it may run again."""
     repeat: bool = False
     wait: float | None = None
     keep: float | None = None
@@ -287,28 +329,33 @@ class Plan:
     """See `Digests`."""
     results: JsonResults = field(default_factory=JsonResults)
     final_fingerprint: Callable[[], str] = str
-    """Called when the function has ended; see `Mark.final_fingerprint`."""
+    """Computes the fingerprint of the key's objects after the function has finished."""
 
 
 class Running(Fencing, Protocol):
-    """The run that a function is part of."""
+    """The run in which the current function is executing."""
 
     marker: bytes
 
     def write(self, *changes: Operation) -> None:
-        """Commit changes together with the end of the run."""
+        """Add operations that are committed atomically with the run's result."""
 
 
 running: ContextVar[Running | None] = ContextVar("kvraft_run", default=None)
 
 
 def text_of(what: str, given: object) -> str:
-    """Return a part of a key as text. Refused: what many calls would share, or none repeats."""
+    """Convert one part of an idempotency key to text.
+
+    Rejects None and empty text, which unrelated calls would share, and objects whose text is not
+    stable between calls.
+    """
     plain = plain_bytes(given)
     found = str(given) if plain is None else plain.decode(errors="surrogateescape")
     if given is None or not found:
         raise InvalidRequest(f"{what} is {given!r}: all such calls would count as one")
-    is_shown = " at 0x" in found or found.startswith("<")  # functions, objects, requests
+    # The default repr of functions, objects and requests.
+    is_shown = " at 0x" in found or found.startswith("<")
     if plain is None and (is_shown or isinstance(given, dict | set | frozenset)):
         kind = type(given).__name__
         raise InvalidRequest(f"{what} is a {kind}, which has no text of its own: give its ID")

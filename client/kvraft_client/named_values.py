@@ -1,6 +1,6 @@
-"""Values that stand beside a text: `when="value = :who", values={"who": name}`.
+"""Named parameters for conditions and actions: `when="value = :who", values={"who": name}`.
 
-They are never read as a part of the text, so they may come from anybody.
+The values are never parsed as part of the text, so they may contain untrusted input.
 """
 
 from collections.abc import Iterator, Mapping
@@ -9,14 +9,15 @@ from typing import Any
 from kvraft_client.errors import InvalidRequest
 
 Values = Mapping[str, Any]
-"""By name: text, bytes, a number, a bool, None or, for JSON, whatever `json.dumps` accepts."""
+"""Parameter values by name: text, bytes, a number, a bool, None or, for JSON, anything that
+`json.dumps` accepts.
+"""
 
 
 class NamedValues(Values):
-    """The values of one call, which remember whether a text has named them."""
+    """The `values` of one call. Tracks which values the condition and actions have used."""
 
     def __init__(self, given: Values | None) -> None:
-        """Begin with all of them unused."""
         if given is not None and not isinstance(given, Mapping):
             raise TypeError(f"values are given by name, as a dict, not {type(given).__name__}")
         self._given = given or {}
@@ -34,7 +35,7 @@ class NamedValues(Values):
         return len(self._given)
 
     def check_used(self) -> None:
-        """Refuse values that no text names: a name is misspelt, or the text has its own value."""
+        """Reject values without a matching placeholder, which usually indicate a misspelt name."""
         if self._unused:
             names = ", ".join(f":{each}" for each in sorted(map(str, self._unused)))
             raise InvalidRequest(f"no text has a place for these values: {names}")

@@ -1,4 +1,4 @@
-"""Calls that say for which cluster they are meant, if the client was told its name."""
+"""Sends the expected cluster name as gRPC metadata, if the client was given a name."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -9,10 +9,14 @@ _KEY = "kvraft-cluster"
 
 
 def metadata_of(cluster: str) -> Metadata | None:
-    """Return what to send with every call: nodes of another cluster refuse it."""
+    """Return the metadata to send with every call. Nodes of a different cluster reject such
+    calls.
+    """
     return ((_KEY, cluster),) if cluster else None
 
 
 def is_confirmed(sent: Metadata, answered: Iterable[Any] | None) -> bool:
-    """Return whether a node has read the name: an older one ignores it, and serves any call."""
+    """Return whether the node echoed the cluster name. Older nodes ignore the name and serve any
+    call.
+    """
     return set(sent) <= {(key, value) for key, value in answered or ()}

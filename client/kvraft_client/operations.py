@@ -50,7 +50,7 @@ def get(key: Data) -> Operation:
     return Operation(kv_pb2.Operation(get=kv_pb2.OperationGet(key=as_key(key))))
 
 
-def list(  # noqa: A001 - used by the module's name
+def list(  # noqa: A001 - used as `operations.list`
     prefix: Data = b"",
     *,
     start: Data | None = None,

@@ -1,4 +1,4 @@
-"""Lets a test fixture send existing and new clients to a store in memory."""
+"""Lets a test fixture redirect existing and new clients to an in-memory store."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -8,14 +8,16 @@ from weakref import WeakSet
 from kvraft_client.config import ClientConfig
 
 Rule = Callable[[ClientConfig], ClientConfig]
-"""Returns the configuration that a client must use: its argument, if the client is not affected."""
+"""Maps a client's configuration to the configuration to use. Returns its argument for a client that
+is not redirected.
+"""
 
 
 class Redirectable(Protocol):
     """The connections of a client."""
 
     def reconfigure(self) -> None:
-        """Adopt the result of `redirected`."""
+        """Switch to the configuration that `redirected` now returns."""
 
 
 _clients: WeakSet[Redirectable] = WeakSet()

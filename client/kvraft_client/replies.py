@@ -1,4 +1,4 @@
-"""Converts protobuf replies to values, and gRPC errors to a `Failure`."""
+"""Converts protobuf responses to result objects, and gRPC errors to a `Failure`."""
 
 import re
 from collections.abc import Iterable
@@ -49,16 +49,15 @@ from kvraft_client.values import (
     Unmet,
 )
 
-# -- Users' data in messages: quoted, escaped and shortened
-#
-# Somebody else may have written a value, so only printable characters of it reach a terminal or a
-# log.
+# -- User data in error messages: quoted, escaped and shortened
+# Stored values are untrusted, so messages escape every non-printable character before it can reach
+# a terminal or a log.
 
 
 CHARACTERS_MAX = 60
-"""Characters shown of one value: enough to recognise it."""
+"""Maximum number of characters of a value shown in an error message."""
 ENTRIES_MAX = 3
-"""Entries shown in one message; the error object has them all."""
+"""Maximum number of entries shown in an error message. The exception object holds all entries."""
 _NAMES = {"\n": "\\n", "\r": "\\r", "\t": "\\t", '"': '\\"', "\\": "\\\\"}
 
 
@@ -73,7 +72,7 @@ def _escaped(char: str) -> str:
     if char.isprintable():
         return _NAMES.get(char, char)
     code = ord(char)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that is not UTF-8
+    if 0xDC80 <= code <= 0xDCFF:  # A surrogate escape for a byte that is not valid UTF-8.
         return f"\\x{code - 0xDC00:02x}"
     return _NAMES.get(char) or (f"\\x{code:02x}" if code < 0x80 else f"\\u{{{code:x}}}")
 
@@ -102,14 +101,16 @@ _DETAILS_KEY = "grpc-status-details-bin"
 _ERROR_INFO_TYPE = "google.rpc.ErrorInfo"
 _DOMAIN = "kvraft"
 _PREAMBLE = re.compile(r"^failed to connect to all addresses; last error: [A-Z_]+: \S+: ")
-"""gRPC's words before the actual reason; the message names the endpoint anyway."""
+"""The boilerplate that gRPC puts before a connection error. It is removed because the client's
+message already names the endpoint.
+"""
 _TOO_MANY_CALLS = "Concurrent RPC limit exceeded!"
-"""gRPC's own refusal on a node, before any code of the node runs."""
+"""The message with which a node's gRPC layer rejects a call before kvraft's code sees it."""
 
 
 def failure_from(error: grpc.RpcError, endpoint: str, *, sent: bool) -> Failure:
-    """Convert the error of a call; only ErrorInfo of this project's domain counts as the store's
-    word.
+    """Convert a gRPC error to a Failure. Only an ErrorInfo with the domain "kvraft" is trusted to
+    state the reason and outcome.
     """
     code = error.code().name
     message = _PREAMBLE.sub("", error.details() or code)
@@ -164,7 +165,6 @@ def _error_info(error: grpc.RpcError) -> error_pb2.ErrorInfo | None:
 
 
 def entry_from(message: kv_pb2.Entry, cluster_id: int = 0) -> Entry:
-    """Convert an entry."""
     return Entry(
         message.key,
         message.value,
@@ -185,7 +185,6 @@ _ROLES = {
 
 
 def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatus:
-    """Convert a node's status."""
     return NodeStatus(
         endpoint=endpoint,
         name=message.header.node or None,
@@ -224,7 +223,6 @@ def status_from(endpoint: str, message: cluster_pb2.StatusResponse) -> NodeStatu
 
 
 def member_from(message: cluster_pb2.Member) -> Member:
-    """Convert a member."""
     return Member(
         message.name,
         message.is_learner,
@@ -237,7 +235,6 @@ def member_from(message: cluster_pb2.Member) -> Member:
 
 
 def limit_from(message: cluster_pb2.Limit) -> Limit:
-    """Convert a limit."""
     return Limit(message.name, message.value, message.usual, message.least, message.most)
 
 
@@ -250,7 +247,7 @@ def _peer_from(peer: cluster_pb2.PeerStatus) -> PeerStatus:
 def _warnings_from(
     message: cluster_pb2.StatusResponse | cluster_pb2.PeerStatus,
 ) -> tuple[NodeWarning, ...]:
-    if not message.warnings:  # nodes up to 0.3 send only texts
+    if not message.warnings:  # Nodes up to version 0.3 send warnings without codes.
         return tuple(NodeWarning("UNSPECIFIED", text) for text in message.problems)
     return tuple(
         NodeWarning(each.code, each.fact, each.advice, dict(sorted(each.fields.items())))
@@ -259,7 +256,6 @@ def _warnings_from(
 
 
 def invariant_from(message: cluster_pb2.Invariant) -> Invariant:
-    """Convert an invariant."""
     return Invariant(
         message.key,
         message.is_prefix,
@@ -280,14 +276,14 @@ class Conditional(Protocol):
 
 
 def _cluster_of(message: object) -> int:
-    """Return the cluster that a response or its header comes from; 0: not given."""
+    """Return the cluster ID of a response or response header, or 0 if it has none."""
     cluster_id: int = getattr(getattr(message, "header", message), "cluster_id", 0)
     return cluster_id
 
 
 class Outlined(Protocol):
-    """A message that says whether part of a reply was too large to keep: a header or a
-    resolution.
+    """A response header or a Resolve response. Both report whether large parts of a stored response
+    were omitted.
     """
 
     @property
@@ -298,24 +294,25 @@ def optional_entry(
     message: kv_pb2.GetResponse | kv_pb2.GetResult | kv_pb2.CompareAndSetResponse,
     cluster_id: int = 0,
 ) -> Entry | None:
-    """Convert an entry that may be absent."""
+    """Return the entry of a response, or None if the key is absent."""
     if not message.HasField("entry"):
         return None
     return entry_from(message.entry, cluster_id or _cluster_of(message))
 
 
 def written(message: kv_pb2.PutResponse | kv_pb2.CompareAndSetResponse, value: bytes) -> Entry:
-    """Convert the entry written with `value`, which a stored answer may lack."""
+    """Return the entry of a successful write. If a replayed response omits the value, fill in the
+    value that was written.
+    """
     entry = entry_from(message.entry, _cluster_of(message))
     return replace(entry, value=value, value_omitted=False) if entry.value_omitted else entry
 
 
 def unmet_from(message: kv_pb2.Unmet, header: Outlined) -> Unmet:
-    """Convert the reason why a condition was false."""
     cluster_id = _cluster_of(header)
     entries = tuple(entry_from(each, cluster_id) for each in message.entries)
     omitted = header.reply_omitted and not entries
-    replayed = getattr(header, "replayed", False)  # a resolution has no such field
+    replayed = getattr(header, "replayed", False)  # A Resolve response has no `replayed` field.
     return Unmet(message.clause, tuple(message.mismatched), entries, omitted).given(before=replayed)
 
 
@@ -340,7 +337,6 @@ def condition_failed(unmet: Unmet, key: bytes) -> ConditionFailed:
 def update_from(
     message: kv_pb2.UpdateResponse | kv_pb2.UpdateResult, cluster_id: int = 0
 ) -> UpdateResult:
-    """Convert the answer to an update."""
     of = cluster_id or _cluster_of(message)
     entry = entry_from(message.entry, of) if message.HasField("entry") else None
     return UpdateResult(entry, _previous(message, of))
@@ -349,7 +345,6 @@ def update_from(
 def txn_from(
     message: kv_pb2.TxnResponse | kv_pb2.TxnResult, header: Outlined, revision: int = 0
 ) -> TxnResult:
-    """Convert the answer to a transaction."""
     unmet = unmet_from(message.unmet, header) if message.HasField("unmet") else None
     results = tuple(_result(each, header) for each in message.results)
     omitted = header.reply_omitted and not results
@@ -389,7 +384,6 @@ _CAUSES = {
 
 
 def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
-    """Convert one change."""
     previous = entry_from(message.previous, cluster_id) if message.HasField("previous") else None
     entry = entry_from(message.entry, cluster_id)
     return Event(
@@ -402,7 +396,7 @@ def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
 
 
 def fate_from(message: session_pb2.ResolveResponse) -> Fate:
-    """Convert the outcome of a mutation."""
+    """Convert a Resolve response to Applied, Refused or NeverApplied."""
     if not message.answered:
         return NeverApplied()
     kind = message.WhichOneof("reply")
@@ -436,7 +430,7 @@ def _reply(  # noqa: PLR0911 - one line for each kind
             return LeaseGrant(reply.lease_id, reply.ttl_ms)
         case lock_pb2.ReleaseResponse():
             return int(reply.released)
-    return getattr(reply, "deleted", None)  # for delete and revoke
+    return getattr(reply, "deleted", None)  # Delete and revoke return the number of deleted keys.
 
 
 _MODES: dict[int, Mode] = {
@@ -453,7 +447,7 @@ _ENDINGS = {
 
 
 def standing_from(message: lock_pb2.AcquireResponse) -> Standing:
-    """Convert the state of a lock request."""
+    """Return the state of a lock request from an Acquire response."""
     match message.WhichOneof("standing"):
         case "queued":
             queued = message.queued
@@ -464,7 +458,8 @@ def standing_from(message: lock_pb2.AcquireResponse) -> Standing:
             attach_s = granted.attach_ms / 1_000 or ATTACH_S
             return Granted(granted.place, fences, granted.lease_id, attach_s)
         case "ended":
-            # An ending that this version does not know was not caused by this side.
+            # Treat an unknown reason from a newer server as UNATTENDED, so that the client requests
+            # the lock again.
             return _ENDINGS.get(message.ended, Ending.UNATTENDED)
         case None:
             return Ending.UNATTENDED
@@ -473,7 +468,6 @@ def standing_from(message: lock_pb2.AcquireResponse) -> Standing:
 
 
 def lock_from(message: lock_pb2.LockDescription) -> LockDescription:
-    """Convert a lock."""
     return LockDescription(
         message.name,
         message.capacity,
@@ -496,7 +490,9 @@ def _place(message: lock_pb2.Place) -> LockPlace:
 
 
 def guard_proto(prefix: bytes, lock: bytes | None, *, per_key: bool) -> cluster_pb2.Guard:
-    """Build a guard; without `lock` and `per_key`, build its removal."""
+    """Build a Guard message. Without `lock` and `per_key`, the message removes the prefix's
+    guard.
+    """
     made = cluster_pb2.Guard(prefix=prefix)
     if lock is not None:
         made.lock = lock
@@ -506,12 +502,10 @@ def guard_proto(prefix: bytes, lock: bytes | None, *, per_key: bool) -> cluster_
 
 
 def guard_from(message: cluster_pb2.Guard) -> Guard:
-    """Convert a guard."""
     return Guard(message.prefix, message.lock if message.WhichOneof("by") == "lock" else None)
 
 
 def contention_from(message: cluster_pb2.ContentionResponse) -> Contention:
-    """Convert a node's contention counters."""
     keys = tuple(
         KeyContention(each.key, each.attempts, each.conflicts, each.error) for each in message.keys
     )

@@ -19,25 +19,29 @@ from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.variables import find_endpoints
 
 LOOP_END_S = 1.0
-"""How long an ending event loop waits for the release of its lock; otherwise the TTL ends it."""
+"""Seconds that an event loop waits at shutdown for its liveness lock to be released. After that,
+the lock is left to expire.
+"""
 
 
 class _ProcessRuns(Runs):
-    """The runs of a process."""
+    """The runs of this process, with special handling for uWSGI's master."""
 
     def leave(self, owner: Any, *, is_marked: bool = True) -> None:
-        """In uWSGI's master, release the lock after each run: renewing it would need a thread."""
+        """In uWSGI's master, release the liveness lock after each run, because renewing it would
+        need a thread.
+        """
         super().leave(owner, is_marked=is_marked and not is_uwsgi_master())
 
 
 class _LoopRuns:
-    """The runs of the running event loop, which are closed when that loop shuts down."""
+    """The shared clients of one event loop, which are closed when the loop shuts down."""
 
     def __init__(self) -> None:
         self.by_endpoints: dict[tuple[str, ...], AsyncRuns] = {}
         self._created: list[AsyncRuns] = []
-        # The only shutdown hook of a loop is that it closes the asynchronous generators that were
-        # started on it. A task would not do: a program may wait for all tasks.
+        # asyncio has no shutdown hook, but a loop closes its asynchronous generators at shutdown. A
+        # background task would not work, because the program may wait for all tasks to finish.
         self._hook = self._close_at_shutdown()
         with suppress(StopIteration):
             self._hook.asend(None).send(None)
@@ -61,16 +65,16 @@ class _LoopRuns:
 
 
 closing: list[Callable[[], None]] = []
-"""Functions that `close` calls first, for objects that use the shared clients."""
+"""Callbacks that `close` runs first, to stop objects that use the shared clients."""
 _lock = RLock()
 _of_process: dict[tuple[str, ...], Runs] = {}
 _of_loops: dict[asyncio.AbstractEventLoop, _LoopRuns] = {}
 
 
 def runs(endpoints: str | None = None) -> Runs:
-    """Return the runs of this process; their client is `runs().kv`.
+    """Return this process's shared `Runs` object, whose `kv` attribute is the shared client.
 
-    `endpoints` defaults to `KVRAFT_ENDPOINTS`. Raises InvalidRequest if there are none.
+    `endpoints` defaults to `KVRAFT_ENDPOINTS`. Raises InvalidRequest if neither is set.
     """
     detect_fork()
     wait_for_first_workers()
@@ -83,7 +87,9 @@ def runs(endpoints: str | None = None) -> Runs:
 
 
 def async_runs(endpoints: str | None = None) -> AsyncRuns:
-    """Like `runs`, for the running event loop. Their client is closed when the loop shuts down."""
+    """Return the running event loop's shared `AsyncRuns` object. Its client is closed when the loop
+    shuts down.
+    """
     detect_fork()
     where, loop = find_endpoints(endpoints), asyncio.get_running_loop()
     with _lock:
@@ -95,9 +101,10 @@ def async_runs(endpoints: str | None = None) -> AsyncRuns:
 
 
 def close() -> None:
-    """Close the shared clients, as the end of the process does; the next use creates new ones.
+    """Close the shared clients. This also happens at exit, and the next use creates new clients.
 
-    Only its event loop can close an asynchronous client, so it is closed when that shuts down.
+    An asynchronous client can be closed only by its own event loop, so it is closed when that loop
+    shuts down.
     """
     detect_fork()
     for each in closing:

@@ -1,4 +1,4 @@
-"""The environment variables that name a cluster, the same as for the command line."""
+"""The environment variables that configure a client. The command line reads the same variables."""
 
 import os
 import sys
@@ -14,7 +14,7 @@ VARIABLES = {
     "cert": "KVRAFT_TLS_CERT",
     "key": "KVRAFT_TLS_KEY",
 }
-"""The variable for each argument of a client."""
+"""The environment variable for each constructor argument of a client."""
 
 
 class ClientOptions(TypedDict, total=False):
@@ -46,9 +46,10 @@ def find_endpoints(given: str | Sequence[str] | None) -> tuple[str, ...]:
 
 
 def find_options(endpoints: Sequence[str]) -> dict[str, str]:
-    """Return the arguments that the variables set; an empty variable counts as unset.
+    """Return the client arguments that are set by environment variables. An empty variable counts
+    as unset.
 
-    A store in memory has neither a name nor TLS, so the variables do not apply to it.
+    The variables are ignored for an in-memory store, which has neither a name nor TLS.
     """
     if endpoints[0].startswith(MEMORY):
         return {}

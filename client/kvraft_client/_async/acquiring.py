@@ -1,4 +1,4 @@
-"""Acquires and releases locks, continuing across broken streams."""
+"""Acquires and releases locks, and resumes a lock request after a broken stream."""
 
 import logging
 from collections.abc import Sequence
@@ -42,7 +42,7 @@ from kvraft_client.replies import failure_from, standing_from
 from kvraft_client.requests import as_int64, id_of
 from kvraft_client.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 
-# -- Releases: tried at once, then in the background
+# -- Lock releases: attempted immediately, then retried in the background
 
 
 _LOG = logging.getLogger("kvraft_client")
@@ -50,23 +50,23 @@ _NOT_RELEASED = "a lock was not released, it ends with its lease: %s"
 
 
 class Releases:
-    """The releases of one client that the store has not confirmed yet."""
+    """Tracks the lock releases of one client that the store has not acknowledged yet."""
 
     def __init__(self, caller: Caller) -> None:
-        """Start with none."""
         self._caller = caller
         self._numbers = count()
         self._open: dict[int, backend.Task | None] = {}
         self._awaited: list[backend.Event] = []
-        """One event for each caller of `settled`, set once no release is open. Not one event for
-        all: Ctrl-C inside it could leave its lock locked.
+        """One event per caller of `settled`, set when no release is pending. A shared event would
+        be unsafe, because Ctrl-C could leave its internal lock held.
         """
 
     async def release(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
-        """Release within the client's timeout; if that fails, continue in the background.
+        """Release a lock within the client's timeout, and keep retrying in the background if that
+        fails.
 
-        The lock's own lease ends with it. If nothing else helps, a shared lease (`lease`) is given
-        up too, because the lock must not outlive its user.
+        A lease created for the lock is revoked with the release. If all retries fail, the client
+        also stops renewing a shared `lease`, so that the lock expires.
         """
         number = self._opened()
         try:
@@ -80,7 +80,9 @@ class Releases:
             self._closed(number)
 
     def later(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
-        """Release in the background, until the store confirms or the lease has ended."""
+        """Release a lock in the background, retrying until the store acknowledges or the lease is
+        lost.
+        """
 
         async def run() -> None:
             try:
@@ -91,7 +93,7 @@ class Releases:
         number = self._opened()
         task = backend.Task(run, "kvraft-release")
         with self._caller.lock:
-            if number in self._open:  # its thread may have finished already
+            if number in self._open:  # The background thread may have finished already.
                 self._open[number] = task
 
     async def _until_done(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
@@ -133,11 +135,11 @@ class Releases:
 
     @property
     def are_open(self) -> bool:
-        """Whether any release is not confirmed yet."""
+        """Whether any release is still unacknowledged."""
         return bool(self._open)
 
     async def settled(self, limit_s: float) -> bool:
-        """Wait until all releases are confirmed; False: the limit came first."""
+        """Wait until all releases are acknowledged. Return False on timeout."""
         with self._caller.lock:
             if not self._open:
                 return True
@@ -146,34 +148,34 @@ class Releases:
         return await backend.wait(none_open, limit_s)
 
     async def close(self) -> None:
-        """Give open releases a moment to finish."""
+        """Wait briefly for pending releases."""
         await self.settled(CLOSE_TIMEOUT_S)
 
 
-# -- One acquisition: ask, wait, confirm. `policy.progress` decides; this does the I/O
+# -- The I/O of one lock acquisition. `policy.progress` makes the decisions.
 
 
 KEY_BYTES = 16
-"""Length of the random key that identifies an acquisition."""
+"""Length of the random key that identifies a lock request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The arguments of one acquisition."""
+    """The arguments of one lock request."""
 
     names: tuple[bytes, ...]
     mode: lock_pb2.LockMode
     capacity: int
     ttl_s: float
     lease: AsyncLease | int | None
-    """None: the lock gets its own lease of `ttl_s`."""
+    """The lease to use. If None, the store creates a lease of `ttl_s` seconds for the lock."""
     wait_s: float | None
     max_hold_ms: int | None
     patience_s: float
 
     @property
     def shared_lease(self) -> AsyncLease | None:
-        """The shared lease, if this process keeps it."""
+        """The lease object that the application passed, or None for a lease ID or no lease."""
         return self.lease if isinstance(self.lease, AsyncLease) else None
 
     @property
@@ -183,10 +185,10 @@ class Wanted:
 
 
 class Acquiring:
-    """One acquisition under way; `run` ends with the lock held, or with an error."""
+    """A lock acquisition in progress. `run` either acquires the lock or raises an error."""
 
     _granted: ClassVar["WeakValueDictionary[tuple[int, int], Acquiring]"] = WeakValueDictionary()
-    """Those of this process by cluster and fencing token."""
+    """The granted lock requests of this process, by cluster ID and fencing token."""
 
     def __init__(
         self,
@@ -195,7 +197,7 @@ class Acquiring:
         releases: Releases,
         wanted: Wanted,
     ) -> None:
-        """Prepare the acquisition; `wait` counts from here."""
+        """Prepare the acquisition. The `wait` time starts now."""
         self._caller, self._keeper, self._releases = caller, keeper, releases
         self._wanted = wanted
         self.policy = Acquisition(
@@ -208,7 +210,9 @@ class Acquiring:
         self.granted: Granted | None = None
         self.taker = backend.Taker()
         self.has_block = False
-        """Whether its taker releases it, at the end of a `with` block; else any thread may."""
+        """Whether the lock is held by a `with` block, so that only the acquiring thread or task
+        will release it.
+        """
         self.own_lease: AsyncLease | None = None
         self.confirmed_at: float | None = None
         self._request = lock_pb2.AcquireRequest()
@@ -221,7 +225,7 @@ class Acquiring:
         self._stream: Any = None
 
     async def run(self, owner: bytes) -> Granted:
-        """Return the grant. LockTimeout, Deadlock, NoQuorum ...: the lock is not held."""
+        """Acquire the lock and return the grant. After any exception, the lock is not held."""
         runs = 0
         has_settled = False
         while True:
@@ -229,7 +233,7 @@ class Acquiring:
             try:
                 step = await self._one_place(owner)
             except AlreadyHeld as error:
-                # Is the holder a lock whose release this client is still retrying?
+                # The holder may be this client itself, with a release that is still being retried.
                 if has_settled or not releasing:
                     if who := self.taker.stands_still():
                         error.args = (f"{error}; if not this task, then {who}",)
@@ -249,12 +253,15 @@ class Acquiring:
 
     @property
     def cluster_id(self) -> int:
-        """The cluster that is asked for the lock."""
+        """The ID of the cluster that receives the lock request."""
         return self._caller.cluster_id
 
     def renewed_at(self) -> float | None:
-        """When the last acknowledged renewal of the lock's own lease was sent, which confirms the
-        grant. With another lease: when it was confirmed for a blocked event loop.
+        """Return the send time of the last acknowledged renewal of the lock's own lease; a renewal
+        also confirms the grant.
+
+        For a lock on a shared lease, return the time at which the standby thread confirmed the
+        grant.
         """
         return self.confirmed_at if self.own_lease is None else self.own_lease.renewed_at
 
@@ -269,12 +276,13 @@ class Acquiring:
                 step = await self._follow()
             if step is Step.HOLD and not await self._stands():
                 step = Step.ASK_AGAIN
-            if step is Step.ASK_AGAIN:  # else the next request would meet its own leftover
+            # Release the old request first, or the new request would fail with ALREADY_HELD.
+            if step is Step.ASK_AGAIN:
                 await self._give_up()
         except BaseException as error:
             asked_once = self._sends == 1 and self.policy.phase is Phase.ASKING
             if not (isinstance(error, NotApplied) and asked_once):
-                self.withdraw()  # it is queued, or a copy of the request is still on its way
+                self.withdraw()  # The request may be queued in the store or still in transit.
             self._abandon()
             raise
         if step is not Step.HOLD:
@@ -299,7 +307,9 @@ class Acquiring:
         )
 
     async def _ask(self) -> Step:
-        """Send the request and take one answer; that is enough for most locks, which are free."""
+        """Send the lock request and read the first response, which is the grant if the lock is
+        free.
+        """
 
         async def send(channel: backend.Channel, left_s: float) -> lock_pb2.AcquireResponse | None:
             self._update_wait()
@@ -352,7 +362,9 @@ class Acquiring:
         return step
 
     def _check_holders(self, tokens: Sequence[int]) -> None:
-        """Raise Deadlock if this call keeps a holder from releasing the lock."""
+        """Raise Deadlock if this blocking call prevents a holder in the same event loop from
+        releasing the lock.
+        """
         for each in tokens:
             holder = self._granted.get((self.cluster_id, each))
             if holder is None or not holder.has_block or not holder.policy.is_held:
@@ -361,10 +373,11 @@ class Acquiring:
                 raise Deadlock(f"{self._wanted.label} is held by {who}")
 
     def _adopt(self, lease_id: int, sent_at: float) -> bool:
-        """Keep the lock's own lease alive from the first answer on, also while it waits.
+        """Start renewing the lock's own lease at the first response, even while the request is
+        queued.
 
-        False: the lease is a different one. The store was restored or has forgotten the request,
-        and took the repeated one for a new acquisition.
+        Return False if the lease ID has changed. In that case the store was restored or has
+        forgotten the request, and treated the retry as a new request.
         """
         if self._wanted.lease is not None:
             return True
@@ -374,7 +387,9 @@ class Acquiring:
         return self.own_lease.id == lease_id
 
     async def _follow(self) -> Step:
-        """Wait until the place in the queue changes, following it from any node."""
+        """Wait until the queued request is granted or removed, reconnecting to any node after a
+        failure.
+        """
         attempts: Attempts | None = None
         while True:
             if attempts is None:
@@ -388,10 +403,12 @@ class Acquiring:
                 if self._caller.is_closed:
                     raise ClientClosed("the client was closed while it waited") from failed
                 if failed.failure.code == "DEADLINE_EXCEEDED" and failed.failure.reason is None:
-                    # From this side's time limit: the stream itself has none.
+                    # The client's own wait limit has expired; the server sets no deadline on the
+                    # stream.
                     raise self._timeout() from failed
                 if self._heard:
-                    # The next failure belongs to another outage.
+                    # The stream worked for a while, so this failure starts a new outage with a
+                    # fresh timeout.
                     self._heard, attempts = False, None
                     continue
                 await backend.sleep(self._caller.after(failed, attempts))
@@ -409,19 +426,22 @@ class Acquiring:
             while step is Step.FOLLOW:
                 step = self._take(standing_from(await self._read(stream)), self._sent_at)
         finally:
-            if step is Step.FOLLOW:  # not on the stream of a grant: closing that gives up the lock
+            # Leave the stream open after a grant, because cancelling the stream would withdraw the
+            # grant.
+            if step is Step.FOLLOW:
                 stream.cancel()
         return step
 
     async def _open(self, attempts: Attempts) -> backend.Stream[lock_pb2.AcquireResponse]:
-        """Ask again on a new stream, to any node; the stream with the first answer is gone."""
+        """Resend the lock request on a new stream, to any node, after the previous stream broke."""
         self._address = await self._caller.reach(attempts)
         channel = self._caller.channel(self._address)
         self._update_wait()
         self._sends += 1
         self._streams += 1
         is_queued = self.policy.phase is Phase.QUEUED
-        # If not queued, an earlier copy may have been granted since `_asked_at`.
+        # Unless the request is known to be queued, an earlier attempt may have been granted at any
+        # time since `_asked_at`.
         self._sent_at = self._caller.now() if is_queued else self._asked_at
         self._stream = stream = channel.follow(ACQUIRE, self._request, self._limit_s())
         return stream
@@ -442,7 +462,9 @@ class Acquiring:
         return response
 
     def _limit_s(self) -> float | None:
-        """Return the seconds left; None: no limit."""
+        """Return the remaining seconds, or None without a limit. Raises LockTimeout if no time
+        remains.
+        """
         limit_s = self.policy.limit_s(self._caller.now())
         if limit_s is not None and limit_s <= 0:
             raise self._timeout()
@@ -456,10 +478,10 @@ class Acquiring:
         return LockTimeout(f"{self._wanted.label} was not acquired within {limit_s:g} s")
 
     async def _stands(self) -> bool:
-        """Whether the grant is certain.
+        """Return whether the grant is still valid, asking the store if in doubt.
 
-        A grant that arrived late may have been taken back. And until it is confirmed, a node that
-        saw its stream break may give it up.
+        The store may have withdrawn a grant that arrived late. A node may also withdraw an
+        unconfirmed grant when the request's stream breaks.
         """
         own = self.own_lease
         lease = self._wanted.shared_lease if own is None else own
@@ -474,13 +496,13 @@ class Acquiring:
         return True
 
     async def _give_up(self) -> None:
-        """Give up a place in the queue before asking for another one."""
+        """Cancel the current lock request before sending a new request."""
         await self._releases.release(
             self.key, owns_lease=self._wanted.lease is None, lease=self._wanted.shared_lease
         )
 
     def withdraw(self) -> None:
-        """Give up an unwanted place or grant in the background."""
+        """Cancel the lock request in the background, whether it is queued or granted."""
         self._releases.later(
             self.key, owns_lease=self._wanted.lease is None, lease=self._wanted.shared_lease
         )
@@ -492,6 +514,6 @@ class Acquiring:
 
 
 def _is_unasked(error: CallFailed, address: str) -> bool:
-    """Whether the request had no effect, so that there is no place to follow."""
+    """Return whether the failed attempt certainly did not create a lock request in the store."""
     failure = failure_from(error, address, sent=error.sent)
     return failure.outcome_of(Effect.IDENTIFIED) is Outcome.NOT_APPLIED

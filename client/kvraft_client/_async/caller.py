@@ -1,4 +1,4 @@
-"""Sends a call: chooses an endpoint, connects, and retries until there is an answer."""
+"""Sends calls: chooses an endpoint, connects, and retries until a response arrives."""
 # ruff: noqa: ASYNC109 - `timeout` spans all attempts and travels to the server
 
 import logging
@@ -39,12 +39,12 @@ from kvraft_client.requests import check_size
 from kvraft_client.rpc import STATUS, CallFailed, Method, Request, Response
 
 # -- Probes: calls that need the same endpoint's status share one request.
-#
-# After a pause a hundred calls may start together; a probe for each would cost more than the calls.
+# After an idle period, hundreds of calls may start at once. One probe per call would cost more than
+# the calls themselves.
 
 
 class AttemptError(Exception):
-    """One attempt failed."""
+    """One attempt of a call failed. The call may still be retried."""
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)
@@ -52,7 +52,7 @@ class AttemptError(Exception):
 
 
 def attempt_failed(error: grpc.RpcError, address: str) -> AttemptError:
-    """Convert the failure of an attempt."""
+    """Convert a gRPC error to an AttemptError."""
     sent = not isinstance(error, CallFailed) or error.sent
     failed = AttemptError(failure_from(error, address, sent=sent))
     failed.__cause__ = error
@@ -60,9 +60,10 @@ def attempt_failed(error: grpc.RpcError, address: str) -> AttemptError:
 
 
 def session_is_over(address: str) -> AttemptError:
-    """Return the failure for a session of a cluster that was replaced.
+    """Return the failure for a request whose session belongs to a cluster that has been replaced.
 
-    The request is not sent: the new cluster may give the session's number to somebody else.
+    The request must not be sent, because the new cluster may give the same session ID to another
+    client.
     """
     text = "the session is of a cluster that was here before"
     return AttemptError(
@@ -78,7 +79,7 @@ def session_is_over(address: str) -> AttemptError:
 
 
 class _Question:
-    """A probe under way; it ends answered, with an error, or abandoned by its caller."""
+    """A probe in progress. The probe succeeds, fails, or is abandoned by its sender."""
 
     def __init__(self, limit_s: float) -> None:
         self.limit_s = limit_s
@@ -88,21 +89,22 @@ class _Question:
 
 
 class Probes:
-    """The probes of one client that are under way, by address."""
+    """Lets concurrent calls share one status probe per endpoint."""
 
     def __init__(self, ask: Callable[[str, float], Awaitable[None]]) -> None:
-        """`ask` probes one endpoint within a time limit in seconds, and raises AttemptError if it
-        fails.
+        """Use `ask(address, timeout)` to send a probe. That function raises AttemptError on
+        failure.
         """
         self._ask = ask
         self._lock = backend.Lock()
         self._under_way: dict[str, _Question] = {}
 
     async def ask(self, address: str, limit_s: float) -> bool:
-        """Probe an endpoint, or wait for a probe under way. AttemptError: it failed.
+        """Probe an endpoint, or wait for a probe in progress. Raises AttemptError if the probe
+        fails.
 
-        False: the caller that sent the probe had less time or was cancelled; check whether a probe
-        is still needed.
+        Return False if the shared probe was inconclusive, because its sender had a shorter timeout
+        or was cancelled.
         """
         with self._lock:
             question = self._under_way.get(address)
@@ -132,7 +134,7 @@ class Probes:
         raise AttemptError(error.failure) from error.__cause__
 
 
-# -- Calls: `policy` decides, this does the I/O
+# -- The I/O of calls. `policy.retry` makes the decisions.
 
 
 Result = TypeVar("Result")
@@ -140,22 +142,25 @@ Result = TypeVar("Result")
 _LOG = logging.getLogger("kvraft_client")
 
 _NOT_HEARD = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED"})
-"""Status codes that mean that nobody answered the probe."""
+"""The gRPC status codes that mean that no node responded to a probe."""
 
 
 @dataclass(slots=True)
 class Answered(Generic[Result]):
-    """An answer, and the earliest time at which it can have taken effect, by the client's clock."""
+    """A response, and the earliest time on the client's clock at which the request can have taken
+    effect.
+    """
 
     result: Result
     sent_at: float
 
 
 class Caller:
-    """The connections of one client, and what it knows about the cluster."""
+    """Owns a client's connections and its knowledge of the cluster, and sends calls with
+    retries.
+    """
 
     def __init__(self, config: ClientConfig) -> None:
-        """Start without connections."""
         self._own_config = config
         self.config = config = redirection.redirected(config)
         self.now = config.clock
@@ -166,19 +171,21 @@ class Caller:
         self.nesting = backend.Nesting()
         self._spare: Caller | None = None
         self.lock = backend.Lock()
-        """Guards the state that callers share, here and in the other parts of the client."""
+        """Protects the state that concurrent calls share, in this class and in the rest of the
+        client.
+        """
         self._endpoints = Endpoints(config.endpoints, backend.QUIET_S)
-        self._strangers = ""  # the last warning about endpoints of other clusters
+        self._strangers = ""  # The last logged warning about endpoints of other clusters.
         self._probes = Probes(self._probe)
         self._budget = RetryBudget()
         self._channels: dict[str, backend.Channel] = {}
         self._parents: dict[str, backend.Channel] | None = None
-        """Connections of the parent process, kept after a fork: closing them would close the
-        parent's.
+        """The parent process's connections, kept referenced after a fork. Closing them in the child
+        would also break them in the parent.
         """
         self._is_used = self._has_left = False
         self.before_close: Callable[[], Awaitable[None]] | None = None
-        """Runs before the connections close when the client is closed by its finaliser."""
+        """Runs before the connections are closed, when the client is garbage-collected."""
         self._closed = False
         self._discovery = Discovery(self, self._endpoints) if config.discover else None
         belongs_here(self)
@@ -192,9 +199,9 @@ class Caller:
         timeout: float | None = None,
         attempt_s: float | None = None,
     ) -> Answered[Response]:
-        """Send a request until it is answered, must not be repeated, or time is up.
+        """Send a request, retrying until it succeeds, cannot be retried, or times out.
 
-        `attempt_s` limits one attempt of a request that may be repeated. Raises a KvraftError.
+        `attempt_s` is the timeout of one attempt of a retryable request. Raises a KvraftError.
         """
         check_size(request)
         limit_s, caller = self.limit_s(timeout), self.here()
@@ -207,7 +214,7 @@ class Caller:
             caller.end_call(before)
 
     def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
-        """Leave the section that `nesting.enter` began."""
+        """Finish a call that started with `nesting.enter`."""
         self.nesting.leave(before)
         self.prepare_for_fork()
 
@@ -217,8 +224,10 @@ class Caller:
             backend.disconnect_if_idle(self.lock, self._channels, self.nesting)
 
     def here(self) -> "Caller":
-        """Return this caller; or, if this thread is already inside a call on these connections
-        (`nesting`), another one with its own connections.
+        """Return the Caller to use on this thread.
+
+        If the thread is already inside a call, for example in a signal handler, return a spare
+        Caller with separate connections.
         """
         if is_finalizing():
             check_python()
@@ -229,7 +238,7 @@ class Caller:
             if self._spare is None:
                 self._spare = Caller(self._own_config)
                 self._spare.metrics, self._spare.lock = self.metrics, self.lock
-                self._spare._closed = self._closed  # noqa: SLF001 - its own kind
+                self._spare._closed = self._closed  # noqa: SLF001 - same class
                 self._spare._endpoints.recall(self._endpoints)  # noqa: SLF001
             return self._spare.here()
 
@@ -243,10 +252,11 @@ class Caller:
         attempt_s: float | None = None,
         of_cluster: int = 0,
     ) -> Answered[Response]:
-        """Like `call`, for a request whose size was checked, with `effect` as its identity allows.
+        """Like `call`, but without the size check, and with an `effect` that reflects the request
+        ID.
 
-        The caller must have called `here` and entered `nesting`. SessionExpired: the request's
-        session belongs to `of_cluster` (0: any), which is gone.
+        Call `here` and `nesting.enter` first. If `of_cluster` is not 0 and that cluster has been
+        replaced, raise SessionExpired without sending.
         """
 
         def send(channel: backend.Channel, left_s: float) -> Awaitable[Response]:
@@ -264,12 +274,12 @@ class Caller:
         if ready is None:
             return await self._until_answered(send, self._begun(effect, begun, limit_s, settings))
         address, channel = ready
-        # Nearly always the only attempt, so the state shared by attempts is created only after a
-        # failure.
+        # Fast path: the first attempt almost always succeeds, so the retry state is created only
+        # after a failure.
         try:
             limit = settings.attempt_limit(effect, limit_s)
             result = await channel.unary(method, request, limit)
-            self.learn(address, result.header)  # type: ignore[attr-defined]  # all methods' have one
+            self.learn(address, result.header)  # type: ignore[attr-defined]  # always has a header
         except grpc.RpcError as error:
             failed = attempt_failed(error, address)
         except AttemptError as error:
@@ -291,14 +301,14 @@ class Caller:
         timeout: float | None = None,
         attempt_s: float | None = None,
     ) -> Answered[Result]:
-        """Like `call`, for any function that takes a channel and a time limit."""
+        """Like `call`, but each attempt runs `send(channel, timeout)`."""
         limit_s, caller = self.limit_s(timeout), self.here()
         before = caller.nesting.enter()
         try:
             with self.lock:
                 self.metrics.calls += 1
             attempts = caller.attempts(effect, limit_s, self._settings(attempt_s))
-            return await caller._until_answered(send, attempts)  # noqa: SLF001 - its own kind
+            return await caller._until_answered(send, attempts)  # noqa: SLF001 - same class
         finally:
             caller.end_call(before)
 
@@ -321,7 +331,7 @@ class Caller:
 
     @property
     def cluster_id(self) -> int:
-        """The cluster that this client works with (0: not known yet); a restored one has another
+        """The ID of the client's cluster, or 0 if not known yet. A restored cluster has a new
         ID.
         """
         return self._endpoints.cluster_id
@@ -337,13 +347,13 @@ class Caller:
         return self._closed
 
     def limit_s(self, timeout: float | None) -> float:
-        """Return the time limit of a call in seconds, given its `timeout=`."""
+        """Validate a call's `timeout` argument, and apply the client's default."""
         if timeout is None:
             return self.config.timeout_s
         return check_timeout(timeout)
 
     def attempts(self, effect: Effect, limit_s: float, settings: RetrySettings) -> Attempts:
-        """Begin a call whose retries share the client's budget."""
+        """Create the retry state for a new call, using the client's shared retry budget."""
         return self._begun(effect, self.now(), limit_s, settings)
 
     def _begun(
@@ -372,7 +382,9 @@ class Caller:
         raise error_for(last, attempts.outcome) from failed.__cause__
 
     def _ready(self, effect: Effect, now: float) -> tuple[str, backend.Channel] | None:
-        """Return the endpoint to send to if no probe is needed, else None. The lock is held."""
+        """Return the next endpoint and its channel, or None if the endpoint must be probed first.
+        Must be called with `self.lock` held.
+        """
         address = self._endpoints.choose(now)
         channel = None if address is None else self._channels.get(address)
         if address is None or channel is None:
@@ -383,9 +395,10 @@ class Caller:
         return None if asks_first else (address, channel)
 
     async def reach(self, attempts: Attempts) -> str:
-        """Choose an endpoint; probe it first unless it is known to be up and to lead.
+        """Choose an endpoint, and probe it first unless it is known to be connected and recently
+        active.
 
-        So a request that must not be repeated is never sent into a connection that was not
+        The probe ensures that a non-retryable request is never sent on a connection that was not
         established.
         """
         before = self.nesting.enter()
@@ -412,22 +425,26 @@ class Caller:
                 asked.add(address)
 
     async def greet(self, address: str) -> None:
-        """Learn who is at an endpoint, if it answers."""
+        """Learn the node name and cluster ID at an endpoint. Failures are ignored."""
         with suppress(AttemptError):
             await self._probes.ask(address, self.config.retry.probe_s)
 
     async def _probe(self, address: str, limit_s: float) -> None:
-        """Ask an endpoint for its name and the leader's; it needs no quorum to answer."""
+        """Ask an endpoint for its node name and the leader's name. A node responds even without a
+        quorum.
+        """
         try:
             status = await self.channel(address).unary(STATUS, cluster_pb2.StatusRequest(), limit_s)
         except grpc.RpcError as error:
             failure = failure_from(error, address, sent=False)
             if failure.code in _NOT_HEARD or failure.reason == OTHER_CLUSTER:
                 raise AttemptError(failure) from error
-            self.learn(address, kv_pb2.ResponseHeader())  # it is up, but does not tell its status
+            # The node is reachable, although it rejected the status request.
+            self.learn(address, kv_pb2.ResponseHeader())
             return
         wanted = self.config.cluster
-        if wanted and status.cluster_name != wanted:  # a newer node would have refused to answer
+        # The node is too old to check cluster names; a newer node would have rejected the call.
+        if wanted and status.cluster_name != wanted:
             text = f"{address} cannot say if it is of the cluster {wanted}: upgrade that node first"
             older = Failure("FAILED_PRECONDITION", text, address, sent=False, reason=OLDER_NODE)
             raise AttemptError(older)
@@ -458,7 +475,8 @@ class Caller:
             raise attempt_failed(error, address) from error
         self._learn_from(result, address)
         if attempts.effect is Effect.IDENTIFIED and attempts.maybe_applied_at is not None:
-            sent_at = attempts.maybe_applied_at  # this may be the answer to that attempt
+            # The response may be a replay of that earlier attempt.
+            sent_at = attempts.maybe_applied_at
         return Answered(result, sent_at)
 
     def _learn_from(self, result: object, address: str) -> None:
@@ -467,8 +485,8 @@ class Caller:
             self.learn(address, header)
 
     def learn(self, address: str, header: kv_pb2.ResponseHeader, *, sent: bool = True) -> None:
-        """Learn from the header of an answer. AttemptError: the endpoint belongs to another
-        cluster.
+        """Update the endpoint's state from a response header. Raises AttemptError if the endpoint
+        belongs to a different cluster.
         """
         with self.lock:
             if self._endpoints.is_of(address, header.cluster_id):
@@ -510,14 +528,16 @@ class Caller:
         request: Request,
         timeout_s: float,
     ) -> Response | Failure:
-        """Ask one given endpoint, once."""
+        """Send a request to one specific endpoint, without retries."""
         try:
             return await self.channel(address).unary(method, request, timeout_s)
         except grpc.RpcError as error:
             return failure_from(error, address, sent=True)
 
     async def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to other addresses; calls that still use them go elsewhere."""
+        """Close the connections to all addresses not in `kept`. Calls on those connections fail
+        over.
+        """
         why = CallFailed(grpc.StatusCode.UNAVAILABLE, "no member is there", sent=False)
         with self.lock:
             unused = [address for address in self._channels if address not in kept]
@@ -528,13 +548,15 @@ class Caller:
                 await backend.shielded(partial(channel.close, why))
 
     def reconfigure(self) -> None:
-        """Follow the start or the end of a redirection, and forget the previous cluster."""
+        """Apply the start or end of a test fixture's redirection, and forget the previous
+        cluster.
+        """
         config = redirection.redirected(self._own_config)
         if config is self.config or self._closed:
             return
         with self.lock:
             self.config, self.now = config, config.clock
-            # Calls in progress may still report on any of the current addresses.
+            # Keep the same addresses, because calls in progress may still report results for them.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
             self._budget = RetryBudget()
             channels = list(self._channels.values())
@@ -546,7 +568,7 @@ class Caller:
             backend.later([partial(each.close, why) for each in channels], channels)
 
     def leave(self) -> None:
-        """Close the connections for a fork; calls wait, then continue over new connections."""
+        """Close the connections before a fork. Calls block until `go_on`, and then reconnect."""
         self._has_left = backend.leave(self.lock, self._channels, self.nesting)
 
     def go_on(self) -> None:
@@ -556,11 +578,12 @@ class Caller:
             self.lock.release()
 
     def disown(self) -> bool:
-        """Close the client in a forked process if the parent has used it.
+        """In a forked child, mark the client as closed if the parent has used it.
 
-        Returns whether the parent had an open connection during the fork.
+        Return whether the parent had an open connection during the fork.
         """
-        self.lock = backend.Lock()  # a thread of the parent may have held it
+        # A thread of the parent may have held the old lock during the fork.
+        self.lock = backend.Lock()
         self._pid, was_connected = os.getpid(), bool(self._channels)
         if self._is_used and self._parents is None:
             self._parents, self._channels = self._channels, {}
@@ -568,7 +591,9 @@ class Caller:
         return was_connected
 
     def __del__(self) -> None:
-        """Close a client that nobody closed and nobody refers to, not even through a lock."""
+        """Close the connections of a client that is garbage-collected without having been
+        closed.
+        """
         if self.before_close is not None and self._channels and self._pid == os.getpid():
             backend.later((self.before_close, self.close), list(self._channels.values()))
 

@@ -1,4 +1,7 @@
-"""Keeps a client's endpoints up with the members, in the background; `policy` decides."""
+"""Keeps a client's endpoints in sync with the cluster's members, in the background.
+
+This module does the I/O; `policy.discovery` makes the decisions.
+"""
 
 import logging
 import weakref
@@ -49,11 +52,11 @@ class Connections(Protocol):
 
 
 class Discovery:
-    """Looks at the members every few seconds, and sooner after a failure."""
+    """Polls the member list every few seconds, and sooner after a failed call."""
 
     def __init__(self, caller: Connections, endpoints: Endpoints) -> None:
-        """Prepare it; nothing runs before `start`."""
-        self._caller = weakref.ref(caller)  # a client that nobody refers to is still collected
+        # A weak reference, so that polling does not keep an unused client alive.
+        self._caller = weakref.ref(caller)
         self.endpoints = endpoints
         self._nesting, self._uniform = caller.nesting, caller.uniform
         self._task: backend.Task | None = None
@@ -61,17 +64,19 @@ class Discovery:
         self._due, self._stopped = backend.Event(), backend.Event()
 
     def start(self) -> None:
-        """Begin, unless it has begun. The caller's lock is held."""
+        """Start polling, unless already started. Must be called with the Caller's lock held."""
         if self._task is None:
             self._task = backend.Task(self._run, "kvraft discovery")
 
     def note(self, failure: Failure) -> None:
-        """Look soon, if the failure of a call suggests it."""
+        """Poll early if a call's failure suggests a membership change."""
         if policy.is_hint(failure):
             self._due.set()
 
     async def stop(self) -> None:
-        """End it, and wait for that unless this interrupts a call, which it may depend on."""
+        """Stop polling and wait for the task to finish. Inside a nested call, do not wait, because
+        the task may be blocked by the interrupted call.
+        """
         self._stopped.set()
         self._due.set()
         if self._task is not None and self._is_running and not self._nesting.inside:
@@ -90,14 +95,14 @@ class Discovery:
             self._is_running = False
 
     async def _look_once(self) -> bool:
-        """Return False if the client is gone."""
+        """Poll once. Return False if the client was closed or garbage-collected."""
         self._due.clear()
         caller = self._caller()
         if caller is None or caller.is_closed:
             return False
         try:
             await self._look(caller)
-        except Exception as failed:  # noqa: BLE001 - such as no thread to be had; the next may work
+        except Exception as failed:  # noqa: BLE001 - the next poll may succeed
             _LOG.debug("the members were not looked up: %s", failed)
         return not caller.is_closed
 
@@ -122,11 +127,14 @@ class Discovery:
             now = endpoints.addresses
         if now != before:
             _LOG.info("the endpoints in use are now %s", ", ".join(now))
-        # Those that were given up just now stay until the next look, for the calls under way.
+        # Endpoints that were just dropped stay connected until the next poll, so that calls in
+        # progress can finish.
         await caller.close_all_but({*before, *now})
 
     async def _hear(self, caller: Connections, cluster_id: int) -> policy.Heard:
-        """Ask one endpoint after the other, until a majority has confirmed the list of one."""
+        """Ask each endpoint in turn for the member list, until one returns a list confirmed by a
+        quorum.
+        """
         tried: list[str] = []
         hearsay: list[str] = []
         while True:
@@ -140,7 +148,9 @@ class Discovery:
                 answer = await caller.ask(address, MEMBERS, request, caller.config.retry.attempt_s)
                 if isinstance(answer, Failure):
                     if answer.reason is not None:
-                        continue  # the node is there, and may know more than this client
+                        # The node is up but has no quorum. Its local member list may still be
+                        # useful.
+                        continue
                 elif answer.header.cluster_id == cluster_id:
                     if linearizable:
                         return policy.Heard(_advertised(answer))
@@ -155,7 +165,9 @@ def _advertised(answer: cluster_pb2.MembersResponse) -> dict[str, str]:
 
 
 async def _name_at(caller: Connections, address: str, cluster_id: int) -> str | None:
-    """Return the name of the node at an address; None: none of this cluster answers there."""
+    """Return the name of the node at an address, or None if no node of this cluster responds
+    there.
+    """
     request = cluster_pb2.StatusRequest()
     answer = await caller.ask(address, STATUS, request, caller.config.retry.probe_s)
     if isinstance(answer, Failure) or answer.header.cluster_id != cluster_id:

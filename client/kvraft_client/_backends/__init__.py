@@ -1,5 +1,5 @@
-"""Everything that differs between asyncio and threads, behind the same names.
+"""The I/O primitives for asyncio and for threads, with the same interface.
 
-The async source uses `aio`, its generated twin `threads`. Keep the two modules parallel: they are
-the only pair maintained by hand.
+The async client uses `aio`, and the generated sync client uses `threads`. Both modules are written
+by hand, so keep their interfaces identical.
 """

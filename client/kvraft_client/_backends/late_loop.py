@@ -1,6 +1,7 @@
-"""Renews the leases of an `AsyncClient` on a thread while its event loop is blocked.
+"""Renews the leases of an `AsyncClient` from a thread while its event loop is blocked.
 
-A coroutine that computes, or calls something that blocks, holds up its loop and so all renewals.
+A coroutine that computes for a long time or makes a blocking call stalls the loop, and with it the
+normal lease renewals.
 """
 
 import asyncio
@@ -28,8 +29,9 @@ if TYPE_CHECKING:
 
 _LOG = logging.getLogger("kvraft_client")
 LOOK_SHARE = 0.1
-"""How often to look at the loop, as a share of the shortest TTL. If it does not turn in that time,
-it is blocked: then half of the TTL is left, as a renewal is due after a third.
+"""Interval between checks of the event loop, as a fraction of the shortest TTL. A loop that does
+not run a callback within one interval counts as blocked. Renewals are due after a third of the TTL,
+so about half of the TTL remains at that point.
 """
 
 
@@ -64,7 +66,7 @@ class HeldLease(Protocol):
 
     @property
     def remaining_s(self) -> float:
-        """The seconds for which the lease is certain to last; 0 once it has ended."""
+        """Seconds for which the lease is guaranteed to last. 0 once the lease is lost."""
 
     @property
     def renewed_at(self) -> float | None:
@@ -87,39 +89,44 @@ class Grant(Protocol):
 
 
 class Standby:
-    """Watches the event loop of one client while that holds leases or locks.
+    """A watchdog thread that renews leases and confirms lock grants while a client's event loop is
+    blocked.
 
-    It renews and confirms only what the program knows that it holds: a lock that is granted
-    meanwhile to a waiting coroutine passes on, as that cannot use it.
+    The thread maintains only leases and locks that the program has already acquired. A lock granted
+    to a waiting coroutine while the loop is blocked passes to the next waiter, because the
+    coroutine cannot use it.
     """
 
     def __init__(self, caller: Connections) -> None:
-        """Start with nothing to keep."""
         self._caller = caller
         config = caller.config
-        # A network given by the program is of asyncio, and serves no thread.
+        # A custom `network` opens asyncio channels, which a thread cannot use.
         self._limit_s = config.max_block_s if config.network is None else 0.0
         self._leases: set[HeldLease] = set()
         self._grants: set[Grant] = set()
         self._shortest_s = ATTACH_S
-        """The shortest TTL; at most the time in which a grant must be confirmed."""
+        """The shortest TTL of all leases, capped at the deadline for confirming a lock grant."""
         self._loop: asyncio.AbstractEventLoop
         self._is_watching = False
         self._news = threading.Event()
-        """Wakes the thread: a lease is shorter than all others, or the client was closed."""
+        """Wakes the watchdog thread when a lease with a shorter TTL is added, or when the client is
+        closed.
+        """
 
     def keep(self, lease: HeldLease) -> None:
-        """Renew a lease while the loop is blocked, until the lease ends."""
+        """Renew a lease whenever the event loop is blocked, until the lease is lost or revoked."""
         self._look_after(self._leases, lease)
         if lease.ttl < self._shortest_s:
             self._news.set()
 
     def confirm(self, grant: Grant) -> None:
-        """Confirm a grant that no renewal confirms."""
+        """Confirm a lock grant if the event loop is blocked. Needed for locks on a shared lease,
+        whose renewals do not confirm grants.
+        """
         self._look_after(self._grants, grant)
 
     def close(self) -> None:
-        """Let the thread end, as the client was closed."""
+        """Wake the watchdog thread, so that it exits after the client was closed."""
         self._news.set()
 
     def _look_after(self, kept: set[Any], new: object) -> None:
@@ -133,7 +140,8 @@ class Standby:
             thread = threading.Thread(target=self._watch, name="kvraft late loop", daemon=True)
             try:
                 thread.start()
-            except RuntimeError as error:  # there can be no more; the next lease tries again
+            # The process cannot start more threads. The next lease will try again.
+            except RuntimeError as error:
                 _LOG.debug("nothing renews leases while the event loop is blocked: %s", error)
             else:
                 self._is_watching = True
@@ -149,7 +157,7 @@ class Standby:
             turned, asked_at = threading.Event(), self._caller.now()
             try:
                 self._loop.call_soon_threadsafe(turned.set)
-            except RuntimeError:  # it was closed just now
+            except RuntimeError:  # The event loop has just been closed.
                 continue
             if turned.wait(pause_s):
                 self._news.wait(pause_s)
@@ -157,8 +165,8 @@ class Standby:
                 self._stand_in(turned, asked_at)
 
     def _pause_s(self) -> float:
-        """Forget what has ended; return the seconds until the next look. 0: nothing is left, or
-        nobody can use it any more.
+        """Drop lost leases and confirmed grants, and return the seconds until the next check.
+        Return 0 if the watchdog thread should exit.
         """
         with self._caller.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
@@ -172,8 +180,10 @@ class Standby:
             return self._shortest_s * LOOK_SHARE
 
     def _stand_in(self, turned: threading.Event, blocked_at: float) -> None:
-        """Do the loop's work until it turns, or has been blocked for too long."""
-        from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - hardly ever needed
+        """Renew leases and confirm grants until the event loop runs again or `max_block` has
+        passed.
+        """
+        from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
 
         config = replace(self._caller.config, endpoints=self._caller.addresses)
         with closing(Caller(config)) as own:
@@ -183,7 +193,7 @@ class Standby:
                     return
                 try:
                     self._send(own, blocked_at)
-                except Exception as failed:  # noqa: BLE001 - such as no thread to be had
+                except Exception as failed:  # noqa: BLE001 - the next attempt may succeed
                     _LOG.debug("the leases of a blocked event loop were not renewed: %s", failed)
                 if turned.wait(pause_s):
                     return
@@ -194,9 +204,11 @@ class Standby:
             pass
 
     def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
-        """Renew and confirm everything once, then each lease when it is due.
+        """Renew every lease that is due or was not renewed since the loop blocked, and confirm
+        pending grants.
 
-        What has ended in the store is left to the loop, which tells the program.
+        A lease that has expired in the store is skipped. The event loop reports that loss to the
+        program later.
         """
         limit_s, now = min(self._shortest_s / RENEWALS_PER_TTL, own.config.timeout_s), own.now()
         due = [

@@ -1,9 +1,9 @@
-"""Detects calls of the sync client that start inside another call of the same thread.
+"""Detects calls of the sync client that start inside another call on the same thread.
 
-The garbage collector runs finalisers, and Python runs signal handlers, between any two steps of a
-thread. If they call the client, they cannot wait for the call that they interrupted. So such a
-call gets its own connections (`Caller.here`), as does a call on a thread that other calls depend
-on.
+Finalisers and signal handlers can run between any two steps of a thread. If they call the client,
+they must not wait for the call that they interrupted. A nested call therefore gets separate
+connections (`Caller.here`). The same applies to a call made on an I/O thread that other calls
+depend on.
 """
 
 import sys
@@ -13,58 +13,66 @@ from weakref import WeakSet
 
 
 class Nesting(threading.local):
-    """Tracks whether this thread is inside a call on certain connections."""
+    """Tracks, per thread, whether the thread is inside a call on one Caller's connections."""
 
-    __slots__ = ("_callers", "servants")  # shared by all threads, unlike the attributes set below
+    # Slots are shared by all threads; the other attributes are thread-local.
+    __slots__ = ("_callers", "servants")
 
     servants: "WeakSet[threading.Thread]"
-    """The threads on which gRPC works for these connections."""
+    """The threads that do gRPC's I/O for these connections."""
     _callers: set[object]
-    """The threads that are inside a call."""
+    """The IDs of the threads that are inside a call, and the streams that await their first
+    message.
+    """
 
     inside = True
-    """Whether this thread is; so until `__init__` knows, as a finaliser may call before that."""
+    """Whether this thread is inside a call. True until `__init__` has run, because a finaliser may
+    call the client before then.
+    """
 
     def __init__(self) -> None:
-        """Initialise, in each thread that uses it."""
+        """Initialise the thread-local state. Runs once in each thread that uses this object."""
         if not hasattr(self, "servants"):
             self.servants, self._callers = WeakSet(), set()
         thread = threading.current_thread()
         serves = isinstance(thread, Serving) and thread.serves is self
-        # gRPC may have started this thread for one of these calls without our code knowing yet.
+        # This may be a new gRPC thread for a pending call, on which `serve` has not been called
+        # yet.
         self.inside = serves or (bool(self._callers) and _is_of_grpc())
         self._is_servant = False
 
     def serve(self) -> None:
-        """Note that gRPC works on this thread, and that calls depend on it."""
+        """Mark the current thread as an I/O thread that calls depend on."""
         if not self._is_servant:
             self._is_servant = self.inside = True
             self.servants.add(threading.current_thread())
 
     def expect(self, stream: object) -> None:
-        """Take note of a stream whose first message may come on a new thread of gRPC."""
+        """Register a stream whose first message may be handled on a new gRPC thread."""
         self._callers.add(stream)
 
     def heard(self, stream: object) -> None:
-        """Take note that it came, or that none will."""
+        """Unregister a stream after its first message, or after it has closed."""
         self._callers.discard(stream)
 
     def enter(self) -> bool:
-        """Begin a section that no other call may interrupt; return the argument for `leave`."""
+        """Mark the current thread as inside a call, and return the previous state for `leave`."""
         before, self.inside = self.inside, True
         if not before:
             self._callers.add(threading.get_ident())
         return before
 
-    def leave(self, before: bool) -> None:  # noqa: FBT001 - it only hands it back
-        """End the section."""
+    def leave(self, before: bool) -> None:  # noqa: FBT001 - the result of `enter`
+        """Restore the state that `enter` returned."""
         if not before:
             self._callers.discard(threading.get_ident())
         self.inside = before
 
 
 def _is_of_grpc() -> bool:
-    """Whether gRPC handles the events of a channel on this thread, or sends a stream's messages."""
+    """Return whether the current thread is one of gRPC's threads for channel events or stream
+    requests.
+    """
     bodies = ("channel_spin", "consume_request_iterator")
     frame = sys._getframe()  # noqa: SLF001 - the thread has no name or type of its own
     while frame.f_back is not None and frame.f_code.co_name not in bodies:
@@ -73,9 +81,10 @@ def _is_of_grpc() -> bool:
 
 
 class Serving(threading.Thread):
-    """A thread that calls on certain connections depend on, so none of them may block it."""
+    """An I/O thread of one Caller's connections. A call on those connections must never block this
+    thread.
+    """
 
     def __init__(self, run: Callable[[], None], name: str, serves: Nesting) -> None:
-        """Prepare the thread."""
         super().__init__(target=run, name=name, daemon=True)
         self.serves = serves

@@ -1,5 +1,5 @@
 # Generated from _async/shelves.py by scripts/generate_sync_client.py: do not edit.
-"""Leases that many answers share, because a store has room for far fewer leases than keys."""
+"""A pool of leases that run records share, because the store allows far fewer leases than keys."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,12 +10,14 @@ from kvraft_client.environment import boot_time
 from kvraft_client.errors import KvraftError, LeaseNotFound, Unavailable
 
 SHARED_FROM_S = 3_600.0
-"""What is kept for a shorter time has a TTL of its own, which ends on time."""
+"""Minimum retention time for using a shared lease. Records with a shorter retention get their own
+TTL, which expires more precisely.
+"""
 KEYS = 1_000
-"""Keys on one lease: they are all deleted in one step."""
+"""Maximum number of keys on one shared lease. The store deletes all of them in one step."""
 FILLED_FOR = 0.01
-"""Share of its time for which a lease takes keys. If this process dies before it renews the lease,
-they end that much too early.
+"""Fraction of its TTL during which a shared lease accepts new keys. The lease is then renewed once.
+If the process dies before that renewal, keys expire early by up to this fraction.
 """
 
 
@@ -27,15 +29,14 @@ class _Shelf:
 
 
 class Shelves:
-    """The leases that one process fills, one for each time that something is kept."""
+    """The shared leases of one process: one current lease for each retention time."""
 
     def __init__(self, kv: Client) -> None:
-        """Begin without any."""
         self._kv, self._gate = kv, backend.Gate()
         self._shelves: dict[float, _Shelf] = {}
 
     def lease_for(self, keep: float) -> int:
-        """Return a lease for one more key that is to be kept for `keep` seconds."""
+        """Return the ID of a lease for one more key that should be kept for `keep` seconds."""
         if not self._gate.acquire(keep):
             raise Unavailable("no lease was granted in time")
         try:
@@ -54,7 +55,9 @@ class Shelves:
             self._gate.release()
 
     def has(self, lease_id: int) -> bool:
-        """Return whether a lease goes on; one that has ended, as by a restore, is used no more."""
+        """Return whether a lease still exists. A missing lease, as after a restore, is dropped from
+        the pool.
+        """
         try:
             self._kv.leases.describe(lease_id)
         except LeaseNotFound:

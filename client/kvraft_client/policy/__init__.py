@@ -1,7 +1,6 @@
-"""The client's decisions, without I/O: which endpoint to ask, whether to retry, whether a lease
-holds.
+"""The client's decision logic, without I/O: endpoint selection, retries, and lease and lock state.
 
-Time and randomness are arguments, so the simulator runs this code unchanged.
+Time and randomness are passed as arguments, so the simulator runs this code unchanged.
 """
 
 import sys
@@ -10,7 +9,7 @@ from types import ModuleType
 
 
 def _moved(old: str, new: str) -> None:
-    """Let pickles of version 0.1 find the classes of a module that has another name now."""
+    """Register an alias for a renamed module, so that pickles from version 0.1 still load."""
     module = ModuleType(f"{__name__}.{old}")
     vars(module)["__getattr__"] = lambda name: getattr(import_module(f"{__name__}.{new}"), name)
     sys.modules[module.__name__] = module

@@ -1,8 +1,8 @@
-"""Which endpoints a client uses that keeps up with the members.
+"""Decides which endpoints a client with `discover=True` uses.
 
-An address is used only once a node of the client's cluster has answered there, and is given up only
-for a list that a majority has confirmed. So neither an old list nor an address that cannot be
-reached from here costs a call anything.
+An address is added only after a node of the client's cluster has responded there. An address is
+dropped only based on a member list that a quorum has confirmed. Stale lists and unreachable
+addresses therefore never delay a call.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,30 +11,34 @@ from dataclasses import dataclass
 from kvraft_client.policy.retry import OTHER_CLUSTER, Failure
 
 REFRESH_S = 3.0
-"""Longest pause between two looks at the members. Replacing a member takes over a second, so of
-three known members at least one is left at the next look.
+"""Maximum interval between polls of the member list. Replacing a member takes over a second, so at
+least one of three known members still exists at the next poll.
 """
 PAUSE_MIN_S = 0.25
-"""Shortest pause, however many calls fail: about one election."""
+"""Minimum interval between polls of the member list, even if many calls fail. An election takes
+about this long.
+"""
 
 _HINTS = frozenset({None, "NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", OTHER_CLUSTER})
 
 Names = Mapping[str, str | None]
-"""By address: the name of the node that has answered there; None: none has."""
+"""The name of the node that responded at each address, or None if no node has responded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What the nodes say of the members."""
+    """The result of asking the nodes for the member list."""
 
     confirmed: Mapping[str, str] | None = None
-    """By name: the advertised endpoint, or "". None: no node reached a majority."""
+    """The advertised endpoint of each member by name, or "" if unknown. None if no node could
+    confirm the list with a quorum.
+    """
     hearsay: Sequence[str] = ()
-    """The endpoints that nodes without a majority know."""
+    """Unconfirmed endpoints, reported by nodes without a quorum."""
 
 
 def pause_s(uniform: float) -> float:
-    """Return the seconds until the next look, which differ from client to client."""
+    """Return the seconds until the next poll of the member list, with jitter."""
     return REFRESH_S * (0.75 + uniform / 4)
 
 
@@ -44,9 +48,9 @@ def is_hint(failure: Failure) -> bool:
 
 
 def to_check(given: Sequence[str], used: Names, heard: Heard) -> list[str]:
-    """Return the addresses at which to ask who is there.
+    """Return the addresses to probe for their node name.
 
-    The given ones are among them while a member is not reached otherwise.
+    The configured addresses are probed again as long as any member has no working address.
     """
     if heard.confirmed is None:
         return [each for each in dict.fromkeys((*given, *heard.hearsay)) if not used.get(each)]
@@ -57,7 +61,9 @@ def to_check(given: Sequence[str], used: Names, heard: Heard) -> list[str]:
 
 
 def to_use(given: Sequence[str], used: Names, heard: Heard, checked: Names) -> Names:
-    """Return the endpoints to use from now on, at least one; `checked` have just answered."""
+    """Return the endpoints to use from now on, which are never empty. `checked` holds the addresses
+    that have just responded to a probe.
+    """
     every = {**used, **checked}
     if heard.confirmed is None:
         return every
@@ -65,8 +71,10 @@ def to_use(given: Sequence[str], used: Names, heard: Heard, checked: Names) -> N
 
 
 def _of_members(given: Sequence[str], names: Names, members: Mapping[str, str]) -> Names:
-    """Return the addresses that lead to members. A given one may be a proxy's; a member's last one
-    holds while its present one is not known.
+    """Return the addresses that lead to current members.
+
+    A configured address is kept even if the member advertises another, because it may belong to a
+    proxy. A member's previous address is kept while its advertised address is unknown.
     """
     return {
         address: name

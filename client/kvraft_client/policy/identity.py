@@ -30,7 +30,7 @@ class KeyIdentity:
 Identity = SessionIdentity | KeyIdentity
 
 
-# -- Which identity a mutation gets. The client opens a session whenever `take` returns None
+# -- Assigning request IDs. The client opens a session whenever `take` returns None
 
 
 REOPENINGS = 3

@@ -1,54 +1,57 @@
-"""When and where to try again: decided by the outcome first, then by time and budget."""
+"""Decides whether, when and at which endpoint to retry a failed call."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, StrEnum
 
-# -- Failures, and what they say about the effect of a call
+# -- Failures and their outcomes
 
 
 class Outcome(StrEnum):
-    """What an error says about the effect of the call that raised it."""
+    """Whether a call that raised an error may have taken effect.
+
+    Attributes:
+        NOT_APPLIED: The call changed nothing.
+        UNKNOWN: The call may have been applied, or may still be applied.
+    """
 
     NOT_APPLIED = "NOT_APPLIED"
     UNKNOWN = "UNKNOWN"
 
 
 class Effect(Enum):
-    """What a method does, as far as retries matter."""
+    """The kind of side effect that a method has, which determines whether it can be retried."""
 
     READ = "read"
-    """Changes nothing."""
+    """The method changes nothing."""
     REPEATABLE = "repeatable"
-    """Changes something, but twice has the same effect as once (a keepalive)."""
+    """The method is idempotent, like a keepalive."""
     MUTATION = "mutation"
-    """Must not be applied twice; without an identity it is never repeated once it may have been
-    sent.
-    """
+    """A mutation without a request ID. It is never retried if it may have been applied."""
     IDENTIFIED = "identified"
-    """A mutation with an identity: the store applies it at most once, however often it arrives."""
+    """A mutation with a request ID. The store applies it at most once, so it can be retried."""
 
 
 OTHER_CLUSTER = "OTHER_CLUSTER"
-"""Reason of a failure: the endpoint belongs to another cluster, as it says or the client found."""
+"""The failure reason for an endpoint that belongs to a different cluster."""
 OLDER_NODE = "OLDER_NODE"
-"""Reason of a failure: the node runs an older kvraft, which does not know the method."""
+"""The failure reason for a node whose kvraft version does not support the method."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Why one attempt failed."""
+    """The details of one failed attempt."""
 
     code: str
     """The name of the gRPC status code."""
     message: str
     endpoint: str
     sent: bool
-    """Whether the request may have left this process (a probe before it does not count)."""
+    """Whether the request may have left this process. False if only the preceding probe failed."""
     reason: str | None = None
-    """From ErrorInfo; None: the error is not from the store itself."""
+    """Taken from the store's ErrorInfo. None if the error came from gRPC or the network."""
     outcome: Outcome | None = None
-    """From ErrorInfo; None: the error is not from the store itself."""
+    """Taken from the store's ErrorInfo. None if the error came from gRPC or the network."""
     leader: str | None = None
     """The leader's name, if the store sent it."""
     retry_after_ms: int | None = None
@@ -57,37 +60,36 @@ class Failure:
     oldest_revision: int | None = None
     """With reason COMPACTED: the oldest revision still kept."""
     replayed: bool = False
-    """Whether this is the stored answer to an earlier request with the same identity."""
+    """Whether the store replayed this error from an earlier request with the same request ID."""
 
     def outcome_of(self, effect: Effect) -> Outcome:
-        """Return what this failure means for a call with that effect.
+        """Return the outcome of this attempt, for a method with the given effect.
 
-        Only the store's own details say whether a mutation was applied. A gRPC error without them
-        means UNKNOWN, unless nothing was sent.
+        Only the store's error details can prove that a sent mutation was not applied. Without those
+        details, the outcome is UNKNOWN.
         """
         if effect is Effect.READ or not self.sent:
             return Outcome.NOT_APPLIED
         return self.outcome or Outcome.UNKNOWN
 
 
-# -- The retry budget that all calls of one client share, so that an outage does not cause a flood
+# -- The retry budget that all calls of one client share, which prevents retry storms
 
 
 OWN_TRIES = 8
-"""Retries of each call that the budget does not count, unless the store is overloaded: enough for
-an election. Back-off spreads them over a second.
+"""Number of retries per call that bypass the shared retry budget, unless the store is overloaded.
+With backoff they span about a second, which covers an election.
 """
 BURST = 500
-"""Retries beyond those that may start at once: eight each for 64 callers."""
+"""Burst size of the retry budget, enough for 64 callers to retry eight times each."""
 PER_SECOND = 200.0
-"""Retries beyond those per second. Further ones wait; they do not fail."""
+"""Refill rate of the retry budget. Retries above this rate are delayed, not failed."""
 
 
 class RetryBudget:
     """A token bucket that delays: each retry takes a token, and waits until there is one."""
 
     def __init__(self, burst: float = BURST, per_second: float = PER_SECOND) -> None:
-        """Begin with a full bucket."""
         self._burst, self._per_second = burst, per_second
         self._tokens = burst
         self._at: float | None = None
@@ -101,24 +103,23 @@ class RetryBudget:
         return max(0.0, -self._tokens / self._per_second)
 
 
-# -- Which endpoint to ask next
-#
-# A node's name is learnt from each answer (`header.node`), the leader's from Status and NOT_LEADER.
-# The client connects only to configured addresses, unless it is told to discover others: an address
-# that the store advertises may be unreachable from here, or bypass a proxy.
+# -- Endpoint selection
+# The client learns each node's name from response headers, and the leader's name from Status and
+# NOT_LEADER responses. Unless discovery is enabled, the client connects only to configured
+# addresses, because an advertised address may be unreachable or may bypass a proxy.
 
 
 COOL_DOWN_FIRST_S = 0.2
-"""How long an unreachable endpoint is skipped at first: about one election."""
+"""Initial time for which an unreachable endpoint is skipped. An election takes about this long."""
 COOL_DOWN_MAX_S = 5.0
-"""Upper bound of that time, which doubles: a healed endpoint is found within seconds."""
+"""Maximum time for which an unreachable endpoint is skipped. The time doubles with each failure."""
 REASK_S = 0.1
-"""How often to ask an endpoint who leads while nobody knows."""
+"""Minimum interval between probes of one endpoint while the leader is unknown."""
 
 
 @dataclass(slots=True)
 class _Known:
-    """What is known about one endpoint."""
+    """The client's knowledge of one endpoint."""
 
     name: str | None = None
     failures: int = 0
@@ -126,47 +127,57 @@ class _Known:
     asked_at: float = float("-inf")
     heard_at: float = float("-inf")
     cluster_id: int = 0
-    """The cluster that the endpoint last reported; 0: none yet."""
+    """The cluster ID that the endpoint last reported, or 0 if it has reported none."""
     has_left: bool = False
-    """Whether it belonged to the client's cluster before, and belongs to another one now."""
+    """Whether the endpoint used to belong to the client's cluster, and now reports a different
+    cluster.
+    """
 
 
 class Endpoints:
-    """One client's endpoints, and what answers have taught about them."""
+    """Tracks the health, node name and cluster of each endpoint, and chooses the endpoint for each
+    attempt.
+    """
 
     def __init__(self, addresses: Sequence[str], quiet_s: float) -> None:
-        """Start with nothing known; the first address is asked first.
+        """Start with the first address as the preferred endpoint.
 
-        An endpoint that was silent for `quiet_s` seconds is probed before a mutation. That costs a
-        round trip, but turns what would be UNKNOWN into a retry elsewhere.
+        An endpoint that has been idle for `quiet_s` seconds is probed before a mutation. The probe
+        costs a round trip, but a dead endpoint then causes a safe failover instead of an unknown
+        outcome.
         """
         if not addresses:
             raise ValueError("at least one endpoint is needed")
         self._known = {address: _Known() for address in addresses}
-        """Also has addresses that are no longer used: calls may still be under way there."""
+        """The state of each endpoint. Includes dropped addresses, because calls to them may still
+        be in progress.
+        """
         self.addresses = tuple(self._known)
-        """The endpoints in use: those that were configured, in their order, until `use`."""
+        """The endpoints in use. These are the configured endpoints until discovery calls `use`."""
         self._quiet_s = quiet_s
         self._current = addresses[0]
         self._term = 0
         self.cluster_id = 0
-        """The cluster that the client works with; 0: not known yet."""
+        """The ID of the client's cluster, or 0 if not known yet."""
         self.leader: str | None = None
         """Name of the leader, as last reported."""
         self._leads_at = ""
-        """The leader's address for clients, as the store reports it. Only a hint: here the same
-        node may have another address.
+        """The leader's advertised client address. Only a hint, because this client may reach the
+        same node at a different address.
         """
 
     def names(self) -> dict[str, str | None]:
-        """Return the endpoints in use, each with its node's name; None: not known."""
+        """Return the endpoints in use, each with its node's name, or None if the name is
+        unknown.
+        """
         return {address: self._known[address].name for address in self.addresses}
 
     def use(self, names: Mapping[str, str | None]) -> None:
-        """Use these endpoints from now on; those with a name have answered for this cluster.
+        """Replace the endpoints in use. An endpoint with a name has responded as a node of this
+        cluster.
 
-        What was known of the others is forgotten: if another cluster gets their addresses, that is
-        no sign that this one was restored.
+        The state of dropped endpoints is reset, so that another cluster reusing their addresses is
+        not mistaken for a restore of this cluster.
         """
         for address in self._known.keys() - names.keys():
             self._known[address] = _Known()
@@ -179,20 +190,21 @@ class Endpoints:
             self._current = self.addresses[0]
 
     def patience(self, jitter: float) -> float:
-        """Return by how much to extend the time limit for connecting; `jitter` is in [0, 1).
+        """Return a factor by which to extend the connection timeout. `jitter` is a random number in
+        [0, 1).
 
-        When a thousand clients start together, a node is slow. They must not all switch to the next
-        one at the same moment.
+        A node is slow when a thousand clients start together. Random timeouts keep those clients
+        from all failing over at the same moment.
         """
         is_new = all(each.name is None for each in self._known.values())
         return 1 + jitter if is_new else 1.0
 
     def choose(self, now: float, tried: Collection[str] = ()) -> str | None:
-        """Return the endpoint to try next, except those in `tried`; None: no other is left."""
+        """Return the best endpoint that is not in `tried`, or None if all endpoints were tried."""
         current = self._known[self._current]
         leads = current.name is not None and current.name == self.leader
         if leads and not tried and now >= current.avoid_until:
-            return self._current  # the best choice already
+            return self._current  # Fast path: the current endpoint is the leader.
         candidates = [address for address in self.addresses if address not in tried]
         if not candidates:
             return None
@@ -205,7 +217,9 @@ class Endpoints:
         return (is_strange, is_avoided, self._distance(address), address != self._current)
 
     def _distance(self, address: str) -> int:
-        """Rank an endpoint: 0 is the leader, 1 probably, 2 possibly, 3 surely not."""
+        """Rank an endpoint by how likely it is to be the leader, from 0 (certain) to 3 (a known
+        follower).
+        """
         name = self._known[address].name
         if self.leader is None or name == self.leader:
             return 0
@@ -223,11 +237,13 @@ class Endpoints:
         return self.leader is None and now - known.asked_at > REASK_S
 
     def probing(self, address: str, now: float) -> None:
-        """Note that a probe is on its way, so that concurrent calls do not send another."""
+        """Record that a probe was sent, so that concurrent calls do not send another probe."""
         self._known[address].asked_at = now
 
     def answered(self, address: str, node: str, term: int, now: float) -> None:
-        """Learn from the header of an answer. A newer term means that the leader is unknown."""
+        """Update an endpoint's state from a response header. A newer term invalidates the known
+        leader.
+        """
         known = self._known[address]
         known.failures = 0
         known.avoid_until = 0.0
@@ -242,19 +258,19 @@ class Endpoints:
                 each.asked_at = float("-inf")
 
     def heard(self, address: str, now: float) -> None:
-        """Note that the store itself answered, even if it refused."""
+        """Record that the node at an endpoint responded, even if with an error."""
         self._known[address].heard_at = now
 
     def is_of(self, address: str, cluster_id: int) -> bool:
-        """Learn which cluster an endpoint belongs to; False: not the client's, so do not use it.
+        """Record an endpoint's cluster ID, and return whether the client may use the endpoint.
 
-        A single endpoint of another cluster is a configuration mistake. The client switches to that
-        cluster only if more of its endpoints have moved there than remain in the old one: then the
-        cluster was restored or recreated.
+        An endpoint of a different cluster is normally a configuration mistake. The client switches
+        clusters only if more endpoints have moved to the new cluster than remain in the old
+        cluster, which indicates a restore or a recreation.
         """
         known = self._known[address]
         if cluster_id == 0 or known.cluster_id == cluster_id == self.cluster_id:
-            return True  # 0: the node does not know yet
+            return True  # A node that does not know its cluster ID yet reports 0.
         if self.cluster_id == 0:
             self.cluster_id = cluster_id
         known.has_left = cluster_id != self.cluster_id and (
@@ -271,11 +287,11 @@ class Endpoints:
         self.cluster_id = cluster_id
         for each in every:
             each.has_left = False
-        self._term, self.leader = 0, None  # terms start again in the new cluster
+        self._term, self.leader = 0, None  # Terms restart in the new cluster.
         return True
 
     def strangers(self) -> str:
-        """Describe the endpoints that belong to another cluster; empty: none."""
+        """Return a message that names the endpoints of other clusters, or "" if there are none."""
         every = self._known.items()
         own = [address for address, each in every if each.cluster_id == self.cluster_id]
         others = [address for address, each in every if each.cluster_id not in (0, self.cluster_id)]
@@ -285,32 +301,34 @@ class Endpoints:
         return f"{', '.join(others)} {verb} of another cluster than {own[0]}"
 
     def recall(self, other: "Endpoints") -> None:
-        """Copy which endpoints another instance uses, and what it knows about clusters."""
+        """Copy the endpoints in use and their cluster IDs from another instance."""
         self.cluster_id = other.cluster_id
         self.use(dict.fromkeys(other.addresses))
         for address in self.addresses:
-            self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - its own kind
+            self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - same class
 
     def leader_is(self, name: str | None, term: int, endpoint: str = "") -> None:
-        """Learn the leader from a node's status at that term; an older term is ignored.
+        """Record the leader from a node's status, unless the status has an outdated term.
 
-        If the leader's name matches no known endpoint, `endpoint` is asked first.
+        If the leader's name matches no known endpoint, its advertised `endpoint` is tried first.
         """
         if term >= self._term and name is not None:
             self.leader, self._leads_at = name, endpoint
 
     def refused(self, address: str, leader: str | None) -> None:
-        """Learn from NOT_LEADER or NO_QUORUM: the node does not lead, but `leader` may."""
+        """Handle NOT_LEADER or NO_QUORUM from an endpoint. `leader` is the node's hint about the
+        current leader.
+        """
         if leader is not None and leader != self._known[address].name:
             self.leader = leader
         elif self._known[address].name == self.leader:
             self.leader = None
 
     def failed(self, address: str, now: float, jitter: float) -> None:
-        """Skip an endpoint for a while: it was unreachable or silent.
+        """Skip an endpoint for a while, because it was unreachable or timed out.
 
-        `jitter` is a random number in [0, 1), so that clients do not return all at once. All calls
-        that one broken connection ended count as one failure.
+        `jitter` is a random number in [0, 1), so that clients do not all return at once. All calls
+        that fail on one broken connection count as one failure.
         """
         known = self._known[address]
         if now >= known.avoid_until:
@@ -330,41 +348,44 @@ class Endpoints:
 
 @dataclass(frozen=True, slots=True)
 class RetrySettings:
-    """The limits of retries, in seconds."""
+    """The timeouts and backoff limits for retries. Times are in seconds."""
 
     first_s: float = 0.02
-    """Upper bound of the first wait: one or two round trips."""
+    """Upper bound of the first backoff, about one or two round trips."""
     max_s: float = 0.2
-    """Upper bound of later waits: below the duration of an election, so that its end is noticed."""
+    """Upper bound of later backoffs. Shorter than an election, so that a new leader is found
+    quickly.
+    """
     probe_s: float = 1.0
-    """Time limit for connecting to an endpoint and its answer to a probe."""
+    """Timeout for connecting to an endpoint and receiving its response to a probe."""
     attempt_s: float = 1.5
-    """Time limit of one attempt that may be repeated. A node without a quorum answers within 1.1 s,
-    so waiting longer for a silent one is useless.
+    """Timeout of one retryable attempt. Even a node without a quorum responds within 1.1 s, so
+    waiting much longer is useless.
     """
     reserve_s: float = 0.1
-    """A refused mutation is not sent again with less time left than this, or than a tenth of its
-    timeout: a definite refusal is worth more than an answer that may come too late.
+    """Minimum remaining time for retrying a rejected mutation, capped at a tenth of the call's
+    timeout. A later retry would risk replacing a definite rejection with an unknown outcome.
     """
     rounds_free: int = 16
     rounds_per_s: float = 10.0
-    """Waits allowed per call: 16, and this many for each second of its timeout. With full jitter
-    alone, an unlucky caller could ask hundreds of times a second.
+    """A call may back off `rounds_free` times, plus this many times per second of its timeout.
+    Without a cap, full jitter could let an unlucky caller retry hundreds of times per second.
     """
     awaits_settings: bool = False
-    """Whether to go on although no endpoint can be reached with the present TLS settings: a watch
-    outlives a certificate that has expired and is renewed.
+    """Whether to keep retrying when all endpoints fail TLS verification. This lets a watch survive
+    until an expired certificate is replaced.
     """
     resend_s: float = 300.0
-    """How long after the first attempt an identity may still be sent: half the time for which the
-    store remembers an idempotency key. A later copy could be applied a second time.
+    """Seconds after the first attempt during which a request ID may be resent. This is half the
+    time for which the store remembers an idempotency key; a much later retry could be applied
+    twice.
     """
 
     def attempt_limit(self, effect: Effect, left_s: float) -> float:
-        """Return the time limit of an attempt, given the seconds left.
+        """Return the timeout of an attempt, given the call's remaining seconds.
 
-        A mutation without an identity gets them all: once it is sent, giving up early only makes
-        the outcome UNKNOWN.
+        A mutation without a request ID gets all the remaining time, because it cannot be retried
+        after a timeout.
         """
         if effect is Effect.MUTATION or left_s < self.attempt_s:
             return left_s
@@ -384,7 +405,9 @@ _RETRYABLE = frozenset(
         OLDER_NODE,
     }
 )
-"""Does not contain FUTURE: the node checked with the leader, so no other node is further ahead."""
+"""The failure reasons that a retry may resolve. FUTURE is excluded, because the node has already
+checked the revision with the leader.
+"""
 _RETRYABLE_CODES = frozenset(
     {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN", "ABORTED", "DATA_LOSS"}
 )
@@ -414,25 +437,27 @@ _SETTLED = frozenset(
         "TOO_MANY_GUARDS",
     }
 )
-"""Refusals that hold for every copy of a request with the same identity. Any other refusal is about
-one copy, and leaves the outcome of earlier ones open.
+"""Rejections that apply to every attempt with the same request ID. Any other rejection applies to
+only one attempt, and leaves the outcome of earlier attempts unknown.
 """
 _ROUNDS_SILENT = 9
-"""Waits for a cluster with a silent member, about a second: it may just be starting."""
+"""Number of backoffs, about one second in total, to wait for an unresponsive member that may be
+starting.
+"""
 _MISFITS = (
     "CERTIFICATE_VERIFY_FAILED",
     "Hostname Verification",
     "WRONG_VERSION_NUMBER",
     "HTTP status 404",
 )
-"""gRPC's words for connections that only other settings can make. It tries for about a second, as
-with a silent member: the files may just be replaced.
+"""Phrases in gRPC errors that indicate wrong TLS or port settings. The client retries these errors
+for only about a second, in case certificates are being replaced.
 """
 _REFUSED = "Connection refused"
-"""gRPC's words where nobody listens."""
+"""The phrase in a gRPC error when nothing is listening at an endpoint."""
 _ROUNDS_NO_SPACE = 2
-"""Waits for a leader with a full disk, which hands over within seconds. A full store stays full
-until somebody deletes data.
+"""Number of backoffs after NO_SPACE. A leader with a full disk soon transfers leadership, but a
+full store stays full until data is deleted.
 """
 _ROUNDS: dict[str | None, int] = {
     "MEMBER_SILENT": _ROUNDS_SILENT,
@@ -442,19 +467,20 @@ _ELSEWHERE = frozenset({"NO_QUORUM", "NOT_LEADER", "SHUTTING_DOWN", "CORRUPT", O
 
 
 def may_retry(failure: Failure, effect: Effect) -> bool:
-    """Whether it is safe, and may help, to send the request again."""
+    """Return whether a retry is both safe and likely to help."""
     if effect is Effect.MUTATION and failure.outcome_of(effect) is Outcome.UNKNOWN:
         return False
     if not failure.sent:
         return True
     if failure.reason is not None:
-        # Only the store knows whether waiting helps: a full store needs somebody to delete data.
+        # The store sets `retry_after_ms` if waiting can help. For example, waiting does not help a
+        # full store.
         return failure.reason in _RETRYABLE or failure.retry_after_ms is not None
     return failure.code in _RETRYABLE_CODES
 
 
 class Attempts:
-    """The attempts of one call, from the first endpoint to the answer or the last error."""
+    """The retry state of one call, from its first attempt to its response or final error."""
 
     def __init__(
         self,
@@ -465,33 +491,39 @@ class Attempts:
         *,
         shared: RetryBudget | None = None,
     ) -> None:
-        """Begin a call that must end by `now + timeout_s`; `shared` paces its retries."""
+        """Start a call with the deadline `now + timeout_s`. The `shared` budget rate-limits its
+        retries.
+        """
         self.effect = effect
         self._is_mutation = effect in (Effect.MUTATION, Effect.IDENTIFIED)
         self.deadline = now + timeout_s
         self.last: Failure | None = None
-        """The failure to report; the store's own error takes precedence over a connection's."""
+        """The failure to report. An error from the store takes precedence over a connection
+        error.
+        """
         self._unreached: dict[str, Failure] = {}
-        """Why endpoints could not be reached, the last time they were tried."""
+        """The latest connection failure of each unreachable endpoint."""
         self._maybe_applied = False
         self._settings = settings
         self._reserve_s = min(settings.reserve_s, timeout_s / 10)
         self._tried: list[str] = []
         self._failures = 0
         self._all_misfits = not settings.awaits_settings
-        """Whether no endpoint that was asked so far fits the settings."""
+        """Whether every attempt so far failed because of wrong TLS or port settings."""
         self._all_unfit = True
-        """Whether all endpoints so far are of another cluster, or know nothing of the method."""
+        """Whether every attempt so far reached a different cluster or a node that is too old for
+        the method.
+        """
         self._waits = 0
         self._budget = settings.rounds_free + int(settings.rounds_per_s * timeout_s)
         self._shared = shared
         self.maybe_applied_at: float | None = None
-        """When the first attempt with an unknown outcome was sent."""
+        """The send time of the first attempt with an unknown outcome."""
         self._first_sent_at: float | None = None
         self._sent_at = now
         self._limit_s = self._patience_s = 0.0
-        """Limits of the last attempt. If it was given up, the request may be large and the link
-        slow, so the next one gets longer.
+        """The timeout of the last attempt, and the minimum timeout of the next attempt. The timeout
+        doubles after an attempt times out, in case the request is large and the link is slow.
         """
 
     @property
@@ -500,28 +532,27 @@ class Attempts:
         return Outcome.UNKNOWN if self._maybe_applied else Outcome.NOT_APPLIED
 
     def endpoint(self, endpoints: Endpoints, now: float) -> str:
-        """Return the endpoint to ask now, one that was not asked in this round."""
+        """Return the endpoint for the next attempt. Each endpoint is tried once before any is tried
+        again.
+        """
         chosen = endpoints.choose(now, self._tried)
         if chosen is None:
             self._tried.clear()
             chosen = endpoints.choose(now)
-        if chosen is None:  # cannot happen: there is at least one endpoint
+        if chosen is None:  # Cannot happen, because there is always at least one endpoint.
             raise AssertionError("no endpoint")
         return chosen
 
     def probe_limit(self, now: float, patience: float = 1.0) -> float:
-        """Return the time limit for connecting to the endpoint.
+        """Return the timeout for probing an endpoint.
 
-        It is extended by `patience` if that leaves as much time for the others.
+        The factor `patience` extends the timeout, up to half of the call's remaining time.
         """
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
         return min(left_s, max(usual_s, min(left_s / 2, usual_s * patience)))
 
     def limit(self, now: float) -> float:
-        """Return the time limit of the attempt.
-
-        0: too little time is left, or it is too late to repeat the request.
-        """
+        """Return the timeout of the next attempt, or 0 if it is too late to send the request."""
         left = max(0.0, self.deadline - now)
         self._sent_at = now
         if self._is_mutation and self.last is not None and left < self._reserve_s:
@@ -536,14 +567,18 @@ class Attempts:
         return self._limit_s
 
     def _is_too_late(self, now: float) -> bool:
-        """Whether the store may have forgotten the identity by the time a copy arrives."""
+        """Return whether the store might have forgotten the request ID by the time that a retry
+        arrives.
+        """
         first = self._first_sent_at
         return first is not None and now - first > self._settings.resend_s
 
     def failed(
         self, failure: Failure, endpoints: Endpoints, now: float, random: Callable[[], float]
     ) -> float | None:
-        """Handle a failed attempt; return the seconds to wait before the next, None: give up."""
+        """Handle a failed attempt. Return the seconds to wait before the next attempt, or None to
+        give up.
+        """
         self._learn(failure, endpoints, now, random)
         before = self._maybe_applied
         if failure.outcome_of(self.effect) is Outcome.UNKNOWN:
@@ -576,7 +611,9 @@ class Attempts:
         return wait
 
     def _to_report(self, failure: Failure) -> Failure:
-        """Return the failure that tells most; that nobody listens at one endpoint tells least."""
+        """Return the most informative failure so far. "Connection refused" is the least
+        informative.
+        """
         if failure.reason is not None:
             return failure
         if self.last is not None and self.last.reason is not None:
@@ -584,30 +621,31 @@ class Attempts:
         if failure.sent:
             return failure
         self._unreached.pop(failure.endpoint, None)
-        self._unreached[failure.endpoint] = failure  # the latest comes last
+        # Reinsert the endpoint, so that the latest failure is last in the dict.
+        self._unreached[failure.endpoint] = failure
         telling = [each for each in self._unreached.values() if _REFUSED not in each.message]
         return telling[-1] if telling else failure
 
     def _rounds(self, failure: Failure) -> int:
-        """Return after how many waits to give up."""
+        """Return the maximum number of backoffs for this kind of failure."""
         self._all_misfits &= not failure.sent and any(each in failure.message for each in _MISFITS)
         return _ROUNDS_SILENT if self._all_misfits else _ROUNDS.get(failure.reason, self._budget)
 
     def _stays_unknown(self, failure: Failure, *, before: bool) -> bool:
-        """Whether the outcome is unknown after a final refusal; `before`: whether it was before
-        that.
+        """Return whether the call's outcome is unknown after a non-retryable failure. `before` says
+        whether an earlier attempt had an unknown outcome.
         """
         unknown = failure.outcome_of(self.effect) is Outcome.UNKNOWN
         if self.effect is not Effect.IDENTIFIED:
-            # If a request may be repeated, its refusal also covers the earlier attempts.
+            # For an idempotent request, the last attempt determines the outcome of the call.
             return unknown
         if failure.reason == "SESSION_EXPIRED":
-            # If no earlier copy can have arrived, nothing was applied.
+            # The store rejected this attempt, so only an earlier attempt can have been applied.
             return before
         return unknown or (before and failure.reason not in _SETTLED)
 
     def _goes_elsewhere(self, failure: Failure) -> bool:
-        """Whether another endpoint may succeed at once where this one failed."""
+        """Return whether to try another endpoint immediately, without backoff."""
         return failure.reason in (None, OLDER_NODE) or failure.reason in _ELSEWHERE
 
     def _back_off(self, failure: Failure, random: Callable[[], float]) -> float:
@@ -631,7 +669,7 @@ class Attempts:
 
 
 CONFLICT_FIRST_S = 0.002
-"""Upper bound of the first pause after a conflict: about one write by the other side."""
+"""Upper bound of the first backoff after a conflict, about the duration of one competing write."""
 CONFLICT_MAX_S = 0.25
 """Upper bound of the pause after repeated conflicts."""
 

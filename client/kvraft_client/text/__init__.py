@@ -1,4 +1,4 @@
-"""Conditions and actions as people write them: `value > 500`, `value -= 75`."""
+"""Parses and formats the text form of conditions and actions: `value > 500`, `value -= 75`."""
 
 import json
 import re
@@ -20,18 +20,20 @@ from kvraft_client.text.strings import UnknownEscapeError, quote, unquote
 try:
     from lark import Lark, Token, UnexpectedCharacters, UnexpectedInput
     from lark.exceptions import UnexpectedEOF
-except ImportError as error:  # pragma: no cover - the plain client goes without
+except ImportError as error:  # pragma: no cover - lark is an optional dependency
     raise ImportError("the text form needs a parser: pip install 'kvraft[text]'") from error
 
 Node = Any
-"""A tree or token of lark; the grammar determines which, and with how many children."""
+"""A lark tree or token. The grammar determines its type and its number of children."""
 
 MAX_CHARACTERS = 65_536
 """Longer texts are refused before parsing. A condition has at most 256 clauses."""
 SHOWN_CHARACTERS = 60
-"""Characters of the text shown on each side of a mistake."""
+"""Number of characters shown on each side of a syntax error."""
 MAX_NESTING = 64
-"""Nested brackets allowed; the store allows 8 levels of conditions and 64 of JSON."""
+"""Maximum nesting depth when parsing. The store allows 8 levels in conditions and 64 levels in
+JSON.
+"""
 
 _OPERATORS = {
     "=": Operator.EQ,
@@ -56,12 +58,13 @@ _TARGETS = {
 }
 
 _NOT_OF_KEYS = ("count", "fence")
-"""What counts the keys of a prefix, or asks for a lock, never means the key at hand."""
+"""Targets that take a prefix or a lock name, and therefore never default to the request's key."""
 
 
 class TextError(InvalidRequest):
-    """The text is not a valid condition or action; `position` is the offset of the wrong
-    character.
+    """The text of a condition or action is invalid. Nothing was sent.
+
+    `position` is the offset of the first invalid character.
     """
 
     def __init__(self, problem: str, text: str, position: int) -> None:
@@ -75,18 +78,20 @@ class TextError(InvalidRequest):
 def parse_condition(
     text: str, key: bytes | None = None, *, values: Values | None = None, strict: bool = False
 ) -> Condition:
-    """Return the condition; targets without a key mean `key`, and `:name` is one of the `values`.
+    """Parse a condition. A target without a key refers to `key`, and `:name` refers to `values`.
 
-    TextError points at a mistake. With `strict`, anything that otherwise only gives a warning is an
-    error.
+    Raises TextError, which shows the position of the mistake. With `strict`, warnings become
+    errors.
     """
     reading = _Reading(text, key, values or {}, strict=strict)
     return reading.condition(_tree(text, "condition").children[0])
 
 
 def parse_action(text: str, *, values: Values | None = None, strict: bool = False) -> Action:
-    """Return the action. TextError points at a mistake; `values` and `strict` as for a
-    condition.
+    """Parse an action. `:name` refers to `values`.
+
+    Raises TextError, which shows the position of the mistake. With `strict`, warnings become
+    errors.
     """
     reading = _Reading(text, None, values or {}, strict=strict)
     return reading.action(_tree(text, "action").children[0])
@@ -145,11 +150,15 @@ _INSTEAD = {
     "set": 'value = "..."',
     **dict.fromkeys(("del", "rm"), "delete"),
 }
-"""Words and signs of other languages, with the equivalent here."""
+"""Keywords and operators from other languages, with the equivalent to suggest in an error
+message.
+"""
 
 
 def _instead(text: str, position: int) -> str:
-    """Return what to write instead of a word, or of a sign whose beginning was read."""
+    """Return a suggestion for the invalid word or operator at `position`, or "". The parser may
+    already have consumed the start of an operator.
+    """
     found = _WORD_OR_SIGN.match(text, position)
     signs = [text[max(0, position - read) : position + 1] for read in range(3)]
     words = [*signs, found[0].lower() if found else ""]
@@ -162,13 +171,13 @@ def _is_literal_first(text: str, position: int) -> bool:
 
 
 def _is_bare_text(error: UnexpectedInput, word: list[str]) -> bool:
-    """Whether an unquoted word stands where a string is allowed."""
+    """Return whether the error is an unquoted word in a position that allows a string."""
     allowed = error.allowed if isinstance(error, UnexpectedCharacters) else None
     return bool(word and word[0][0].isalpha() and "STRING" in (allowed or ()))
 
 
 class _Reading:
-    """Converts one parsed text."""
+    """Converts one parse tree to a condition or an action."""
 
     def __init__(self, text: str, key: bytes | None, values: Values, *, strict: bool) -> None:
         self._text = text
@@ -181,12 +190,14 @@ class _Reading:
         raise TextError(problem, self._text, position or 0)
 
     def _warn(self, problem: str, at: Node) -> None:
-        """Warn of what released programs may contain; with `strict`, raise an error."""
+        """Warn about a probable mistake that earlier releases accepted. With `strict`, raise an
+        error instead.
+        """
         if self._strict:
             self._fail(problem, at)
         warn(f"{problem}, in {self._text!r}")
 
-    def condition(self, tree: Node, depth: int = 0) -> Condition:  # noqa: PLR0911 - one line a rule
+    def condition(self, tree: Node, depth: int = 0) -> Condition:  # noqa: PLR0911 - one per rule
         if depth > MAX_NESTING:
             self._fail(f"more than {MAX_NESTING} levels of and, or, not", tree)
         parts = tree.children
@@ -214,7 +225,8 @@ class _Reading:
         key, pointer = self._place(tree.children[1], tree, names_other=word in _NOT_OF_KEYS)
         operands = tuple(self._scalar(each) for each in literals)
         if operator is Operator.BETWEEN and conditions.is_above(*operands):
-            first = literals[0] if literals[0].children else tree  # `true` has no place of its own
+            # Keyword literals such as `true` have no position in the parse tree.
+            first = literals[0] if literals[0].children else tree
             self._warn("never true, because the smaller one comes first", first)
         has_pointer = self._has_pointer(tree.children[1])
         if word != "value":
@@ -343,18 +355,18 @@ class _Reading:
                 for name, given in members
             }
         if tree.data == "named" and plain_bytes(given := self._given(tree.children[0])) is None:
-            return given  # also lists and dictionaries
+            return given  # A JSON parameter may also be a list or a dictionary.
         given = self._scalar(tree)
         return self._text_of(given, tree) if isinstance(given, bytes) else given
 
     def _given(self, token: Node) -> Any:
-        """Return the value that a `:name` stands for."""
+        """Return the value of a `:name` placeholder."""
         if token[1:] not in self._values:
             self._fail(f"no value is given for {token}", token)
         return self._values[token[1:]]
 
     def _named(self, token: Node) -> Scalar:
-        """Return the value of a `:name` as a literal of this grammar."""
+        """Return the value of a `:name` placeholder as a scalar operand."""
         given = self._given(token)
         plain = plain_bytes(given)
         if plain is not None or given is None:
@@ -411,7 +423,7 @@ class _Reading:
 
 
 def _plain(number: str) -> str:
-    """Replace a typographic minus by one that Python reads."""
+    """Replace a leading Unicode minus sign or en dash with an ASCII minus."""
     return re.sub("^[\u2212\u2013]", "-", number)
 
 
@@ -438,7 +450,7 @@ _BARE_POINTER = re.compile(r"/[\w~/]*")
 
 
 def format_condition(condition: Condition, key: bytes | None = None) -> str:
-    """Return the condition as text; clauses about `key` do not repeat it."""
+    """Format a condition as text. Clauses that refer to `key` omit the key."""
     match condition:
         case Clause():
             return _clause(condition, key)
@@ -517,7 +529,7 @@ def _scalar(given: Scalar) -> str:
 
 
 def _json(given: object) -> str:
-    """JSON whose strings are those of this grammar."""
+    """Format a value as JSON, quoting strings with this grammar's escapes."""
     if isinstance(given, str):
         return quote(given.encode())
     if isinstance(given, list):

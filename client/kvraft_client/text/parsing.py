@@ -1,4 +1,4 @@
-"""Where pickles of version 0.1 look for `TextError`."""
+"""Re-exports `TextError` from its former module, so that pickles from version 0.1 still load."""
 
 from kvraft_client.text import TextError
 

@@ -1,4 +1,6 @@
-"""Strings in the text form: UTF-8 in double quotes, with JSON's escapes and one for bytes."""
+"""String literals in conditions and actions: UTF-8 in double quotes, with JSON's escapes and a
+hexadecimal escape for raw bytes.
+"""
 
 import json
 import re
@@ -24,8 +26,8 @@ class UnknownEscapeError(ValueError):
 def unquote(token: str) -> bytes:
     """Return the bytes of a string literal.
 
-    `token` includes its straight or curly quotes, and may have a `b` in front. Raises
-    UnknownEscapeError if a part of it stands for no bytes.
+    `token` includes its straight or curly quotes, and may have a `b` prefix. Raises
+    UnknownEscapeError for an invalid escape.
     """
     try:
         return b"".join(map(_bytes_of, _PART.finditer(token.removeprefix("b")[1:-1])))
