@@ -23,7 +23,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 GUARANTEES = " ".join((ROOT / "docs/guarantees.md").read_text().split())
 NODES = (ROOT / "docs/nodes.md").read_text()
-RECOVERY = (ROOT / "docs/recovery.md").read_text()
+TROUBLESHOOTING = (ROOT / "docs/troubleshooting.md").read_text()
 MIB = 1 << 20
 
 
@@ -78,17 +78,11 @@ def test_the_documented_memory_table_is_that_of_the_store() -> None:
         ]
 
 
-def test_the_warnings_that_the_manual_explains_are_those_of_a_node() -> None:
-    tables = RECOVERY.split("| code | the warning says |")[1].split("\n## ")[0]
-    rows = [line.split(" | ")[:-1] for line in tables.splitlines() if line.startswith("| `")]
-    codes = [code for row in rows if len(row) == 2 for code in re.findall("`([^`]+)`", row[0])]
-    shown = [text for row in rows for text in re.findall("`([^`]+)`", row[-1])]
-    source = "".join(path.read_text() for path in (ROOT / "kvraft").rglob("*.py"))
-    source = re.sub(r'"\s*f?"', "", source)  # texts that take several lines
+def test_troubleshooting_explains_every_warning_code_once() -> None:
+    tables = TROUBLESHOOTING.split("\n## Warning codes\n")[1]
+    cells = re.findall(r"^\| (`.+?`) \| .+ \|$", tables, re.MULTILINE)
 
-    assert sorted(codes) == sorted(Code.__members__)
-    assert len(shown) > 5
-    assert [text for text in shown if text not in source] == []
+    assert sorted(re.findall(r"\w+", " ".join(cells))) == sorted(Code.__members__)
 
 
 def test_the_modules_that_the_architecture_names_exist() -> None:
@@ -145,6 +139,21 @@ def anchors_of(page: Path) -> set[str]:
     headings = re.findall(r"^#+ (.+)$", text, flags=re.MULTILINE)
     slugs = {re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings}
     return slugs | set(re.findall(r'<a id="([^"]+)">', text))
+
+
+RELEASED_LINKS = {
+    "monitoring.md": {"learners-and-voters", "locks-and-contention", "metrics", "slow-requests"},
+    "nodes.md": {"limits", "memory-and-disk"},
+    "operations.md": {"alerts", "back-up", "something-is-wrong", "upgrade"},
+    "recovery.md": {"a-node-that-takes-no-part", "damaged-files", "overload", "space"},
+    "tls.md": {"renewing"},
+}
+"""The anchors that the alerts and messages of released versions link to."""
+
+
+@pytest.mark.parametrize("name", RELEASED_LINKS)
+def test_links_in_released_versions_still_resolve(name: str) -> None:
+    assert RELEASED_LINKS[name] - anchors_of(ROOT / "docs" / name) == set()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)

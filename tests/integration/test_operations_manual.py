@@ -29,7 +29,7 @@ from kvraft_client import Client
 pytestmark = pytest.mark.timeout(300)  # clusters and commands, on a machine that others use too
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring"
+PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
 MANUAL = "".join((ROOT / f"docs/{name}.md").read_text() for name in PAGES)
 ELSEWHERE = {"Locks and contention"}
 """Sections whose commands `test_readme.py` takes."""
@@ -47,36 +47,35 @@ def shown(section, language="sh"):
     return [block.strip() for block in found]
 
 
-INSTALL, ENABLE, STATUS = shown("Start")
-(SETTINGS,) = shown("Start", "toml")
-(UNIT,) = shown("Start", "ini")
+INSTALL, ENABLE, STATUS = shown("Install and start")
+(SETTINGS,) = shown("Install and start", "toml")
+(UNIT,) = shown("Install and start", "ini")
 SAVE, CHECK = shown("Back up")[0].splitlines()
-(REPLACE,) = shown("Replace a disk")
+REPLACE, REJOIN = shown("Replacing a disk")
 (UPGRADE,) = shown("Upgrade")
 CAUGHT_UP = UPGRADE.splitlines()[-1]
 RESTART = "\n".join(line for line in UPGRADE.splitlines() if line not in INSTALL)
 (SERVE,) = shown("Settings")
-(SINGLE,) = shown("One node, or more than three")
-(BEGIN,) = shown("Beginning without a member")
-(NAMED,) = shown("A name for the cluster", "toml")
-(DOCKER,) = shown("In a container")
+(SINGLE,) = shown("Cluster size")
+(BEGIN,) = shown("Bootstrapping without a member")
+(NAMED,) = shown("Cluster name", "toml")
+(DOCKER,) = shown("Running in a container")
 (LIMITS,) = shown("Limits")
-(SAVE_COPY,) = shown("Moving and copying")
-(JOINING,) = shown("Grow", "toml")
-GROW, LIST = shown("Grow")[0].splitlines()
-(REPLACE_MACHINE,) = shown("Replace a machine")
-(SHRINK,) = shown("Shrink")
-(MOVE,) = shown("Move")
+(SAVE_COPY,) = shown("Copying a cluster")
+(JOINING,) = shown("Adding members", "toml")
+GROW, LIST = shown("Adding members")[0].splitlines()
+(REPLACE_MACHINE,) = shown("Replacing a machine")
+(SHRINK,) = shown("Removing members")
+(MOVE,) = shown("Moving a node")
 SERVE_FIRST, BEGIN_FIRST, GROW_FIRST = shown("From one node to three")[0].splitlines()
 (CERTIFICATES,) = shown("Certificates")
 (TLS_SETTINGS,) = shown("Nodes", "toml")
 (WITH_TLS,) = shown("Clients")
-(EXPIRES,) = shown("Renewing")
-SAVE_STOPPED, RESUME = shown("A node that stays stopped")
-(REJOIN,) = shown("One lost disk")
+(EXPIRES,) = shown("Renewing certificates")
+SAVE_STOPPED, RESUME = shown("Conflicting histories")
 (COMBINE,) = shown("Damaged files")
-SALVAGE, SAVE_ONE = shown("Two of three nodes lost")
-TRY, SAVE_BEFORE = shown("A command that stops all nodes")
+SALVAGE, SAVE_ONE = shown("Loss of a majority")
+TRY, SAVE_BEFORE = shown("A log entry that crashes the nodes")
 (RESTORE,) = shown("Restoring a backup")
 (PING,) = shown("Large values time out")
 
@@ -185,9 +184,9 @@ class Site:
             self.settings(number).write_text(self.here(text, number))
             self.start(number)
 
-    def begin(self, command="kvraft begin"):
+    def begin(self, command="kvraft bootstrap"):
         """Begin the store, once all nodes have heard each other."""
-        assert command in (*STATUS.splitlines(), BEGIN, WITH_TLS.replace("status", "begin"))
+        assert command in (*STATUS.splitlines(), BEGIN, WITH_TLS.replace("status", "bootstrap"))
         until(lambda: self.run(command)[0] == 0, LIMIT_S)
         self.serves() if command in STATUS else None
 
@@ -479,7 +478,7 @@ def test_tls_with_the_certificates_that_the_page_makes(site):
         lines = TLS_SETTINGS.replace("n1", f"n{number}")
         site.change(number, "[peers]", f"{lines}\n\n[peers]")
     site.start()
-    site.begin(WITH_TLS.replace("status", "begin"))
+    site.begin(WITH_TLS.replace("status", "bootstrap"))
     until(lambda: "leader" in site.run(WITH_TLS)[1], LIMIT_S)
     assert "Socket closed" in site.run("kvraft status")[1], "without a certificate"
     site.done(EXPIRES)

@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
 MONITORING = (ROOT / "docs/monitoring.md").read_text()
 PERFORMANCE = (ROOT / "docs/performance.md").read_text()
-MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring")
+MANUAL = ("operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting")
 COMMANDS = "locks", "contention", "bench", "snapshot save", "begin", "resume", "cluster start"
 """That the manual shows with options."""
 
@@ -126,8 +126,8 @@ def test_the_measurements_of_your_own_cluster_run(module_cluster, tmp_path):
 def test_the_counters_that_the_manual_names_exist(module_cluster, tmp_path):
     told = json.loads(run_shell(["kvraft", "status", "-o", "json"], module_cluster, tmp_path))
     counters = set(told["nodes"][0]["counters"])
-    table = re.findall(r"^\| (`[a-z_`, ]+`) \|", MONITORING.split("| counter |")[1], re.MULTILINE)
+    table = re.findall(r"^\| (`[a-z_`, ]+`) \|", MONITORING.split("| Counter |")[1], re.MULTILINE)
     shown = {name for row in table for name in re.findall(r"`([a-z_]+)`", row)}
 
-    assert shown >= {"lock_grants", "lock_wait_ms", "fsyncs"}
+    assert shown >= {"lock_grants", "lock_waits", "fsyncs"}
     assert shown - counters == set()

@@ -88,7 +88,6 @@ def test_every_alert_says_what_to_do_and_links_to_a_section_of_the_manual() -> N
         page, _, anchor = told["runbook_url"].partition("/blob/main/")[2].partition("#")
         headings = re.findall(r"^#+ (.+)$", (ROOT / page).read_text(), re.MULTILINE)
         assert anchor in {"", *(each.lower().replace(" ", "-") for each in headings)}, anchor
-    assert "\n### Alerts\n" in OPERATIONS, "the alerts of 0.2.0 link to it"
 
 
 def test_the_port_is_opened_as_the_manual_says(tmp_path: Path) -> None:
