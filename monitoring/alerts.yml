@@ -1,4 +1,4 @@
-# Alerts on kvraft's metrics, for Prometheus: docs/monitoring.md.
+# Prometheus alerting rules for kvraft. See docs/monitoring.md.
 groups:
   - name: kvraft
     rules:
@@ -7,40 +7,44 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} has no leader: nothing can be written."
-          description: "Start the nodes that are down. If all run, `kvraft status` says what is wrong."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#something-is-wrong
+          summary: "{{ $labels.job }} has no leader and cannot accept writes."
+          description: "Start the nodes that are down. If all nodes are running, check the warnings in `kvraft status`."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
 
-      # Nodes that are down tell nothing, and service discovery may have forgotten them. So this asks who told
-      # something within a week.
+      # Nodes that are down export no metrics, and service discovery may have dropped them. This rule therefore
+      # considers every job that exported kvraft metrics within the last week.
       - alert: KvraftDown
         expr: count by (job) (count_over_time(kvraft_has_leader[7d])) unless on (job) (max by (job) (up) == 1)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No node of {{ $labels.job }} answers Prometheus."
-          description: "Start them, or repair the way to their HTTP ports. If you have removed the cluster, silence this for a week."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#something-is-wrong
+          summary: "Prometheus cannot scrape any node of {{ $labels.job }}."
+          description: >-
+            Start the nodes, or restore access to their HTTP ports. If the cluster was decommissioned, silence this
+            alert for a week.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
 
       - alert: KvraftQuorumLost
         expr: kvraft_quorum_reachable == 0 unless kvraft_rejoining == 1 unless kvraft_is_learner == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reaches no majority, and refuses its clients."
-          description: "Its clients use another node. Check the network between the nodes."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#a-node-that-takes-no-part
+          summary: "{{ $labels.instance }} cannot reach a quorum and is rejecting requests."
+          description: "Check that the other nodes are running and that this node can reach them."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
 
       - alert: KvraftDivergence
         expr: max by (job) (kvraft_state_hash_mismatch) == 1
         labels: {severity: critical}
         annotations:
-          summary: "Nodes of {{ $labels.job }} hold different data."
-          description: "`kvraft hash` has found this. Stop writing, and keep the data directories: it is a bug."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md
+          summary: "The nodes of {{ $labels.job }} have different data."
+          description: >-
+            `kvraft hash` found different states at the same log index. Stop all writes, keep the data directories, and
+            report the bug.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
 
-      # Asks only voters with a majority: one that is cut off would name all others. No majority needs a learner, so
-      # here and below they are left to KvraftLearnerStays.
+      # Uses only the metrics of voters that reach a quorum, because an isolated node reports all its peers as down.
+      # This rule and the following rules ignore learners, which KvraftLearnerStays covers.
       - alert: KvraftPeerDown
         expr: >-
           min by (job, peer) ((kvraft_peer_connected unless kvraft_peer_is_learner == 1)
@@ -50,9 +54,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.peer }} hangs or is cut off from another node: of three or four voters, no other may fail now."
-          description: "Start it, or replace its disk. If it runs, `kvraft status` says what keeps it from the others."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#something-is-wrong
+          summary: "Voter {{ $labels.peer }} is unresponsive or disconnected from another node."
+          description: >-
+            With three or four voters, one more failure causes an outage. Start the node, or check its warnings in
+            `kvraft status`.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#symptoms
 
       - alert: KvraftUnseen
         expr: >-
@@ -62,8 +68,10 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.name }} has no metrics: nobody watches its disk and its certificates."
-          description: "Others may reach it. Start it, give it `http_listen`, or add it to the targets."
+          summary: "Prometheus has no metrics from member {{ $labels.name }}."
+          description: >-
+            The node's disk and certificates are not monitored. Start the node, set its `http_listen`, or add it to the
+            scrape targets.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#metrics
 
       - alert: KvraftWarning
@@ -71,9 +79,9 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} warns of something: `kvraft status` says of what."
-          description: "Do what `kvraft status` says."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#a-node-that-takes-no-part
+          summary: "{{ $labels.instance }} has reported a warning for 15 minutes."
+          description: "Run `kvraft status` to see the warning and the recommended action."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
 
       - alert: KvraftPeerSlow
         expr: >-
@@ -82,16 +90,17 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} answers the leader after {{ $value | humanizeDuration }}."
-          description: "Check its network and its processor."
+          summary: "{{ $labels.peer }} takes {{ $value | humanizeDuration }} to respond to the leader."
+          description: "Check the follower's network and CPU load."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
-      - alert: KvraftLeaderChanges  # most nodes must have seen it: one with a bad link loses its leader alone
+      # Uses the median over all nodes, because a single node with a bad link also counts leader changes.
+      - alert: KvraftLeaderChanges
         expr: quantile by (job) (0.5, increase(kvraft_leader_changes_total[15m])) >= 4
         labels: {severity: warning}
         annotations:
-          summary: "The leader of {{ $labels.job }} keeps changing."
-          description: "Writes wait each time. Look for slow disks, full processors and lost packets; logs have reasons."
+          summary: "The leader of {{ $labels.job }} changes frequently."
+          description: "Each change delays writes. Check the logs for slow disks, CPU saturation or packet loss."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftLosesLeader
@@ -100,8 +109,8 @@ groups:
           unless on (job) quantile by (job) (0.5, increase(kvraft_leader_changes_total[15m])) >= 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} loses its leader again and again, and the others do not."
-          description: "Check its network and its processor."
+          summary: "{{ $labels.instance }} repeatedly loses contact with the leader, unlike the other nodes."
+          description: "Check this node's network and CPU load."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftRejoining
@@ -109,26 +118,30 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has an empty disk, and is still not brought up to date."
-          description: "`kvraft status` says what it waits for."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#a-node-that-takes-no-part
+          summary: "{{ $labels.instance }} has been rejoining for 15 minutes and does not vote yet."
+          description: "Run `kvraft status` to see what the node is waiting for."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/troubleshooting.md#warning-codes
 
-      - alert: KvraftLearnerStays  # asks nodes with a majority, as the learner may never have run
+      # Uses the metrics of nodes that reach a quorum, because the learner itself may never have started.
+      - alert: KvraftLearnerStays
         expr: max by (job) (kvraft_learners and kvraft_quorum_reachable == 1) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "A node that was added to {{ $labels.job }} still has no vote."
-          description: "`kvraft member list` says what it waits for. If it will not come, `kvraft member remove` it."
+          summary: "A learner in {{ $labels.job }} has not been promoted to voter for 15 minutes."
+          description: >-
+            `kvraft member list` shows the reason. If the node will never start, remove it with `kvraft member remove`.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
 
-      - alert: KvraftEvenVoters  # as it is for a while in every change of members
+      # The long delay allows for membership changes, which pass through an even number of voters.
+      - alert: KvraftEvenVoters
         expr: max by (job) (kvraft_voters % 2 == 0 and kvraft_quorum_reachable == 1)
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has an even number of voters, and survives no more failures than with one less."
-          description: "Finish the change: add a member, or remove one."
+          summary: "{{ $labels.job }} has an even number of voters."
+          description: >-
+            The extra voter adds no fault tolerance. Finish the membership change by adding or removing a member.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#learners-and-voters
 
       - alert: KvraftVersionsDiffer
@@ -136,8 +149,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Nodes of {{ $labels.job }} run different versions."
-          description: "Finish the upgrade on the other nodes."
+          summary: "The nodes of {{ $labels.job }} run different kvraft versions."
+          description: "Finish the rolling upgrade on the remaining nodes."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#upgrade
 
       - alert: KvraftRefusals
@@ -148,7 +161,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.job }} fail."
-          description: "The cause is load or a lost majority: see whether other alerts tell of one."
+          description: >-
+            The cluster is overloaded or has lost its quorum. The `reason` label of `kvraft_requests_total` shows which.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#overload
 
       - alert: KvraftRequestsSlow
@@ -158,8 +172,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One in 100 {{ $labels.method }} takes {{ $value | humanizeDuration }} or more."
-          description: "See where the time goes: the log and /v1/slow tell it of slow requests."
+          summary: "The p99 latency of {{ $labels.method }} is {{ $value | humanizeDuration }}."
+          description: "Check the node's log or /v1/slow for a latency breakdown of slow requests."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftCommitSlow
@@ -168,8 +182,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One in 100 log entries takes {{ $value | humanizeDuration }} or more."
-          description: "See where the time goes: the log and /v1/slow tell it of slow requests."
+          summary: "The p99 commit latency of {{ $labels.job }} is {{ $value | humanizeDuration }}."
+          description: "Check the leader's log or /v1/slow for a latency breakdown of slow requests."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftApplyBehind
@@ -177,8 +191,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} log entries still to apply."
-          description: "Check its processor. After a restart, wait."
+          summary: "{{ $labels.instance }} has a backlog of {{ $value }} committed log entries to apply."
+          description: "Check the node's CPU load. A backlog is normal shortly after a restart."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#slow-requests
 
       - alert: KvraftFsyncSlow
@@ -186,8 +200,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to write."
-          description: "Clients wait for it. Move other programs off the disk, or the node to a better one."
+          summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
 
       - alert: KvraftFsyncVerySlow
@@ -195,16 +209,17 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} to write."
-          description: "Clients wait for it. Move other programs off the disk, or the node to a better one."
+          summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          description: "Writes wait for fsync. Move other workloads off the disk, or give the node a faster disk."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
 
       - alert: KvraftDiskDamaged
         expr: increase(kvraft_damaged_files_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has found a damaged file."
-          description: "It replaces the file by itself, and its log names it. Check the disk: it may be failing."
+          summary: "{{ $labels.instance }} has found a damaged data file."
+          description: >-
+            The node repairs the file automatically and logs its name. Check the disk, which may be failing.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#damaged-files
 
       - alert: KvraftLoopSaturated
@@ -212,8 +227,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is busy for {{ $value | humanizePercentage }} of the time."
-          description: "Use fewer callers, or put several operations into one transaction."
+          summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time."
+          description: "Reduce the number of concurrent callers, or combine operations into transactions."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#overload
 
       - alert: KvraftSpaceLow
@@ -221,20 +236,23 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} is {{ $value | humanizePercentage }} full."
-          description: "Delete something. Once it is full, only deletes are accepted."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#space
+          summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its size limit."
+          description: >-
+            Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
 
-      - alert: KvraftSpaceRunsOut  # an import is a slope for an hour, but for 15 minutes it is over
+      # Requires growth in both the last hour and the last 15 minutes, so that a finished bulk import does not fire it.
+      - alert: KvraftSpaceRunsOut
         expr: >-
           max by (job) (predict_linear(kvraft_state_bytes[1h], 4 * 3600) / kvraft_state_limit_bytes
           and predict_linear(kvraft_state_bytes[15m], 4 * 3600) > kvraft_state_limit_bytes) > 1
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} will be full within four hours."
-          description: "Delete something. Once it is full, only deletes are accepted."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#space
+          summary: "{{ $labels.job }} will reach its size limit within four hours at the current growth rate."
+          description: >-
+            Delete keys, or raise `state_bytes` with `kvraft limits`. A full store rejects writes but accepts deletes.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
 
       - alert: KvraftMemoryLow
         expr: >-
@@ -242,8 +260,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A node of {{ $labels.job }} needs {{ $value | humanizePercentage }} of its memory."
-          description: "Give the smallest node more memory, or delete something. At 100 %, only deletes are accepted."
+          summary: "A node of {{ $labels.job }} needs {{ $value | humanizePercentage }} of its memory limit."
+          description: >-
+            Give the smallest node more memory, or delete keys. At 100%, the store rejects writes but accepts deletes.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#memory-and-disk
 
       - alert: KvraftDiskLow
@@ -252,16 +271,18 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left."
-          description: "Free some space. Below 256 MiB the leader accepts only deletes."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#space
+          description: "Free disk space. A leader with less than 256 MiB free rejects writes but accepts deletes."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
 
       - alert: KvraftLeasesNearLimit
         expr: max by (job) (kvraft_leases / kvraft_leases_limit) > 0.85
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value | humanizePercentage }} of the leases it allows."
-          description: "Beyond the limit, new ones are refused. Look for clients that open too many, or raise it."
+          summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its lease limit."
+          description: >-
+            At the limit, new leases are rejected. Find clients that create too many leases, or raise the limit with
+            `kvraft limits`.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#limits
 
       - alert: KvraftSessionsNearLimit
@@ -269,8 +290,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has {{ $value | humanizePercentage }} of the sessions it allows."
-          description: "Beyond the limit, new ones are refused. Look for clients that open too many, or raise it."
+          summary: "{{ $labels.job }} has used {{ $value | humanizePercentage }} of its session limit."
+          description: >-
+            At the limit, new sessions are rejected. Find clients that open too many sessions, or raise the limit with
+            `kvraft limits`.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/nodes.md#limits
 
       - alert: KvraftStoredOutcomesNearLimit
@@ -278,25 +301,29 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} will soon refuse requests with an idempotency key or a session."
-          description: "Their results are kept for ten minutes. Put several writes into one transaction, or raise the limit."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#space
+          summary: "{{ $labels.job }} will soon reject writes that have an idempotency key or a session."
+          description: >-
+            The table of results stored for retries is nearly full. Combine writes into transactions, or raise
+            `outcome_bytes` with `kvraft limits`.
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/recovery.md#running-out-of-space
 
       - alert: KvraftLockStuck
         expr: max by (job) (kvraft_locks_too_long) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} locks of {{ $labels.job }} are held for longer than intended."
-          description: "`kvraft locks` names the holders; revoking the lease of one frees its locks."
+          summary: "{{ $value }} lock holders in {{ $labels.job }} have exceeded their `max_hold` time."
+          description: "`kvraft locks` lists the holders. Revoke a holder's lease to free its locks."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/monitoring.md#locks-and-contention
 
       - alert: KvraftStranger
         expr: increase(kvraft_malformed_frames_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Something that is no node talks to the peer port of {{ $labels.instance }}."
-          description: "See the log of the node, and restrict the port by a firewall or certificates."
+          summary: "{{ $labels.instance }} has received invalid messages on its peer port."
+          description: >-
+            A program that is not a node is connecting to the port. Check the node's log, and restrict the port with a
+            firewall or TLS.
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md
 
       - alert: KvraftCertificateEnds
@@ -305,20 +332,20 @@ groups:
         annotations:
           summary: &certificate >-
             {{ $labels.instance }}: the {{ $labels.use }} certificate
-            {{ if lt $value 0.0 }}has ended{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}.
-          description: "Replace the files; a node reads them without a restart."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing
+            {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}.
+          description: "Replace the certificate files. The node reloads them without a restart."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing-certificates
 
       - alert: KvraftCertificateEndsSoon
         expr: kvraft_certificate_expires_timestamp_seconds - time() < 3 * 86400
         labels: {severity: critical}
         annotations:
           summary: *certificate
-          description: "Replace the files; a node reads them without a restart."
-          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing
+          description: "Replace the certificate files. The node reloads them without a restart."
+          runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/tls.md#renewing-certificates
 
   - name: kvraft-backups
-    interval: 5m  # it looks far back: nodes forget their backups when they start again
+    interval: 5m  # the rule scans 14 days of samples, because a restart resets a node's last backup time
     rules:
       - alert: KvraftNoBackup
         expr: >-
@@ -327,5 +354,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
-          description: "See why the job fails, and save one."
+          description: "Check the backup job, and take a backup now with `kvraft snapshot save`."
           runbook_url: https://github.com/kvraft/kvraft/blob/main/docs/operations.md#back-up

@@ -291,7 +291,7 @@ def test_promtool_finds_no_fault_in_the_rules() -> None:
 def test_an_expired_certificate_has_a_negative_time_left(tmp_path: Path) -> None:
     labels = {"job": "kv", "instance": "a", "use": "peer", "severity": "critical"}
     annotations = rules()["KvraftCertificateEndsSoon"]["annotations"]
-    told = {**annotations, "summary": "a: the peer certificate has ended."}
+    told = {**annotations, "summary": "a: the peer certificate has expired."}
     series = gauge("certificate_expires_timestamp_seconds", 60, ',use="peer"')
     test = {
         "interval": "1m",
