@@ -1,5 +1,5 @@
-# Build: one wheel, installed with the locked versions into an environment of its own. The wheel stays there: images of
-# applications take the client from it.
+# Build stage: builds the wheel and installs it with pinned dependencies into a virtual environment. The wheel is kept,
+# so that application images can install the client from it.
 FROM python:3.11-slim-bookworm AS build
 WORKDIR /src
 COPY pyproject.toml README.md LICENSE constraints.txt ./
@@ -13,11 +13,11 @@ RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
         "kvraft[server,cli] @ file://$(ls /wheels/kvraft-*.whl)" \
     && cp -r /wheels /opt/kvraft/wheels
 COPY docker/entrypoint.sh docker/healthcheck.sh docker/
-# Git on Windows adds carriage returns, which bash does not take.
+# Strip the carriage returns that Git adds on Windows, because bash cannot parse them.
 RUN tr -d '\r' <docker/entrypoint.sh >/opt/kvraft/entrypoint.sh \
     && tr -d '\r' <docker/healthcheck.sh >/opt/kvraft/healthcheck.sh
 
-# Run: no compiler, no sources, no root.
+# Runtime stage: contains no compiler or source tree, and runs as an unprivileged user.
 FROM python:3.11-slim-bookworm
 RUN groupadd --system --gid 10001 kvraft \
     && useradd --system --uid 10001 --gid kvraft --no-create-home --shell /usr/sbin/nologin kvraft \
@@ -28,6 +28,6 @@ USER 10001:10001
 VOLUME /var/lib/kvraft
 EXPOSE 4379 4380 4381
 STOPSIGNAL SIGTERM
-# The start period allows for loading a large store; it ends with the first success.
+# The long start period gives a node time to load a large store. The first successful check ends that period.
 HEALTHCHECK --interval=5s --timeout=4s --start-period=10m CMD ["bash", "/opt/kvraft/healthcheck.sh"]
 ENTRYPOINT ["bash", "/opt/kvraft/entrypoint.sh"]

@@ -8,28 +8,28 @@ unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would comp
 help: ## list the targets
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 12
 
-up: ## start three nodes on this machine and walk through one compare-and-set
+up: ## start a local three-node cluster and demonstrate a compare-and-set
 	@scripts/bootstrap.sh server,cli
 	@$(BIN)/kvraft cluster start
 	@scripts/walkthrough.sh
 
-down: ## stop them; data stays in .kvraft/
+down: ## stop the local cluster; its data stays in .kvraft/
 	@scripts/bootstrap.sh server,cli
 	@$(BIN)/kvraft cluster stop
 
-test: ## everything: lint, types, layers, tests, simulation, the smoke part of chaos (about 8 minutes)
+test: ## run the linters, the test suite, the simulator and the chaos smoke tests (about 8 minutes)
 	@scripts/bootstrap.sh dev
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
 	@$(BIN)/pytest -q -n 4 --dist worksteal --ignore tests/frameworks tests
 
-smoke: ## the smoke part of chaos
+smoke: ## run the chaos smoke tests
 	@scripts/bootstrap.sh dev
 	@echo "== chaos: the smoke part"
 	@$(BIN)/pytest -q -n 2 -m smoke chaos
 
-lint: ## ruff, mypy, import contracts
+lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev
 	@echo "== ruff, mypy, import contracts"
 	@$(BIN)/ruff check -q .
@@ -37,37 +37,37 @@ lint: ## ruff, mypy, import contracts
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 
-quick: ## the fast tests only
+quick: ## run only the fast unit and property tests
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q -n 2 -m "not slow" tests/unit tests/property
 
-frameworks: ## the integrations with real web servers, PostgreSQL and workers of the last release
+frameworks: ## test the integrations against real web servers, PostgreSQL and workers of the last release
 	@scripts/bootstrap.sh dev,frameworks
 	@$(BIN)/pytest -q -n 2 --dist worksteal tests/frameworks
 
-versions: ## quick tests on the newest and oldest versions of the dependencies, and on every Python here
+versions: ## run the fast tests with the oldest and newest dependencies, and with every installed Python
 	@scripts/versions.sh
 
 # Tests take longer where every line is watched; none may fail for that.
-coverage: ## that the tests of the core take every branch of it
+coverage: ## check that the tests cover every branch of kvraft/core
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q -n 2 --timeout 600 --hypothesis-profile ci --cov --cov-report=term \
 		tests/unit/core tests/test_transcripts.py
 
-chaos: ## every chaos scenario (about 5 minutes), then each fault and recipe by itself (as long again)
+chaos: ## run all chaos scenarios, then each fault and recipe separately (about 10 minutes)
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -v -s chaos
 	@$(BIN)/pytest -v -s -m long chaos
 
-calls: ## 100,000 idempotent calls while workers and leaders are killed
+calls: ## run 100,000 idempotent calls while workers and leaders are killed
 	@scripts/bootstrap.sh dev
 	@KVRAFT_CALLS=100000 $(BIN)/pytest -v -s chaos/test_idempotency.py
 
-simulate: ## a longer simulation campaign
+simulate: ## run the simulator with 1,000 seeds
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m kvraft_chaos.simulation --seeds 1-1000 --jobs 2
 
-bench: ## benchmarks, with peers where they are installed; PART="cas reads unary" for some parts
+bench: ## run the benchmarks, comparing with other stores if installed; PART="cas reads unary" selects parts
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python -m benchmarks $(PART)
 
@@ -76,5 +76,5 @@ protos: ## generate kvraft/v1 from protos/, and the sync client from the async o
 	@$(BIN)/python scripts/generate_protos.py
 	@$(BIN)/python scripts/generate_sync_client.py
 
-clean: ## remove what builds and tests leave (not .kvraft/)
+clean: ## remove .venv and all build and test artifacts, but not .kvraft/
 	@rm -rf .venv build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis runs

@@ -1,4 +1,4 @@
-# Three nodes on this machine, with the ports that the command line uses by default:
+# Runs three nodes on this machine, on the ports that the CLI uses by default:
 #
 #   docker compose up --build --wait
 #   docker compose exec n1 kvraft status
@@ -7,17 +7,16 @@
 # Other containers on the network kvraft_default, such as Prometheus, reach HTTP at n1:4381, n2:4391 and
 # n3:4401.
 #
-# With every directed peer link and each client link through Toxiproxy (API on port 8474):
+# To route all peer and client connections through Toxiproxy (API on port 8474):
 #
 #   COMPOSE_PROFILES=chaos docker compose up --build --wait
 #   kvraft --endpoints 127.0.0.1:14379,127.0.0.1:14389,127.0.0.1:14399 status
 #
-# The variable also chooses the files docker/n*.chaos.env, by which the nodes dial the proxies. So `--profile chaos`
-# alone is refused, and so is COMPOSE_PROFILES=chaos,dev. To start another profile too, name both behind the variable,
-# as compose ignores its profiles then: `--profile chaos --profile dev`. Without chaos, profiles change nothing for the
-# nodes.
+# COMPOSE_PROFILES must be exactly "chaos", because the variable also selects the files docker/n*.chaos.env, which point
+# the nodes at the proxies. `--profile chaos` alone fails, and so does COMPOSE_PROFILES=chaos,dev. To enable a second
+# profile, keep the variable and also pass `--profile chaos --profile dev`. Other profiles do not affect the nodes.
 #
-# For an application with a store of its own see docs/compose.md.
+# To add kvraft to your own Compose project, see docs/compose.md.
 name: kvraft
 
 x-node: &node
@@ -32,8 +31,8 @@ x-node: &node
   security_opt: ["no-new-privileges:true"]
   environment: # for `docker compose exec n1 kvraft status`
     KVRAFT_ENDPOINTS: n1:4379,n2:4389,n3:4399
-    KVRAFT_CLUSTER: ${COMPOSE_PROJECT_NAME} # for the nodes too: those of another project are refused
-    KVRAFT_REJOIN: "false" # this store begins by itself
+    KVRAFT_CLUSTER: ${COMPOSE_PROJECT_NAME} # also makes the nodes reject peers from other Compose projects
+    KVRAFT_REJOIN: "false" # bootstrap automatically on the first start
 
 services:
   n1:
@@ -99,7 +98,7 @@ services:
       - "127.0.0.1:14389:14389"
       - "127.0.0.1:14399:14399"
     volumes: ["./docker/proxies.json:/etc/toxiproxy/proxies.json:ro"]
-    env_file: # the second refuses to start if the nodes did not get the first
+    env_file: # toxiproxy.env fails the start unless the nodes' chaos settings were loaded too
       - {path: "docker/n1.${COMPOSE_PROFILES:-plain}.env", required: false}
       - docker/toxiproxy.env
     healthcheck:

@@ -1,12 +1,12 @@
-# kvraft for Kubernetes 1.27 or newer, one cluster in a namespace: docs/kubernetes.md.
+# Runs one kvraft cluster in a namespace, on Kubernetes 1.27 or newer. See docs/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
-  name: kvraft-peers # gives each pod a name: kvraft-0.kvraft-peers
+  name: kvraft-peers # gives each pod a DNS name, such as kvraft-0.kvraft-peers
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # nodes must find each other before any of them is ready
+  publishNotReadyAddresses: true # the nodes must resolve each other before they can become ready
   selector: {app.kubernetes.io/name: kvraft}
   ports:
     - {name: grpc, port: 4379}
@@ -16,7 +16,7 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: kvraft # for clients: leads to the voters that can serve
+  name: kvraft # routes clients to the voters that are ready
   labels: {app.kubernetes.io/name: kvraft}
 spec:
   selector: {app.kubernetes.io/name: kvraft}
@@ -40,12 +40,12 @@ metadata:
   name: kvraft
   labels: {app.kubernetes.io/name: kvraft}
 spec:
-  # No `replicas`: `kubectl scale` sets them. With a number here, applying this file again would shrink a cluster that
-  # has grown, and delete its members' volumes.
+  # `replicas` is left out on purpose; set it with `kubectl scale`. With a number here, applying this file again would
+  # shrink a cluster that has grown, and delete the removed pods' volumes.
   serviceName: kvraft-peers
-  podManagementPolicy: Parallel # no pod is ready before a majority runs
+  podManagementPolicy: Parallel # no pod becomes ready until a quorum of pods is running
   persistentVolumeClaimRetentionPolicy:
-    whenScaled: Delete # a removed member can only come back with an empty directory
+    whenScaled: Delete # a removed member can be added again only with an empty data directory
     whenDeleted: Retain
   selector:
     matchLabels: {app.kubernetes.io/name: kvraft}
@@ -53,7 +53,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: kvraft}
     spec:
-      enableServiceLinks: false # they would be KVRAFT_ variables, as the node's settings are
+      enableServiceLinks: false # service links would inject KVRAFT_ variables that collide with the node's settings
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 20
       securityContext:
@@ -64,7 +64,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        podAntiAffinity: # only preferred, so that it also starts on one machine
+        podAntiAffinity: # not required, so that the cluster also starts on a single machine
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
@@ -73,12 +73,12 @@ spec:
                   matchLabels: {app.kubernetes.io/name: kvraft}
       containers:
         - name: kvraft
-          image: kvraft:local # built from the Dockerfile; name your registry here
+          image: kvraft:local # build this image from the Dockerfile, and put your registry's name here
           command:
             - bash
             - -c
             - |
-              # The first three pods begin the cluster, and later ones join it.
+              # The first three pods are the initial members. Additional pods join the existing cluster.
               if ((${KVRAFT_NAME##*-} < 3)); then
                 exec kvraft serve --peers \
                   kvraft-0=kvraft-0.kvraft-peers:4380,kvraft-1=kvraft-1.kvraft-peers:4380,kvraft-2=kvraft-2.kvraft-peers:4380
@@ -89,11 +89,11 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: KVRAFT_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Pods inherit addresses, also from other namespaces: the name keeps clusters apart.
+            # Pod IP addresses are reused across namespaces, so a cluster name keeps separate clusters apart.
             - {name: KVRAFT_CLUSTER, value: "kvraft.$(NAMESPACE)"}
-            # Empty volumes wait for the others' data, or for `kvraft begin`.
+            # A node with an empty volume waits for its peers' data, or for `kvraft bootstrap`.
             - {name: KVRAFT_REJOIN, value: "true"}
-            # The node must own its directory, and the volume's root belongs to root.
+            # A subdirectory is used because the node must own its data directory, and root owns the mount point.
             - {name: KVRAFT_DATA_DIR, value: /var/lib/kvraft/data}
             - {name: KVRAFT_LISTEN, value: "0.0.0.0:4379"}
             - {name: KVRAFT_PEER_LISTEN, value: "0.0.0.0:4380"}
@@ -101,28 +101,28 @@ spec:
             - {name: KVRAFT_ADVERTISE, value: "$(KVRAFT_NAME).kvraft-peers.$(NAMESPACE).svc:4379"}
             - name: KVRAFT_HTTP_HOST
               value: kvraft,kvraft.$(NAMESPACE),kvraft.$(NAMESPACE).svc,kvraft.$(NAMESPACE).svc.cluster.local
-            # For commands by `kubectl exec`.
+            # Used by CLI commands that run through `kubectl exec`.
             - name: KVRAFT_ENDPOINTS
               value: kvraft-0.kvraft-peers:4379,kvraft-1.kvraft-peers:4379,kvraft-2.kvraft-peers:4379
           ports:
             - {name: grpc, containerPort: 4379}
             - {name: peer, containerPort: 4380}
             - {name: http, containerPort: 4381}
-          startupProbe: # a node answers once it has loaded its data
+          startupProbe: # passes once the node has loaded its data
             grpc: {port: 4379, service: liveness}
             periodSeconds: 5
             timeoutSeconds: 4
             failureThreshold: 120
-          livenessProbe: # passes without a majority too: a restart would not help
+          livenessProbe: # also passes without a quorum, which a restart would not restore
             grpc: {port: 4379, service: liveness}
             timeoutSeconds: 4
-          readinessProbe: # a voter that has caught up, so that updates wait for it
+          readinessProbe: # passes on a voter that has caught up, so rolling updates wait for each node
             grpc: {port: 4379}
             periodSeconds: 5
             timeoutSeconds: 4
           resources:
             requests: {cpu: 500m, memory: 1Gi}
-            limits: {memory: 1Gi} # the store grows no further than this allows
+            limits: {memory: 1Gi} # also limits the size of the store
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -1,11 +1,11 @@
-# The image's health check: asks the node's /livez, and passes where no node serves HTTP. It is only bash,
-# because starting Python every 5 s would take more processor time than an idle node.
+# The image's health check. Requests the node's /livez, and passes if the container runs no node with an HTTP port.
+# The check is pure bash, because starting Python every 5 s would use more CPU than an idle node.
 
-mapfile -td '' words <"/proc/${1:-1}/cmdline" || exit 1 # 1 is the container's command
+mapfile -td '' words <"/proc/${1:-1}/cmdline" || exit 1 # PID 1 is the container's command
 printf -v flags '%s\n' "${words[@]}"
 [[ $flags == *$'\nserve\n'* ]] || exit 0
 
-# The last setting wins: the file's, then the environment's, then the flag.
+# Flags override the environment, which overrides the settings file. The pattern below picks the last match.
 config=$KVRAFT_CONFIG
 pattern=$'.*\n--co[a-z]*[=\n]([^\n]+)'
 [[ $flags =~ $pattern ]] && config=${BASH_REMATCH[1]}
@@ -17,11 +17,11 @@ pattern=$'.*\n[ \t]*(http_listen|metrics_listen|--http-l[a-z]*|--m[a-z-]*)[]["\'
 host=${BASH_REMATCH[2]/#\*/localhost} port=${BASH_REMATCH[3]}
 
 exec 3<>"/dev/tcp/$host/$port" || exit 1
-trap '' PIPE # with TLS the node refuses this request, which also shows that it is alive
+trap '' PIPE # a node with TLS rejects this plaintext request, which also proves that it is alive
 printf 'GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n' >&3
 read -rt 3 -u 3 answer
 if (($? > 128)); then
-  echo "$host:$port accepts connections, but does not answer within 3 s"
+  echo "$host:$port accepts connections, but does not respond within 3 s"
   exit 1
 fi
 [[ $answer != HTTP/* || $answer == *' 200 '* ]]

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Make .venv with everything this checkout needs, once; again when the dependencies change.
+# Creates .venv and installs the given extras. Does nothing if .venv is up to date with the dependencies.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -11,14 +11,14 @@ fail() {
 [ $# -eq 1 ] || fail "usage: scripts/bootstrap.sh EXTRAS (server,cli: to run a cluster; dev: to test)"
 extra=$1
 
-# An interpreter built with optimisations (profile-guided) runs nodes, tests and the simulator a quarter
-# faster; version managers often build without. So the first such one on PATH is taken, else any that fits.
+# Prefer the first Python on PATH that was built with profile-guided optimisation, which runs kvraft about 25 %
+# faster. Version managers often build without it, so fall back to any Python 3.11 or newer.
 judge='
 import sys, sysconfig
 from importlib.util import find_spec
 if sys.version_info < (3, 11): sys.exit(1)
 told = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
-optimised = told or sys.base_prefix == "/usr"  # a distribution does it, and Debian does not tell
+optimised = told or sys.base_prefix == "/usr"  # distribution builds are optimised, but Debian omits the flag
 print("best" if optimised and find_spec("ensurepip") else "fits")'
 
 find_python() (
@@ -39,9 +39,9 @@ find_python() (
     echo "$fits"
 )
 
-# One that was moved or copied runs the code of where it was made.
+# A moved or copied .venv would still run the code of its original checkout.
 if [ -d .venv ] && ! { [ -x .venv/bin/python ] && grep -qsF "$(pwd -P)/.venv" .venv/bin/activate; }; then
-    echo "kvraft: .venv was made in another folder, or its Python is gone: making it anew"
+    echo "kvraft: recreating .venv, because it was created in another directory or its Python is missing"
     rm -rf .venv
 fi
 
@@ -56,16 +56,16 @@ done
 
 if [ ! -x .venv/bin/python ]; then
     python=$(find_python)
-    [ -n "$python" ] || fail "Python 3.11 or newer is needed, and ${PYTHON:-what PATH has} is none (set PYTHON=...)"
-    echo "kvraft: making .venv with $("$python" --version)"
+    [ -n "$python" ] || fail "Python 3.11 or newer is needed, but was not found at ${PYTHON:-any location on PATH}; set PYTHON to a suitable interpreter"
+    echo "kvraft: creating .venv with $("$python" --version)"
     if ! "$python" -m venv .venv >/dev/null 2>&1; then
-        rm -rf .venv  # half a one would be taken for whole the next time
-        fail "cannot make .venv with $python (on Debian: apt install python3-venv; or no space?)"
+        rm -rf .venv  # the next run would mistake a partial .venv for a complete one
+        fail "cannot create .venv with $python; check the free disk space, and on Debian run: apt install python3-venv"
     fi
 fi
-echo "kvraft: installing the dependencies of [$extra] into .venv (a minute, the first time)"
+echo "kvraft: installing the dependencies of [$extra] into .venv (about a minute on the first run)"
 log=.venv/install.log
-# One name a package as it comes; plain sh has no pipefail, so the status goes through a file.
+# Print each package name as pip collects it. POSIX sh has no pipefail, so pip's exit status goes through a file.
 {
     .venv/bin/python -m pip install --disable-pip-version-check --progress-bar off \
         -c constraints.txt -e ".[$extra]" 2>&1 && status=0 || status=$?
@@ -73,6 +73,6 @@ log=.venv/install.log
 } | tee "$log" | sed -n 's/^Collecting \([A-Za-z0-9._-]*\).*/  \1/p; s/^Installing coll.*/  .../p'
 if [ "$(cat .venv/install.status)" -ne 0 ]; then
     reason=$(grep -E '^ *ERROR' "$log" | head -n 1 | sed 's/^ *//')
-    fail "pip failed: ${reason:-$(tail -n 1 "$log")} (all of it: $log)"
+    fail "pip failed: ${reason:-$(tail -n 1 "$log")} (full log: $log)"
 fi
 echo "$wanted" >".venv/.kvraft-$extra"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the real Toxiproxy server at a pinned version as a Go module, into .tools/ (ignored by git).
-# `pytest chaos` finds it there; without Go the embedded server of kvraft_chaos is used.
+# Builds a pinned version of the Toxiproxy server with Go, into .tools/ (ignored by git).
+# `pytest chaos` uses that binary if it exists, and otherwise the Python implementation in kvraft_chaos.
 set -eu
 version=v2.12.0
 tools=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd)/.tools

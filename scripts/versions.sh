@@ -1,21 +1,21 @@
 #!/bin/sh
-# Run quick tests on the versions that pyproject.toml allows, without constraints.txt: on the newest with
-# every Python from 3.11 on that this machine has, on the oldest with the first of them.
+# Runs the fast tests across the dependency versions that pyproject.toml allows, ignoring constraints.txt: the
+# newest dependencies with every installed Python from 3.11 on, and the oldest dependencies with the oldest Python.
 set -eu
 cd "$(dirname "$0")/.."
 
-# pyenv's commands run only the versions that were chosen: all, here.
+# pyenv's shims run only the selected Python versions, so select all installed versions.
 installed=$(pyenv versions --bare 2>/dev/null | paste -s -d : -)
 
-check() {  # PYTHON, which VERSIONS, and what pip is told besides
+check() {  # arguments: the Python command, a label for the dependency versions, and extra pip options
     name=$1 versions=$2
     shift 2
     environment=build/versions/$name-$versions
     PYENV_VERSION=$installed "$name" -m venv --clear "$environment"
     echo "== the $versions versions with $("$environment/bin/python" --version)"
     "$environment/bin/python" -m pip install -q --disable-pip-version-check "$@" -e '.[test]'
-    # Types are checked by `make lint`, with the tools for it. What a shell does with signals and
-    # closed pipes does not depend on libraries, and takes a third of the time.
+    # Skip the typing test, which needs the lint tools. Also skip the CLI tests of signals and closed
+    # pipes, which do not depend on library versions and would take a third of the time.
     "$environment/bin/python" -m pytest -q -n 2 -m "not slow" -p no:cacheprovider \
         --ignore tests/unit/client/test_client_typing.py \
         --ignore tests/unit/cli/test_cli_cut_short.py \
@@ -26,7 +26,7 @@ check() {  # PYTHON, which VERSIONS, and what pip is told besides
     "$environment/bin/python" tests/support/random_log.py "$log"
 }
 
-log=build/versions/log.txt  # the first Python writes it, and the others must come to the same states
+log=build/versions/log.txt  # written by the first Python; replaying it must give the same states on the others
 mkdir -p build/versions
 : >"$log"
 generated_code=tests/test_protos.py::test_the_generated_code_runs_without_a_warning

@@ -1,8 +1,8 @@
 #!/bin/sh
-# One compare-and-set on the running cluster, shown command by command (`make up` ends with it).
+# Demonstrates a compare-and-set on the running local cluster, printing each command. `make up` runs this script.
 set -eu
 cd "$(dirname "$0")/.."
-# The cluster of this checkout, not the one that the shell's KVRAFT_ENDPOINTS names.
+# Use this checkout's local cluster, even if KVRAFT_ENDPOINTS points to another cluster.
 KVRAFT_ENDPOINTS=$(.venv/bin/kvraft cluster status -o json | .venv/bin/python -c '
 import json, sys
 print(",".join(node["endpoint"] for node in json.load(sys.stdin)["nodes"]))')

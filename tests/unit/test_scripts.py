@@ -50,7 +50,7 @@ def bootstrap(checkout: Path, python: str | None = None) -> "subprocess.Complete
 
 def test_the_environment_is_created_once(checkout: Path) -> None:
     first, second = bootstrap(checkout), bootstrap(checkout)
-    assert "making .venv with Python 3.99" in first.stdout, first.stderr
+    assert "creating .venv with Python 3.99" in first.stdout, first.stderr
     assert (first.returncode, second.returncode, second.stdout) == (0, 0, "")
 
 
@@ -64,26 +64,26 @@ def test_without_extras_the_script_prints_its_usage(checkout: Path) -> None:
 def test_the_environment_is_recreated_if_its_python_is_gone(checkout: Path) -> None:
     bootstrap(checkout)
     (checkout / ".venv" / "bin" / "python").unlink()
-    assert "making .venv with" in bootstrap(checkout).stdout
+    assert "creating .venv with" in bootstrap(checkout).stdout
     assert (checkout / ".venv" / "bin" / "python").exists()
 
 
 def test_a_copied_checkout_does_not_run_the_code_of_the_first(checkout: Path) -> None:
     bootstrap(checkout)
     copy = Path(shutil.copytree(checkout, checkout.parent / "copy"))
-    assert "making .venv with" in bootstrap(copy).stdout
+    assert "creating .venv with" in bootstrap(copy).stdout
 
 
 def test_a_folder_with_a_space_is_no_trouble(checkout: Path) -> None:
     spaced = shutil.copy(checkout.parent / "python", checkout / "its python")
     found = bootstrap(checkout, spaced)
-    assert ("making .venv with Python 3.99" in found.stdout, found.stderr) == (True, "")
+    assert ("creating .venv with Python 3.99" in found.stdout, found.stderr) == (True, "")
 
 
 def test_another_python_is_not_taken_than_the_one_that_was_named(checkout: Path) -> None:
     found = bootstrap(checkout, "/nowhere/python")
     assert found.returncode == 1
-    assert "3.11 or newer is needed, and /nowhere/python is none" in found.stderr
+    assert "3.11 or newer is needed, but was not found at /nowhere/python" in found.stderr
 
 
 def test_the_walkthrough_writes_to_the_cluster_of_this_checkout(checkout: Path) -> None:

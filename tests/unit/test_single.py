@@ -133,7 +133,7 @@ def test_without_any_it_is_a_store_to_try(tmp_path):
     config = load(words, {})
     assert (command, config.is_single, config.rejoin) == ("serve", True, False)
     assert (str(config.data_dir), str(config.listen)) == ("/var/lib/kvraft", "0.0.0.0:4379")
-    assert "a store to try" in told
+    assert "single-node trial store" in told
 
 
 def test_but_not_if_it_has_settings(tmp_path):
