@@ -11,7 +11,6 @@ from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError
 from kvraft.api.health import READ_S
 from kvraft.api.requests import ReadOptions, is_serializable
-from kvraft.api.traffic import Traffic
 from kvraft.core.commands import Outcome, Reason
 from kvraft.replica.interface import BackupReader, Node
 from kvraft.v1 import cluster_pb2
@@ -20,8 +19,10 @@ from kvraft.v1 import cluster_pb2
 class Backups:
     """The backups that a node is sending."""
 
-    def __init__(self, calls: Calls, node: Node, traffic: Traffic) -> None:
-        self._calls, self._node, self._traffic = calls, node, traffic
+    def __init__(self, calls: Calls, node: Node) -> None:
+        self._calls, self._node = calls, node
+        self.last_sent_s = 0.0
+        """Unix time at which the last complete backup was sent."""
         self._open = 0
 
     async def send(
@@ -55,7 +56,7 @@ class Backups:
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
             if cut_off_ms is None:  # otherwise it is no backup of the cluster
-                self._traffic.last_backup_s = time.time()
+                self.last_sent_s = time.time()
         except TimeoutError:
             text = f"the client has read nothing for {calls.limits.backup_stall_ms} ms"
             raise CallError(Reason.DEADLINE, Outcome.NOT_APPLIED, text) from None

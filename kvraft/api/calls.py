@@ -1,12 +1,12 @@
 """What all handlers share: the kinds of calls, waiting for the node, and writing its answers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from kvraft.api.context import RequestContext
-from kvraft.api.errors import denied_error, refused_error
+from kvraft.api.errors import CallError, denied_error, refused_error
 from kvraft.api.gateway import Gateway
 from kvraft.api.limits import ServiceLimits
 from kvraft.api.requests import LINEARIZABLE, ReadOptions
@@ -14,59 +14,12 @@ from kvraft.api.traffic import CURRENT
 from kvraft.core.commands import Acquire, Command
 from kvraft.core.limits import RequestLimits
 from kvraft.core.machine import StateMachine
-from kvraft.core.results import Refused, Replayed, Result, Unmet
+from kvraft.core.results import Refused, Replayed, Result
 from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import kv_pb2
 
-# -- Results of commands, or the errors to raise
-
-
 R = TypeVar("R", bound=Result)
-
-
-class Reply(NamedTuple, Generic[R]):
-    """The answer to a mutation."""
-
-    result: R | None
-    """None if the condition was false; `unmet` says why."""
-    unmet: Unmet | None
-    revision: int
-    """The store's revision after the mutation."""
-    replayed: bool = False
-    omitted: bool = False
-    """Whether part of the stored reply was too large to keep."""
-
-
-def expect_result(answer: Answer | Denied, kind: type[R]) -> tuple[R, int]:
-    """Return the result and the revision after it; CallError if the command was not applied."""
-    if isinstance(answer, Denied):
-        raise denied_error(answer)
-    result = answer.result
-    if isinstance(result, Refused):
-        raise refused_error(result)
-    assert isinstance(result, kind), f"a command is answered by {kind.__name__}, got {result!r}"
-    return result, answer.revision
-
-
-def expect_reply(answer: Answer | Denied, kind: type[R]) -> Reply[R]:
-    """Return the answer to a mutation, new or repeated; CallError if it was not applied."""
-    if isinstance(answer, Denied):
-        raise denied_error(answer)
-    result = answer.result
-    if isinstance(result, kind):  # the hot path
-        return Reply(result, None, answer.revision)
-    revision, replayed, omitted = answer.revision, False, False
-    if isinstance(result, Replayed):
-        revision, replayed, omitted = result.revision, True, result.omitted
-        result = result.result
-    if isinstance(result, Refused):
-        raise refused_error(result, replayed=replayed)
-    if isinstance(result, Unmet):
-        return Reply(None, result, revision, replayed, omitted)
-    assert isinstance(result, kind), f"a command is answered by {kind.__name__}, got {result!r}"
-    return Reply(result, None, revision, replayed, omitted)
-
 
 # -- Calls in two parts: what the node is asked for, and how the answer is written
 #
@@ -163,25 +116,57 @@ class Calls:
             request.answer = future
         return future
 
-    def fill_reply_header(self, header: kv_pb2.ResponseHeader, reply: Reply[R]) -> None:
-        """Fill the header of a mutation, which may be an earlier answer, repeated."""
-        self.gateway.fill_header(header, reply.revision)
-        if reply.replayed:
-            header.replayed = True
-            header.reply_omitted = reply.omitted
-
     def result_of(
-        self, header: kv_pb2.ResponseHeader, answer: Answer | Denied, kind: type[R]
-    ) -> R | Unmet:
-        """Return the result of a mutation and fill its header; CallError if it was not applied."""
-        if isinstance(answer, Answer) and isinstance(answer.result, kind):  # the hot path
-            self.gateway.fill_header(header, answer.revision)
-            return answer.result
-        reply = expect_reply(answer, kind)
-        self.fill_reply_header(header, reply)
-        result = reply.result if reply.unmet is None else reply.unmet
-        assert result is not None, "an answer is a result, or says what was not met"
+        self,
+        header: kv_pb2.ResponseHeader,
+        answer: Answer | Denied,
+        kind: type[R] | tuple[type[R], ...],
+    ) -> R:
+        """Return a command's result and fill the header; raise CallError if it was not applied."""
+        if isinstance(answer, Denied):
+            raise denied_error(answer)
+        result, revision = answer.result, answer.revision
+        if not isinstance(result, kind):
+            stored = result if isinstance(result, Replayed) else None
+            result = result if stored is None else stored.result
+            if isinstance(result, Refused):
+                raise refused_error(result, replayed=stored is not None)
+            assert stored is not None, f"expected {kind}, got {result!r}"
+            assert isinstance(result, kind), f"expected {kind}, got {result!r}"
+            header.replayed, header.reply_omitted, revision = True, stored.omitted, stored.revision
+        self.gateway.fill_header(header, revision)
         return result
+
+
+class Stream(Protocol):
+    """A stream of requests that the node can close."""
+
+    async def run(self, requests: AsyncIterator[Any]) -> None: ...
+
+    def stop(self, reason: CallError) -> None: ...
+
+
+class OpenStreams:
+    """The open streams of one method, which are closed when the node shuts down."""
+
+    def __init__(self) -> None:
+        self.open: set[Stream] = set()
+        self._stopping: CallError | None = None
+
+    async def run(self, stream: Stream, requests: AsyncIterator[Any]) -> None:
+        if self._stopping is not None:
+            raise self._stopping
+        self.open.add(stream)
+        try:
+            await stream.run(requests)
+        finally:
+            self.open.discard(stream)
+
+    def stop(self, reason: CallError) -> None:
+        """Close the open streams with an error, and reject new streams."""
+        self._stopping = reason
+        for stream in self.open:
+            stream.stop(reason)
 
 
 def answering(

@@ -5,16 +5,14 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from functools import partial
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
-from kvraft.api.backups import Backups
-from kvraft.api.calls import Calls, expect_reply, expect_result, granted
+from kvraft.api.calls import Calls, granted
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, invalid
 from kvraft.api.locks import fill_place
 from kvraft.api.members import peer_addresses, reconfigure
 from kvraft.api.requests import identified, page_limit
-from kvraft.api.traffic import Traffic
 from kvraft.consensus.interface import Role
 from kvraft.core.commands import (
     EMPTY_SLOT,
@@ -36,7 +34,7 @@ from kvraft.replica.contention import BOUNDS_MS, Contention, LockRow
 from kvraft.replica.contention import Histogram as Counted
 from kvraft.replica.forwarding import Report
 from kvraft.replica.interface import Node, StateHash
-from kvraft.v1 import cluster_pb2
+from kvraft.v1 import cluster_pb2, kv_pb2
 
 # -- Invariants and guards
 
@@ -58,15 +56,6 @@ def guard_command(given: cluster_pb2.Guard) -> GuardPrefix:
     if given.WhichOneof("by") == "lock":
         return GuardPrefix(given.prefix, given.lock)
     return GuardPrefix(given.prefix, per_key=given.per_key)
-
-
-def fill_guard(into: cluster_pb2.Guard, guard: GuardPrefix) -> None:
-    """Write one guard."""
-    into.prefix = guard.prefix
-    if guard.lock is not None:
-        into.lock = guard.lock
-    else:
-        into.per_key = guard.per_key
 
 
 # -- Contention
@@ -119,23 +108,15 @@ def _fill_histogram(into: cluster_pb2.Histogram, counted: Counted) -> None:
     into.sum = int(counted.sum)
 
 
-# -- Limits and versions
-
-
-def limits_shown(limits: ApplyLimits, state_bytes: int) -> Iterator[cluster_pb2.Limit]:
-    """Return the limits that can be changed, with their values and what they can be set to.
-
-    `state_bytes`: the limit of keys and values by the members' settings.
-    """
-    usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
-    for name, (least, most) in CHANGEABLE.items():
-        now = getattr(limits, name) or state_bytes
-        yield cluster_pb2.Limit(name=name, value=now, usual=usual[name], least=least, most=most)
-
-
 # -- ClusterService
 
 
+class HasHeader(Protocol):
+    @property
+    def header(self) -> kv_pb2.ResponseHeader: ...
+
+
+Response = TypeVar("Response", bound=HasHeader)
 ROLES: Final = {
     Role.LEADER: cluster_pb2.ROLE_LEADER,
     Role.FOLLOWER: cluster_pb2.ROLE_FOLLOWER,
@@ -152,20 +133,23 @@ class HostStatus:
     certificate_ends: Callable[[], Mapping[str, datetime]] = dict
     """Returns when each one ends, by its use: for clients or for peers."""
 
-    def certificate_end(self) -> datetime | None:
+    def certificate_end_s(self) -> int | None:
         """Return when the first one ends."""
-        return min(self.certificate_ends().values(), default=None)
+        return min((int(end.timestamp()) for end in self.certificate_ends().values()), default=None)
 
 
 class ClusterService:
     """The handlers of `kvraft.v1.ClusterService`."""
 
-    def __init__(self, calls: Calls, node: Node, traffic: Traffic, host_status: HostStatus) -> None:
+    def __init__(self, calls: Calls, node: Node, host_status: HostStatus) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
         self._node = node
         """For status and operation; stored data is read and written through the gateway."""
-        self.Snapshot = Backups(calls, node, traffic).send
+
+    def _with_header(self, response: Response) -> Response:
+        self._gateway.fill_header(response.header, self._node.machine.revision)
+        return response
 
     async def Status(
         self, request: cluster_pb2.StatusRequest, context: RequestContext
@@ -200,9 +184,9 @@ class ClusterService:
             cluster_name=node.cluster_name,
             voters=seen.voters,
             learners=seen.learners,
+            disk_free_bytes=self._host_status.free_disk_bytes(),
+            certificate_end_s=self._host_status.certificate_end_s(),
         )
-        self._fill_host_status(response)
-        self._gateway.fill_header(response.header, status.revision)
         for peer in seen.peers:
             age_ms, report = status.heard.get(peer.name, (None, Report()))
             response.peers.add(
@@ -213,14 +197,7 @@ class ClusterService:
                 problems=map(str, report.problems),
                 warnings=map(_warning, report.problems),
             )
-        return response
-
-    def _fill_host_status(self, response: cluster_pb2.StatusResponse) -> None:
-        free, end = self._host_status.free_disk_bytes(), self._host_status.certificate_end()
-        if free is not None:
-            response.disk_free_bytes = free
-        if end is not None:
-            response.certificate_end_s = int(end.timestamp())
+        return self._with_header(response)
 
     async def Members(
         self, request: cluster_pb2.MembersRequest, context: RequestContext
@@ -233,8 +210,7 @@ class ClusterService:
     def _members(self, machine: StateMachine) -> cluster_pb2.MembersResponse:
         node = self._node
         endpoints, waits = node.endpoints(), node.status().learners_wait_for
-        response = cluster_pb2.MembersResponse()
-        self._gateway.fill_header(response.header, machine.revision)
+        response = self._with_header(cluster_pb2.MembersResponse())
         for peer in machine.configuration.peers:
             member = machine.members[peer.name]
             response.members.add(
@@ -252,12 +228,9 @@ class ClusterService:
         self, request: cluster_pb2.AddMembersRequest, context: RequestContext
     ) -> cluster_pb2.AddMembersResponse:
         """Add learners."""
-        node = self._node
-        addresses = peer_addresses(request.peer_addresses, node.endpoints())
+        addresses = peer_addresses(request.peer_addresses, self._node.endpoints())
         await reconfigure(self.calls, lambda present: with_learners(present, addresses), context)
-        response = cluster_pb2.AddMembersResponse()
-        self._gateway.fill_header(response.header, node.machine.revision)
-        return response
+        return self._with_header(cluster_pb2.AddMembersResponse())
 
     async def RemoveMember(
         self, request: cluster_pb2.RemoveMemberRequest, context: RequestContext
@@ -265,9 +238,7 @@ class ClusterService:
         """Remove a voter or a learner."""
         change = partial(without, name=request.name, allow_single=request.allow_single)
         await reconfigure(self.calls, change, context)
-        response = cluster_pb2.RemoveMemberResponse()
-        self._gateway.fill_header(response.header, self._node.machine.revision)
-        return response
+        return self._with_header(cluster_pb2.RemoveMemberResponse())
 
     async def TransferLeadership(
         self, request: cluster_pb2.TransferLeadershipRequest, context: RequestContext
@@ -283,22 +254,17 @@ class ClusterService:
             text = f"to: a member ({', '.join(sorted(members))}), got {shown(to.encode())}"
             raise CallError(Reason.MEMBER_UNKNOWN, Outcome.NOT_APPLIED, text)
         await granted(partial(node.transfer_leadership, to, context.deadline(self.calls.limits)))
-        response = cluster_pb2.TransferLeadershipResponse(leader=node.leader)
-        self._gateway.fill_header(response.header, node.machine.revision)
-        return response
+        return self._with_header(cluster_pb2.TransferLeadershipResponse(leader=node.leader))
 
     async def Begin(
         self, request: cluster_pb2.BeginRequest, context: RequestContext
     ) -> cluster_pb2.BeginResponse:
         """Begin a cluster without the members that are missing."""
         del context
-        node = self._node
-        refusal = node.begin(request.without)
+        refusal = self._node.begin(request.without)
         if refusal is not None:
             raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, f"cannot begin: {refusal}")
-        response = cluster_pb2.BeginResponse()
-        self._gateway.fill_header(response.header, node.machine.revision)
-        return response
+        return self._with_header(cluster_pb2.BeginResponse())
 
     async def Limits(
         self, request: cluster_pb2.LimitsRequest, context: RequestContext
@@ -307,14 +273,16 @@ class ClusterService:
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.LimitsResponse:
-            response = cluster_pb2.LimitsResponse(limits=self._shown(machine.limits))
-            self._gateway.fill_header(response.header, machine.revision)
-            return response
+            return self._with_header(cluster_pb2.LimitsResponse(limits=self._shown(machine.limits)))
 
         return await self._gateway.view(context, view)
 
     def _shown(self, limits: ApplyLimits) -> Iterator[cluster_pb2.Limit]:
-        return limits_shown(limits, self._node.status().state_limit_bytes)
+        """Yield each limit that can be changed, with its value, default and allowed range."""
+        usual = asdict(ApplyLimits(state_bytes=RequestLimits().state_bytes))
+        for name, (least, most) in CHANGEABLE.items():
+            now = getattr(limits, name) or self._node.status().state_limit_bytes
+            yield cluster_pb2.Limit(name=name, value=now, usual=usual[name], least=least, most=most)
 
     async def SetLimits(
         self, request: cluster_pb2.SetLimitsRequest, context: RequestContext
@@ -322,12 +290,11 @@ class ClusterService:
         """Change some of the limits, for all nodes at once."""
         limits = tuple(Limit(*each) for each in sorted(request.limits.items()))
         answer = await self.calls.submit(context, SetLimits(limits))
-        result, revision = expect_result(answer, LimitsResult)
+        response = cluster_pb2.SetLimitsResponse()
+        result = self.calls.result_of(response.header, answer, LimitsResult)
         # The leader's answer has only the limits of all versions.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
-        limits_now = replace(result.limits, **newer)
-        response = cluster_pb2.SetLimitsResponse(limits=self._shown(limits_now))
-        self._gateway.fill_header(response.header, revision)
+        response.limits.extend(self._shown(replace(result.limits, **newer)))
         return response
 
     async def HoldUpgrade(
@@ -336,9 +303,7 @@ class ClusterService:
         """Keep the cluster from using a newer version, or let it."""
         deadline = context.deadline(self.calls.limits)
         await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
-        response = cluster_pb2.HoldUpgradeResponse()
-        self._gateway.fill_header(response.header, self._node.machine.revision)
-        return response
+        return self._with_header(cluster_pb2.HoldUpgradeResponse())
 
     async def StateHash(
         self, request: cluster_pb2.StateHashRequest, context: RequestContext
@@ -350,12 +315,11 @@ class ClusterService:
         machine = self._node.machine
         reported = {found.node for found in hashes}
         response = cluster_pb2.StateHashResponse(missing=sorted(machine.members.keys() - reported))
-        self._gateway.fill_header(response.header, machine.revision)
         for found in hashes:
             response.hashes.add(
                 node=found.node, index=found.index, revision=found.revision, digest=found.digest
             )
-        return response
+        return self._with_header(response)
 
     async def SetInvariant(
         self, request: cluster_pb2.SetInvariantRequest, context: RequestContext
@@ -363,9 +327,9 @@ class ClusterService:
         """Set a condition for all later values of a key, or of all keys under a prefix."""
         limits = self.calls.requests
         command = identified(invariant_command(request.invariant), request, limits)
-        reply = expect_reply(await self.calls.submit(context, command), InvariantResult)
+        answer = await self.calls.submit(context, command)
         response = cluster_pb2.SetInvariantResponse()
-        self.calls.fill_reply_header(response.header, reply)
+        self.calls.result_of(response.header, answer, InvariantResult)
         return response
 
     async def ListInvariants(
@@ -375,8 +339,7 @@ class ClusterService:
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListInvariantsResponse:
-            response = cluster_pb2.ListInvariantsResponse()
-            self._gateway.fill_header(response.header, machine.revision)
+            response = self._with_header(cluster_pb2.ListInvariantsResponse())
             for each in machine.invariants():
                 response.invariants.add(
                     key=each.key,
@@ -397,9 +360,9 @@ class ClusterService:
             raise invalid("guard: must be set, got none")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)
-        reply = expect_reply(await self.calls.submit(context, command), GuardResult)
+        answer = await self.calls.submit(context, command)
         response = cluster_pb2.GuardPrefixResponse()
-        self.calls.fill_reply_header(response.header, reply)
+        self.calls.result_of(response.header, answer, GuardResult)
         return response
 
     async def ListGuards(
@@ -409,10 +372,10 @@ class ClusterService:
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListGuardsResponse:
-            response = cluster_pb2.ListGuardsResponse()
-            self._gateway.fill_header(response.header, machine.revision)
+            response = self._with_header(cluster_pb2.ListGuardsResponse())
             for each in machine.guards():
-                fill_guard(response.guards.add(), each)
+                per_key = each.per_key if each.lock is None else None
+                response.guards.add(prefix=each.prefix, lock=each.lock, per_key=per_key)
             return response
 
         return await self._gateway.view(context, view)
@@ -424,8 +387,7 @@ class ClusterService:
         del context
         node, limits = self._node, self.calls.limits
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
-        response = cluster_pb2.ContentionResponse()
-        self._gateway.fill_header(response.header, node.machine.revision)
+        response = self._with_header(cluster_pb2.ContentionResponse())
         fill_contention(response, node.contention, node.machine, limit)
         return response
 

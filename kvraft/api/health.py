@@ -37,7 +37,7 @@ class Health:
         self._watches += 1
         try:
             if probe:
-                await self.hindrance()
+                await self.check()
             if self._timer is None:
                 self._poll()
             while True:
@@ -51,17 +51,17 @@ class Health:
         finally:
             self._watches -= 1
 
-    async def hindrance(self) -> str | None:
+    async def check(self) -> str | None:
         """Return why requests that need a quorum cannot succeed now; None: they can.
 
         Only a read tells: while a node copies the others' state it hears its leader, but answers
         nothing, and whoever restarts one node after the other must wait for it.
         """
-        if self._why_not() is None:
+        if self._known_problem() is None:
             await asyncio.wait((self._read(),))
         self.refresh()
         behind = "reads get no answer: it still copies the others' data, or is overloaded"
-        return self._why_not() or (behind if self._is_behind else None)
+        return self._known_problem() or (behind if self._is_behind else None)
 
     def _read(self) -> asyncio.Future[None]:
         """Begin a read, or return the one that is under way."""
@@ -78,19 +78,19 @@ class Health:
 
     def refresh(self) -> None:
         """Check the node now, not only periodically, and tell the watchers of a change."""
-        if self._why_not() is not None:
+        if self._known_problem() is not None:
             self._is_behind = True  # it may have to catch up again
         serving = not self.is_stopped and not self._is_behind
         if serving != self.is_serving:
             self.is_serving = serving
-            self._tell()
+            self._notify()
 
     def stop(self) -> None:
         """Report NOT_SERVING and end the watches, as the node is stopping."""
         self.is_stopped, self.is_serving = True, False
-        self._tell()
+        self._notify()
 
-    def _why_not(self) -> str | None:
+    def _known_problem(self) -> str | None:
         """Return what keeps the node from serving, as far as is known without a read."""
         node = self._node
         seen = node.status().consensus
@@ -106,14 +106,14 @@ class Health:
             return "no majority of the nodes is in contact"
         return "no leader is known" if node.leader is None else None
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
 
     def _poll(self) -> None:
         """Check the node's health periodically: contact with a majority ends without an event."""
         is_due = self._is_behind or self._node.now() >= self._read_at + READ_S
-        if self._why_not() is None and is_due:
+        if self._known_problem() is None and is_due:
             self._read()
         self.refresh()
         self._timer = None

@@ -1,10 +1,9 @@
 """KVService: reads, writes and transactions of keys."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from itertools import count, islice
-from typing import Final, NamedTuple
-
-from google.protobuf.message import Message
+from typing import Any, Final, NamedTuple
 
 from kvraft.api.calls import (
     Calls,
@@ -13,7 +12,6 @@ from kvraft.api.calls import (
     SlicedRead,
     UnaryCall,
     answering,
-    expect_reply,
 )
 from kvraft.api.errors import CallError, invalid, require
 from kvraft.api.requests import (
@@ -24,6 +22,7 @@ from kvraft.api.requests import (
     identified,
     is_serializable,
     least,
+    none_set,
     page_limit,
 )
 from kvraft.core.commands import (
@@ -53,6 +52,7 @@ from kvraft.core.results import (
     OperationResult,
     Page,
     PutResult,
+    Result,
     TxnResult,
     Unmet,
     UpdateResult,
@@ -65,6 +65,7 @@ from kvraft.v1 import kv_pb2, watch_pb2
 _Put = kv_pb2.PutRequest | kv_pb2.OperationPut
 _Update = kv_pb2.UpdateRequest | kv_pb2.OperationUpdate
 _Delete = kv_pb2.DeleteRequest | kv_pb2.OperationDelete
+_Written = kv_pb2.PutResponse | kv_pb2.PutResult | kv_pb2.UpdateResponse | kv_pb2.UpdateResult
 _Txn = kv_pb2.TxnRequest | kv_pb2.OperationTxn
 
 # -- Prefixes and ranges of keys
@@ -92,12 +93,7 @@ def span_of(
             require(range_refusal(*span, limits))
             return span
         case _:
-            raise invalid(f"target: one of {_targets(request)} must be set, got none")
-
-
-def _targets(request: Message) -> str:
-    fields = request.DESCRIPTOR.oneofs_by_name["target"].fields
-    return ", ".join(field.name for field in fields)
+            raise none_set("target: ", request.DESCRIPTOR.oneofs_by_name["target"].fields)
 
 
 def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
@@ -207,8 +203,7 @@ def _action(given: kv_pb2.Action, index: int) -> Action:
         case "json_remove":
             return Action(ActionKind.JSON_REMOVE, None, given.json_remove.pointer)
         case _:
-            names = ", ".join(kv_pb2.Action.DESCRIPTOR.fields_by_name)
-            raise invalid(f"actions[{index}]: one of {names} must be set, got none")
+            raise none_set(f"actions[{index}]: ", kv_pb2.Action.DESCRIPTOR.fields)
 
 
 # -- Transactions, whose operations are counted before they are converted
@@ -268,8 +263,7 @@ class _Reader:
             case "update":
                 return update_command(given.update, limits)
             case _:
-                names = ", ".join(kv_pb2.Operation.DESCRIPTOR.fields_by_name)
-                raise invalid(f"one of {names} must be set, got none")
+                raise none_set("", kv_pb2.Operation.DESCRIPTOR.fields)
 
 
 # -- Results in responses
@@ -298,16 +292,6 @@ def fill_unmet(into: kv_pb2.Unmet, unmet: Unmet) -> None:
     into.SetInParent()
 
 
-def fill_put(
-    response: kv_pb2.PutResponse | kv_pb2.PutResult, result: PutResult, reply_bytes: int
-) -> None:
-    """Write a put's entries; the previous value only if both fit into `reply_bytes`."""
-    fill_entry(response.entry, result.entry)
-    if result.previous is not None:
-        size = len(result.entry.value) + len(result.previous.value)
-        fill_entry(response.previous, result.previous, with_value=size <= reply_bytes)
-
-
 def fill_delete(
     response: kv_pb2.DeleteResponse | kv_pb2.DeleteResult, result: DeleteResult
 ) -> None:
@@ -324,16 +308,12 @@ def fill_cas(response: kv_pb2.CompareAndSetResponse, result: CasResult) -> None:
         fill_entry(response.entry, result.entry)
 
 
-def fill_update(
-    response: kv_pb2.UpdateResponse | kv_pb2.UpdateResult, result: UpdateResult, reply_bytes: int
-) -> None:
-    """Write an update's entries; the previous value only if both fit into `reply_bytes`."""
-    size = 0
+def fill_written(response: _Written, result: PutResult | UpdateResult, reply_bytes: int) -> None:
+    """Write the new and previous entries; omit the previous value if both exceed `reply_bytes`."""
     if result.entry is not None:
         fill_entry(response.entry, result.entry)
-        size = len(result.entry.value)
     if result.previous is not None:
-        size += len(result.previous.value)
+        size = len(result.previous.value) + (len(result.entry.value) if result.entry else 0)
         fill_entry(response.previous, result.previous, with_value=size <= reply_bytes)
 
 
@@ -363,13 +343,13 @@ def _fill_operation(
             for found in result.entries:
                 fill_entry(into.list.entries.add(), found)
         case PutResult():
-            fill_put(into.put, result, reply_bytes)
+            fill_written(into.put, result, reply_bytes)
         case DeleteResult():
             into.delete.SetInParent()
             fill_delete(into.delete, result)
         case UpdateResult():
             into.update.SetInParent()
-            fill_update(into.update, result, reply_bytes)
+            fill_written(into.update, result, reply_bytes)
         case TxnResult():
             fill_txn(into.txn, result, reply_bytes)
 
@@ -380,12 +360,15 @@ def _fill_operation(
 class KeyValueService:
     """The handlers of `kvraft.v1.KVService`."""
 
-    def __init__(self, calls: Calls, pipeline: Callable[..., Awaitable[None]]) -> None:
+    def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
         self._reply_bytes = calls.limits.reply_bytes
-        self.Pipeline = pipeline
-        """Serves calls of all services on one stream (pipeline.py)."""
+        written = partial(fill_written, reply_bytes=self._reply_bytes)
+        self._write_put = self._writer(PutResult, written)
+        self._write_update = self._writer(UpdateResult, written)
+        self._write_delete = self._writer(DeleteResult, fill_delete)
+        self._write_cas = self._writer(CasResult, fill_cas)
 
     def get(self, request: kv_pb2.GetRequest) -> UnaryCall[kv_pb2.GetResponse]:
         """Read one key."""
@@ -465,43 +448,28 @@ class KeyValueService:
         command = txn_command(request, self._limits)
         return CommandCall(identified(command, request, self._limits), self._write_txn)
 
-    def _write_put(self, response: kv_pb2.PutResponse, answer: Answer | Denied) -> None:
-        result = self.calls.result_of(response.header, answer, PutResult)
-        if isinstance(result, Unmet):
-            fill_unmet(response.unmet, result)
-        else:
-            fill_put(response, result, self._reply_bytes)
+    def _writer(
+        self, kind: type[Result], fill: Callable[[Any, Any], None]
+    ) -> Callable[[Any, Answer | Denied], None]:
+        """Return the function that writes the response to a mutation that may have a condition."""
+        kinds = (kind, Unmet)
 
-    def _write_delete(self, response: kv_pb2.DeleteResponse, answer: Answer | Denied) -> None:
-        result = self.calls.result_of(response.header, answer, DeleteResult)
-        if isinstance(result, Unmet):
-            fill_unmet(response.unmet, result)
-        else:
-            fill_delete(response, result)
+        def write(response: Any, answer: Answer | Denied) -> None:
+            result = self.calls.result_of(response.header, answer, kinds)
+            if isinstance(result, Unmet):
+                fill_unmet(response.unmet, result)
+            else:
+                fill(response, result)
 
-    def _write_cas(self, response: kv_pb2.CompareAndSetResponse, answer: Answer | Denied) -> None:
-        result = self.calls.result_of(response.header, answer, CasResult)
-        if isinstance(result, Unmet):
-            fill_unmet(response.unmet, result)
-        else:
-            fill_cas(response, result)
-
-    def _write_update(self, response: kv_pb2.UpdateResponse, answer: Answer | Denied) -> None:
-        result = self.calls.result_of(response.header, answer, UpdateResult)
-        if isinstance(result, Unmet):
-            fill_unmet(response.unmet, result)
-        else:
-            fill_update(response, result, self._reply_bytes)
+        return write
 
     def _write_txn(self, response: kv_pb2.TxnResponse, answer: Answer | Denied) -> None:
-        reply = expect_reply(answer, TxnResult)
-        self.calls.fill_reply_header(response.header, reply)
-        if reply.result is not None:
-            fill_txn(response, reply.result, self._reply_bytes)
-            if response.ByteSize() > self.calls.limits.txn_reply_bytes:
-                del response.results[:]
-                response.ClearField("unmet")
-                fill_txn(response, bounded(reply.result, 0), self._reply_bytes)
+        result = self.calls.result_of(response.header, answer, TxnResult)
+        fill_txn(response, result, self._reply_bytes)
+        if response.ByteSize() > self.calls.limits.txn_reply_bytes:
+            del response.results[:]
+            response.ClearField("unmet")
+            fill_txn(response, bounded(result, 0), self._reply_bytes)
 
     Get = answering(get, kv_pb2.GetResponse)
     List = answering(list, kv_pb2.ListResponse)  # noqa: A003 - the method above

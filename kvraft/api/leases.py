@@ -1,18 +1,18 @@
 """LeaseService: grants, renewals, ends and lists of leases."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
-from itertools import accumulate, takewhile
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Callable
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 from kvraft.api.calls import (
     Calls,
     CommandCall,
+    OpenStreams,
     ReadCall,
     Send,
     answering,
-    expect_reply,
-    expect_result,
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import CallError, require
@@ -101,8 +101,7 @@ class LeaseService:
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
-        self._streams: set[KeepAliveStream] = set()
-        self._stopping: CallError | None = None
+        self.streams = OpenStreams()
 
     def grant(self, request: lease_pb2.GrantRequest) -> CommandCall[lease_pb2.GrantResponse]:
         """Grant a lease."""
@@ -118,12 +117,10 @@ class LeaseService:
 
         def write(response: lease_pb2.KeepAliveResponse, answer: Answer | Denied) -> None:
             if isinstance(answer, Answer) and _is_gone(answer.result):
-                revision = answer.revision
+                self._gateway.fill_header(response.header, answer.revision)
             else:
-                result, revision = expect_result(answer, LeaseResult)
-                response.ttl_ms = result.ttl_ms
+                response.ttl_ms = self.calls.result_of(response.header, answer, LeaseResult).ttl_ms
             response.lease_id = lease_id
-            self._gateway.fill_header(response.header, revision)
 
         return CommandCall(LeaseKeepAlive(lease_id), write)
 
@@ -146,7 +143,8 @@ class LeaseService:
             response.lease_id = lease.lease_id
             response.ttl_ms = lease.ttl_ms
             response.remaining_ms = lease.remaining_ms
-            response.keys.extend(keys_within(lease.keys, self.calls.limits.reply_bytes))
+            sizes = list(accumulate(map(len, lease.keys)))
+            response.keys.extend(lease.keys[: bisect_right(sizes, self.calls.limits.reply_bytes)])
             response.key_count = len(lease.keys)
 
         return ReadCall(write)
@@ -172,16 +170,11 @@ class LeaseService:
         return ReadCall(write)
 
     def _write_grant(self, response: lease_pb2.GrantResponse, answer: Answer | Denied) -> None:
-        reply = expect_reply(answer, LeaseResult)
-        if reply.result is not None:
-            response.lease_id, response.ttl_ms = reply.result.lease_id, reply.result.ttl_ms
-        self.calls.fill_reply_header(response.header, reply)
+        result = self.calls.result_of(response.header, answer, LeaseResult)
+        response.lease_id, response.ttl_ms = result.lease_id, result.ttl_ms
 
     def _write_revoke(self, response: lease_pb2.RevokeResponse, answer: Answer | Denied) -> None:
-        reply = expect_reply(answer, RevokeResult)
-        if reply.result is not None:
-            response.deleted = reply.result.deleted
-        self.calls.fill_reply_header(response.header, reply)
+        response.deleted = self.calls.result_of(response.header, answer, RevokeResult).deleted
 
     Grant = answering(grant, lease_pb2.GrantResponse)
     Revoke = answering(revoke, lease_pb2.RevokeResponse)
@@ -195,29 +188,10 @@ class LeaseService:
         send: Send[Any],
     ) -> None:
         """Answer each request in order, until the client ends the stream or the quorum is lost."""
-        stream = KeepAliveStream(self.calls, self.keep_alive, context, send)
-        self._streams.add(stream)
-        try:
-            if self._stopping is not None:
-                raise self._stopping
-            await stream.run(requests)
-        finally:
-            self._streams.discard(stream)
-
-    def stop(self, reason: CallError) -> None:
-        """End the open streams with an error, and refuse new ones."""
-        self._stopping = reason
-        for stream in self._streams:
-            stream.stop(reason)
+        await self.streams.run(
+            KeepAliveStream(self.calls, self.keep_alive, context, send), requests
+        )
 
 
 def _is_gone(result: Result) -> bool:
     return isinstance(result, Refused) and result.reason is Reason.LEASE_NOT_FOUND
-
-
-def keys_within(keys: Sequence[bytes], size: int) -> list[bytes]:
-    """Return the first of `keys` that fit into `size` bytes together."""
-    fitting = takewhile(
-        lambda pair: pair[1] <= size, zip(keys, accumulate(map(len, keys)), strict=True)
-    )
-    return [key for key, _ in fitting]

@@ -10,8 +10,6 @@ from kvraft.api.calls import (
     ReadCall,
     Send,
     answering,
-    expect_reply,
-    expect_result,
 )
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import require
@@ -139,7 +137,7 @@ class LockService:
 
     def acquire(self, request: lock_pb2.AcquireRequest) -> AcquireCall[lock_pb2.AcquireResponse]:
         """Queue for locks, until they are granted or the acquisition has ended."""
-        return AcquireCall(acquire_command(request, self._limits), self._write_standing)
+        return AcquireCall(acquire_command(request, self._limits), self._write_state)
 
     def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:
         """Confirm that the caller knows of its grant."""
@@ -197,9 +195,9 @@ class LockService:
 
         return ReadCall(write)
 
-    def _write_standing(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
+    def _write_state(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
         if waiter.ended is not None:
-            expect_result(waiter.ended, AcquireResult)  # raises, as the answer is a refusal
+            self.calls.result_of(response.header, waiter.ended, AcquireResult)  # always raises
         standing = waiter.take()
         assert standing is not None, "it is written when there is news"
         gateway = self._gateway
@@ -211,15 +209,11 @@ class LockService:
         return is_last
 
     def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
-        result, revision = expect_result(answer, AcquireResult)
-        self._gateway.fill_header(response.header, revision)
+        result = self.calls.result_of(response.header, answer, AcquireResult)
         response.held = result.standing is LockRequestState.GRANTED
 
     def _write_release(self, response: lock_pb2.ReleaseResponse, answer: Answer | Denied) -> None:
-        reply = expect_reply(answer, ReleaseResult)
-        if reply.result is not None:
-            response.released = reply.result.released
-        self.calls.fill_reply_header(response.header, reply)
+        response.released = self.calls.result_of(response.header, answer, ReleaseResult).released
 
     Confirm = answering(confirm, lock_pb2.ConfirmResponse)
     Release = answering(release, lock_pb2.ReleaseResponse)

@@ -4,21 +4,21 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from kvraft.api.calls import Calls, expect_result
+from kvraft.api.calls import Calls
 from kvraft.api.context import RequestContext
 from kvraft.api.errors import invalid, refused_error
 from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name
 from kvraft.consensus.transport.framing import EVERY_ADDRESS, MAX_ADDRESS_BYTES, read_address
 from kvraft.core.commands import Configure, Reason
-from kvraft.core.machine import StateMachine
 from kvraft.core.results import MemberResult, Refused
 from kvraft.core.validation import shown
 from kvraft.replica.outcomes import Denied
+from kvraft.v1 import kv_pb2
 
-PATIENCE_S: Final = 2.0
+RETRY_FOR_S: Final = 2.0
 """Time for which a change is tried again while the leader cannot take it."""
-PAUSE_S: Final = 0.05
-PASSING: Final = frozenset(
+RETRY_INTERVAL_S: Final = 0.05
+TRANSIENT: Final = frozenset(
     {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
 )
 """Refusals that may be over in a moment: another change, a hand-over, a member that lags."""
@@ -53,22 +53,20 @@ async def reconfigure(
     calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
     """Replace the present members by what `change` makes of them; CallError if that fails."""
-
-    def present(machine: StateMachine) -> Configure:
-        return machine.configuration
-
     gateway = calls.gateway
-    last_at = min(gateway.now() + PATIENCE_S, context.deadline(calls.limits) - 2 * PAUSE_S)
+    last_at = min(
+        gateway.now() + RETRY_FOR_S, context.deadline(calls.limits) - 2 * RETRY_INTERVAL_S
+    )
     while True:
-        before = await gateway.view(context, present)
+        before = await gateway.view(context, lambda machine: machine.configuration)
         wanted = change(before)
         if isinstance(wanted, Refused):
             raise refused_error(wanted)
         if wanted == before:
             return
         answer = await calls.submit(context, wanted)
-        may_pass = isinstance(answer, Denied) and answer.reason in PASSING
-        if not may_pass or gateway.now() >= last_at:
-            expect_result(answer, MemberResult)
+        is_transient = isinstance(answer, Denied) and answer.reason in TRANSIENT
+        if not is_transient or gateway.now() >= last_at:
+            calls.result_of(kv_pb2.ResponseHeader(), answer, MemberResult)
             return
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(RETRY_INTERVAL_S)

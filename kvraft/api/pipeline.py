@@ -9,7 +9,8 @@ towards the window until its first reply.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -17,6 +18,7 @@ from kvraft.api.calls import (
     AcquireCall,
     Calls,
     CommandCall,
+    OpenStreams,
     ReadCall,
     Send,
     SlicedRead,
@@ -32,7 +34,15 @@ from kvraft.api.errors import (
 )
 from kvraft.api.gateway import GetState
 from kvraft.api.requests import ReadOptions, Unreadable
-from kvraft.api.traffic import OK, PIPELINE_SAMPLE, SLOW_S, Traffic, end_of, log_index
+from kvraft.api.traffic import (
+    OK,
+    PIPELINE_KINDS,
+    PIPELINE_SAMPLE,
+    SLOW_S,
+    Traffic,
+    end_of,
+    log_index,
+)
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.validation import not_within
 from kvraft.replica.locks import Waiter
@@ -41,8 +51,6 @@ from kvraft.replica.traits import TRAITS
 from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]
-KINDS = [field.name for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields]
-"""The kinds of calls."""
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
 """Calls that an overloaded node refuses by their name alone, without building the command: if a
 refusal cost half a write, no time would be left for writes."""
@@ -50,32 +58,19 @@ _Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
 """Read calls that can share a barrier: those with the same options and deadline."""
 
 
-def operations(*services: object) -> dict[str, Begin]:
-    """Return what begins each kind of call: a service's method with the name of its field."""
-    found = {}
-    for kind in KINDS:
-        found[kind] = next(getattr(each, kind) for each in services if hasattr(each, kind))
-    return found
-
-
-class Pipelines:
+class Pipelines(OpenStreams):
     """All pipeline streams of one node."""
 
-    def __init__(self, calls: Calls, traffic: Traffic) -> None:
+    def __init__(self, calls: Calls, traffic: Traffic, services: Sequence[object]) -> None:
+        super().__init__()
         self.calls, self.traffic = calls, traffic
-        self.begin: dict[str, Begin] = {}
-        self._streams: set[PipelineStream] = set()
-        self.turns = asyncio.Lock()
-        """Held by the stream that begins a long message, so that only one does so in each turn of
-        the loop."""
-        self._stopping: CallError | None = None
-
-    def __len__(self) -> int:
-        return len(self._streams)
-
-    def connect(self, *services: object) -> None:
-        """Set the services whose calls can be made here."""
-        self.begin = operations(*services)
+        self.begin: dict[str, Begin] = {
+            kind: next(getattr(each, kind) for each in services if hasattr(each, kind))
+            for kind in PIPELINE_KINDS
+        }
+        """For each field of `PipelineCall.request`, the service method with the same name."""
+        self.slicing = asyncio.Lock()
+        """Allows only one stream per loop iteration to continue a long message."""
 
     async def serve(
         self,
@@ -84,49 +79,24 @@ class Pipelines:
         send: Send[Any],
     ) -> None:
         """Serve one stream until it ends."""
-        stream = PipelineStream(self, context, send)
-        self._streams.add(stream)
-        try:
-            if self._stopping is not None:
-                raise self._stopping
-            await stream.run(requests)
-        finally:
-            self._streams.discard(stream)
-
-    def stop(self, reason: CallError) -> None:
-        """End the open streams with an error, and refuse new ones."""
-        self._stopping = reason
-        for stream in self._streams:
-            stream.stop(reason)
+        await self.run(PipelineStream(self, context, send), requests)
 
 
+@dataclass(slots=True, eq=False)
 class _Call:
     """One call, until it is answered."""
 
-    __slots__ = (
-        "_stream",
-        "began",
-        "call_id",
-        "kind",
-        "outcome",
-        "partial",
-        "size",
-        "waiter",
-        "work",
-    )
-
-    def __init__(self, call_id: int, size: int, stream: "PipelineStream", began: float) -> None:
-        self.call_id = call_id
-        self.size = size
-        self.began = began
-        self.kind = ""
-        self.work: UnaryCall[Any] | AcquireCall[Any] | None = None
-        self.outcome: Answer | Denied | GetState | CallError | None = None
-        self.partial: kv_pb2.PipelineReply | None = None
-        """The reply so far, if it is written over several turns."""
-        self.waiter: Waiter | None = None
-        """Follows the place of an Acquire."""
-        self._stream = stream
+    call_id: int
+    size: int
+    _stream: "PipelineStream"
+    began: float
+    kind: str = ""
+    work: UnaryCall[Any] | AcquireCall[Any] | None = None
+    outcome: Answer | Denied | GetState | CallError | None = None
+    partial: kv_pb2.PipelineReply | None = None
+    """The reply so far, if it is written over several loop iterations."""
+    waiter: Waiter | None = None
+    """Tracks the lock request of an Acquire call."""
 
     def finish(self, outcome: Answer | Denied | GetState | CallError | None) -> None:
         """Note the node's answer, or that there is something to write."""
@@ -147,7 +117,7 @@ class PipelineStream:
 
     def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
         self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
-        self._begin, self._turns, self._traffic = shared.begin, shared.turns, shared.traffic
+        self._begin, self._slicing, self._traffic = shared.begin, shared.slicing, shared.traffic
         self._context, self._send = context, send
         self._open: set[int] = set()
         """Ids of the calls that have no reply yet."""
@@ -171,7 +141,7 @@ class PipelineStream:
         self._writer: asyncio.Task[Any] | None = None
         """The task that writes the replies, while it waits for the client to take one."""
         self._waits_since = 0.0
-        self._patience: asyncio.TimerHandle | None = None
+        self._stall_timer: asyncio.TimerHandle | None = None
         """Ends that wait. It outlives the wait, as a timer for each reply costs more than these."""
         self._is_stalled = False
 
@@ -185,7 +155,7 @@ class PipelineStream:
         # Also if the task is cancelled before it starts.
         reader.add_done_callback(lambda _: self.news.set())
         try:
-            while self._goes_on(reader):
+            while self._has_work(reader):
                 if self.finished or self._refused:
                     response = self._replies()
                     if response.replies:
@@ -202,14 +172,14 @@ class PipelineStream:
             await reader  # raises an exception of gRPC, if there was one
         finally:
             reader.cancel()
-            if self._patience is not None:
-                self._patience.cancel()
+            if self._stall_timer is not None:
+                self._stall_timer.cancel()
             self.finished.clear()
             self._refused.clear()
             for waiter in self._followed.values():
                 waiter.close()
 
-    def _goes_on(self, reader: asyncio.Task[None]) -> bool:
+    def _has_work(self, reader: asyncio.Task[None]) -> bool:
         """Return whether there is anything to write or to wait for.
 
         After an error, only begun calls are waited for, not locks that may be granted.
@@ -265,7 +235,7 @@ class PipelineStream:
                 if (clock() - begun_at) * 1000 >= limits.pipeline_slice_ms:
                     self._begin_reads(reads)
                     reads.clear()
-                    async with self._turns:
+                    async with self._slicing:
                         await asyncio.sleep(0)
                     begun_at, overload = clock(), self._gateway.overload
                 self._open.add(call_id)
@@ -400,8 +370,8 @@ class PipelineStream:
         stall_ms = self._limits.pipeline_stall_ms
         self._writer = writer = asyncio.current_task()
         self._waits_since = self._loop.time()
-        if self._patience is None:
-            self._patience = self._loop.call_later(stall_ms / 1000, self._look_at_writer)
+        if self._stall_timer is None:
+            self._stall_timer = self._loop.call_later(stall_ms / 1000, self._check_stall)
         try:
             await self._send(response)
         except asyncio.CancelledError:
@@ -412,15 +382,15 @@ class PipelineStream:
         finally:
             self._writer = None
 
-    def _look_at_writer(self) -> None:
+    def _check_stall(self) -> None:
         """Cancel the writer if its client has taken nothing for too long."""
-        self._patience = None
+        self._stall_timer = None
         if self._writer is None:
             return
         stall_s = self._limits.pipeline_stall_ms / 1000
         left = self._waits_since + stall_s - self._loop.time()
         if left > 0:
-            self._patience = self._loop.call_later(left, self._look_at_writer)
+            self._stall_timer = self._loop.call_later(left, self._check_stall)
         else:
             self._is_stalled = True
             self._writer.cancel()

@@ -1,7 +1,7 @@
 """What requests have in common: conditions, request IDs, fences, and read options."""
 
-from collections.abc import Sequence
-from typing import Final, Literal, NamedTuple, Protocol
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from google.protobuf.descriptor import EnumDescriptor
 
@@ -51,20 +51,20 @@ LINEARIZABLE = ReadOptions()
 
 def is_serializable(consistency: int) -> bool:
     """Return whether a read may be answered from this node's own state."""
-    if consistency in (
-        kv_pb2.CONSISTENCY_UNSPECIFIED,
-        kv_pb2.CONSISTENCY_LINEARIZABLE,
-    ):
-        return False
-    if consistency != kv_pb2.CONSISTENCY_SERIALIZABLE:
+    if consistency not in kv_pb2.Consistency.values():
         raise no_choice("consistency", kv_pb2.Consistency.DESCRIPTOR, consistency)
-    return True
+    return consistency == kv_pb2.CONSISTENCY_SERIALIZABLE
 
 
 def no_choice(field: str, choices: EnumDescriptor, given: int) -> CallError:
     """Return the error for a number that is no choice of an enum; it has the API's names."""
     names = ", ".join(each.name for each in choices.values if each.number)
     return invalid(f"{field}: one of {names}, got {given}")
+
+
+def none_set(where: str, fields: Iterable[Any]) -> CallError:
+    """Return the error for a protobuf `oneof` in which no field is set."""
+    return invalid(f"{where}one of {', '.join(each.name for each in fields)} must be set, got none")
 
 
 def least(field: str, number: int, lowest: int) -> int:
@@ -140,8 +140,7 @@ class ConditionReader:
 def _operand(given: kv_pb2.Literal, place: str) -> Operand:
     kind = given.WhichOneof("value")
     if kind is None:
-        names = ", ".join(kv_pb2.Literal.DESCRIPTOR.fields_by_name)
-        raise invalid(f"{place}: operands: one of {names} must be set, got none")
+        raise none_set(f"{place}: operands: ", kv_pb2.Literal.DESCRIPTOR.fields)
     value: Operand = None if kind == "null" else getattr(given, kind)
     return value
 

@@ -12,6 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from kvraft.api.backups import Backups
 from kvraft.api.calls import Calls
 from kvraft.api.cluster import ClusterService, HostStatus
 from kvraft.api.context import RequestContext
@@ -77,6 +78,7 @@ class Figures(NamedTuple):
     watches: int
     watch_lag: int
     watch_ends: Mapping[str, int]
+    last_backup_s: float
 
 
 class Services:
@@ -98,15 +100,18 @@ class Services:
         self.unary_calls = 0
         """Number of unary calls under way whose request has arrived."""
         calls = Calls(self.gateway, requests or RequestLimits(), limits)
-        self.pipelines = Pipelines(calls, self.traffic)
-        keys, sessions = KeyValueService(calls, self.pipelines.serve), SessionService(calls)
+        keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
-        self.pipelines.connect(keys, self._leases, locks, sessions)
-        cluster = ClusterService(calls, node, self.traffic, self.host_status)
-        handlers = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
+        self.pipelines = Pipelines(calls, self.traffic, (keys, self._leases, locks, sessions))
+        self.backups = Backups(calls, node)
+        cluster = ClusterService(calls, node, self.host_status)
+        services = (keys, self._leases, locks, cluster, sessions, WatchService(calls))
+        own: dict[str, Handler] = {"Pipeline": self.pipelines.serve, "Snapshot": self.backups.send}
         self.methods = {
-            f"/{name}/{method.name}": self._method(method, getattr(service, method.name))
-            for (name, descriptor), service in zip(SERVICES.items(), handlers, strict=True)
+            f"/{name}/{method.name}": self._method(
+                method, own.get(method.name) or getattr(service, method.name)
+            )
+            for (name, descriptor), service in zip(SERVICES.items(), services, strict=True)
             for method in descriptor.methods
         }
         """All methods, by their gRPC path."""
@@ -154,6 +159,7 @@ class Services:
             watches=len(node.watches),
             watch_lag=node.watches.lag(),
             watch_ends=node.watches.ends,
+            last_backup_s=self.backups.last_sent_s,
         )
 
     def stop(self) -> None:
@@ -163,6 +169,6 @@ class Services:
         error = CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=node.leader)
         self.health.stop()
         self.pipelines.stop(error)
-        self._leases.stop(error)
+        self._leases.streams.stop(error)
         node.locks.stop(text, node.leader)
         node.watches.stop(text)

@@ -1,8 +1,14 @@
 """SessionService: sessions, and the final outcomes of mutations."""
 
-from kvraft.api.calls import Calls, CommandCall, answering, expect_result
+from kvraft.api.calls import Calls, CommandCall, answering
 from kvraft.api.errors import invalid
-from kvraft.api.keys import fill_cas, fill_delete, fill_put, fill_txn, fill_unmet, fill_update
+from kvraft.api.keys import (
+    fill_cas,
+    fill_delete,
+    fill_txn,
+    fill_unmet,
+    fill_written,
+)
 from kvraft.api.requests import identity_of
 from kvraft.core.commands import Resolve, SessionClose, SessionOpen
 from kvraft.core.results import (
@@ -30,7 +36,7 @@ class SessionService:
     """The handlers of `kvraft.v1.SessionService`."""
 
     def __init__(self, calls: Calls) -> None:
-        self.calls, self._gateway = calls, calls.gateway
+        self.calls = calls
 
     def open(self, request: session_pb2.OpenRequest) -> CommandCall[session_pb2.OpenResponse]:
         """Open a session."""
@@ -50,22 +56,19 @@ class SessionService:
         return CommandCall(Resolve(identity_of(request.identity)), self._write_resolve)
 
     def _write_open(self, response: session_pb2.OpenResponse, answer: Answer | Denied) -> None:
-        result, revision = expect_result(answer, SessionResult)
-        limits = self._gateway.apply_limits
+        result = self.calls.result_of(response.header, answer, SessionResult)
+        limits = self.calls.gateway.apply_limits
         response.session_id = result.session_id
         response.idle_ms = limits.session_idle_ms
         response.window = limits.session_window
-        self._gateway.fill_header(response.header, revision)
 
     def _write_close(self, response: session_pb2.CloseResponse, answer: Answer | Denied) -> None:
-        _, revision = expect_result(answer, SessionResult)
-        self._gateway.fill_header(response.header, revision)
+        self.calls.result_of(response.header, answer, SessionResult)
 
     def _write_resolve(
         self, response: session_pb2.ResolveResponse, answer: Answer | Denied
     ) -> None:
-        resolved, revision = expect_result(answer, Resolved)
-        self._gateway.fill_header(response.header, revision)
+        resolved = self.calls.result_of(response.header, answer, Resolved)
         if resolved.result is not None:
             response.answered = True
             response.revision = resolved.revision
@@ -83,7 +86,7 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
     """Write the stored reply, in the same form as the first time."""
     match result:
         case PutResult():
-            fill_put(response.put, result, reply_bytes)
+            fill_written(response.put, result, reply_bytes)
         case DeleteResult():
             response.delete.SetInParent()
             fill_delete(response.delete, result)
@@ -92,7 +95,7 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
             fill_cas(response.compare_and_set, result)
         case UpdateResult():
             response.update.SetInParent()
-            fill_update(response.update, result, reply_bytes)
+            fill_written(response.update, result, reply_bytes)
         case TxnResult():
             fill_txn(response.txn, result, reply_bytes)
         case Unmet():

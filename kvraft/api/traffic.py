@@ -202,8 +202,6 @@ class Traffic:
         self.piped = {kind: self._by_request[of] for kind, of in PIPELINE_KINDS.items()}
         """The methods by their name in a pipeline."""
         self.piped[""] = self._unread
-        self.last_backup_s = 0.0
-        """When the last backup was sent completely, in seconds since 1970."""
 
     @property
     def methods(self) -> list[Method]:

@@ -18,7 +18,7 @@ from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")
 
-LOOK_S: Final = 3.0
+POLL_S: Final = 3.0
 """Pause between two looks."""
 
 
@@ -44,7 +44,7 @@ class AddressMonitor:
 
     def __init__(self, listeners: Iterable[Address], moved: Callable[[], None]) -> None:
         """`moved` is called once a host name leads to another address of this machine."""
-        self._served = {each: _places(each) for each in listeners}
+        self._served = {each: _resolve(each) for each in listeners}
         self._moved = moved
         self._trouble: tuple[Problem, ...] = ()
 
@@ -52,7 +52,7 @@ class AddressMonitor:
         """Yield where no client reaches this node any more."""
         yield from self._trouble
 
-    async def run(self, pause_s: float = LOOK_S) -> None:
+    async def run(self, pause_s: float = POLL_S) -> None:
         """Look again and again, until the node must start again."""
         while True:
             await asyncio.sleep(pause_s)
@@ -63,7 +63,7 @@ class AddressMonitor:
             ]
             for address in lost:
                 with suppress(OSError):  # its name leads nowhere now
-                    present = await asyncio.to_thread(_places, address)
+                    present = await asyncio.to_thread(_resolve, address)
                     if any(place.is_here for place in present):
                         logger.warning("%s leads to another address now", address.host)
                         self._moved()
@@ -75,6 +75,6 @@ class AddressMonitor:
                     logger.warning("%s", problem)
 
 
-def _places(address: Address) -> tuple[_HostAddress, ...]:
+def _resolve(address: Address) -> tuple[_HostAddress, ...]:
     found = socket.getaddrinfo(*address, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     return tuple(dict.fromkeys(_HostAddress(family, where) for family, *_, where in found))

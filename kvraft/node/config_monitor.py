@@ -10,7 +10,7 @@ from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")
 
-LOOK_S: Final = 10.0
+POLL_S: Final = 10.0
 """Pause between two looks: nobody restarts a node within seconds of a mistake."""
 
 
@@ -27,15 +27,15 @@ class ConfigMonitor:
         if self._trouble:
             yield Code.SETTINGS_INVALID.of(detail=self._trouble)
 
-    async def run(self, pause_s: float = LOOK_S) -> None:
+    async def run(self, pause_s: float = POLL_S) -> None:
         """Look again and again; ends only if cancelled."""
         while True:
             await asyncio.sleep(pause_s)
-            before, self._trouble = self._trouble, await asyncio.to_thread(self._look)
+            before, self._trouble = self._trouble, await asyncio.to_thread(self._check)
             if self._trouble and self._trouble != before:
                 logger.warning("%s", next(self.problems()))
 
-    def _look(self) -> str:
+    def _check(self) -> str:
         try:
             self._read()
         except ConfigError as error:

@@ -12,16 +12,16 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import NoReturn
+from typing import NoReturn, cast
 
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.machine import StateMachine
+from kvraft.datadir.open_disk import OpenDisk
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import allowed_bytes, resident_bytes, return_gaps
 from kvraft.replica.housekeeping import Housekeeping
-from kvraft.replica.interface import BackupReader
 from kvraft.replica.replica import Replica
 from kvraft.storage.errors import StorageError
 from kvraft.storage.writer import LogWriter
@@ -34,8 +34,8 @@ GOES_ON = "KVRAFT_GOES_ON"
 """Environment variable of a process that has replaced its own predecessor, and has its data."""
 SETTLED_S = 60.0
 """Time from the start until most of what was only needed to load the data is free: 30 MiB."""
-SPARE_GROWTH = 1.25
-SPARE_KEYS = 10_000
+FREEZE_GROWTH = 1.25
+FREEZE_KEYS = 10_000
 """The garbage collector is told to spare the table again once it has grown by this factor and
 number of keys."""
 
@@ -60,44 +60,42 @@ def log_event(text: str, *, warning: bool = False) -> None:
 class Driver:
     """The consensus `Runtime` and the replica's `Environment`, on one asyncio loop."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, tick_ms: int) -> None:
+    def __init__(
+        self,
+        build_replica: "Callable[[Driver], Replica]",
+        *,
+        tick_ms: int,
+        disk: OpenDisk,
+        writer: LogWriter,
+        transport: PeerTransport,
+        leave: Callable[[], None],
+        memory_limit: int,
+    ) -> None:
+        """`build_replica` gets the driver as its environment. `leave` shuts the node down."""
         self.now = partial(time.clock_gettime, _CLOCK)
         """Returns monotonic seconds."""
         self.random = random.random
         """Returns a random number in [0, 1)."""
         self.event = log_event
-        self._loop = loop
+        self._loop = asyncio.get_running_loop()
         self._tick_s = tick_ms / 1000
         self._awake = False
         self._stopped = False
-        self._spared: StateMachine | None = None
-        self._spared_keys = 0
+        self._frozen: StateMachine | None = None
+        self._frozen_keys = 0
         self._load = LoopLoad()
         self._snapshot_index = self._snapshot_at = 0
-        self.on_fatal: Callable[[], None] = lambda: None
-        self.leave: Callable[[], None] = lambda: None
-        self.free_disk_bytes: Callable[[], int | None] = lambda: None
+        self._disk, self._writer, self._transport = disk, writer, transport
+        self.leave = leave
+        self.free_disk_bytes, self.open_backup = disk.free_bytes, disk.open_current
         self.memory_limit, self.memory_used = allowed_bytes, resident_bytes
-        self.open_current: Callable[[], BackupReader]
-
-    def connect(
-        self,
-        engine: RaftEngine,
-        replica: Replica,
-        writer: LogWriter,
-        transport: PeerTransport,
-        housekeeping: Housekeeping,
-    ) -> None:
-        """Set the parts to drive; called once, before `start`."""
-        self._engine = engine
-        self._replica = replica
-        self._writer = writer
-        self._transport = transport
-        self._housekeeping = housekeeping
-        self._work = LoopIteration(replica, engine, self.now, self._housekeep)
-        writer.on_written = replica.timings.on_written
-        self.send = transport.send
-        self.flush = transport.flush
+        self.send, self.flush, self.reset = transport.send, transport.flush, transport.reset
+        self.dial_at, self.dial_now = transport.dial_at, transport.dial_now
+        self.forget = transport.forget
+        self.replica = build_replica(self)
+        self.engine = cast("RaftEngine", self.replica.consensus)
+        self._housekeeping = Housekeeping(self.replica, self, memory_limit)
+        self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
 
     def start(self) -> None:
         """Start to take turns."""
@@ -110,31 +108,15 @@ class Driver:
 
     # -- for consensus and replica
 
-    def dial_at(self, peer: str, address: str) -> None:
-        """See `consensus.port.Runtime`."""
-        self._transport.dial_at(peer, address)
-
-    def forget(self, peer: str) -> None:
-        """See `consensus.port.Runtime`."""
-        self._transport.forget(peer)
-
-    def dial_now(self, peer: str) -> None:
-        """See `consensus.port.Runtime`."""
-        self._transport.dial_now(peer)
-
-    def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
-        """See `consensus.port.Runtime`."""
-        self._transport.reset(peer, reason, warning=warning)
-
     def wake(self) -> None:
         """Take a turn soon."""
         if not self._awake:
             self._awake = True
-            self._loop.call_soon(self._turn)
+            self._loop.call_soon(self._iterate)
 
     def wake_in(self, seconds: float) -> None:
         """Take a turn after about so many seconds."""
-        self._loop.call_later(seconds, self._turn)
+        self._loop.call_later(seconds, self._iterate)
 
     def fatal(self, reason: str) -> NoReturn:
         """Stop the process at once, so that nothing that is not sent yet is sent.
@@ -145,7 +127,7 @@ class Driver:
         if failure is not None and not isinstance(failure, StorageError):  # whose text says all
             logger.error("this failed:", exc_info=failure)
         logger.critical("stopping: %s", reason)
-        self.on_fatal()
+        self._disk.prepare_for_the_next_start()
         logging.shutdown()
         os._exit(1)
 
@@ -159,7 +141,7 @@ class Driver:
 
     def counters(self) -> Mapping[str, int]:
         """Return the counters of disk and connections, and figures of memory."""
-        memory, machine = self._replica.admission.memory, self._replica.machine
+        memory, machine = self.replica.admission.memory, self.replica.machine
         limit = self._housekeeping.memory_limit
         return {
             "memory_limit_bytes": limit,
@@ -173,23 +155,19 @@ class Driver:
             "last_snapshot_s": self._snapshot_at,
         }
 
-    def open_backup(self) -> BackupReader:
-        """Open the CURRENT snapshot file."""
-        return self.open_current()
+    # -- loop iterations
 
-    # -- turns
-
-    def _turn(self) -> None:
+    def _iterate(self) -> None:
         self._awake = False
         if not self._stopped:
-            self._transport.corked(self._or_end, self._work.take)
+            self._transport.corked(self._or_exit, self._work.take)
 
     def _tick(self) -> None:
         if not self._stopped:
-            self._transport.corked(self._or_end, self._poll)
+            self._transport.corked(self._or_exit, self._poll)
             self._loop.call_later(self._tick_s, self._tick)
 
-    def _or_end(self, part: Callable[[], None]) -> None:
+    def _or_exit(self, part: Callable[[], None]) -> None:
         try:
             part()
         except Exception as error:  # noqa: BLE001 - a node whose state may be wrong must stop
@@ -201,29 +179,29 @@ class Driver:
         self._load.called(self.now(), self._tick_s)
 
     def _housekeep(self) -> None:
-        self._load.look(self.now())
+        self._load.sample(self.now())
         self._watch_snapshot()
-        self._housekeeping.look()
-        self._spare_the_table()
+        self._housekeeping.check()
+        self._freeze_state()
         slowest = self._writer.take_slowest_ms()
         if slowest >= SLOW_FSYNC_MS:
             logger.warning("slow disk: an fsync of the log took %.0f ms", slowest)
 
     def _watch_snapshot(self) -> None:
         """Note when there is a new snapshot, or one from before the process started."""
-        index = self._engine.status().snapshot_index
+        index = self.engine.status().snapshot_index
         if index != self._snapshot_index:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
-    def _spare_the_table(self) -> None:
+    def _freeze_state(self) -> None:
         """Exclude the state from full garbage collections, which find nothing there and take long.
 
         Measured at 1,000,000 keys: 33 ms a collection if only the empty table was excluded, else 6
         ms. What becomes cyclic garbage later is never freed, so this is only repeated when the
         table has grown.
         """
-        machine = self._replica.machine
-        grown = machine.key_count > self._spared_keys * SPARE_GROWTH + SPARE_KEYS
-        if machine is not self._spared or grown:
-            self._spared, self._spared_keys = machine, machine.key_count
+        machine = self.replica.machine
+        grown = machine.key_count > self._frozen_keys * FREEZE_GROWTH + FREEZE_KEYS
+        if machine is not self._frozen or grown:
+            self._frozen, self._frozen_keys = machine, machine.key_count
             gc.freeze()

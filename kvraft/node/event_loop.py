@@ -38,7 +38,7 @@ class LoopLoad:
 
     def __init__(self, busy: Callable[[], float] = busy_seconds) -> None:
         self._busy = busy
-        self._looks: deque[tuple[float, float]] = deque(maxlen=MINUTE + 1)
+        self._samples: deque[tuple[float, float]] = deque(maxlen=MINUTE + 1)
         self._stalls: deque[float] = deque(maxlen=MINUTE)
         self._stall = 0.0
         self._called_at: float | None = None
@@ -49,18 +49,18 @@ class LoopLoad:
             self._stall = max(self._stall, now - self._called_at - pause)
         self._called_at = now
 
-    def look(self, now: float) -> None:
+    def sample(self, now: float) -> None:
         """Take a second's figures."""
-        self._looks.append((now, self._busy()))
+        self._samples.append((now, self._busy()))
         self._stalls.append(self._stall)
         self._stall = 0.0
 
     @property
     def ratio(self) -> float:
         """Part of the time in which the loop worked."""
-        if len(self._looks) < 2:
+        if len(self._samples) < 2:
             return 0.0
-        (began, before), (ended, after) = self._looks[0], self._looks[-1]
+        (began, before), (ended, after) = self._samples[0], self._samples[-1]
         return min(1.0, (after - before) / (ended - began)) if ended > began else 0.0
 
     @property
@@ -88,10 +88,10 @@ _CLIENT_GONE = "ExecuteBatchError raised in core by servicer method"
 
 def quiet_about_clients() -> None:
     """Keep gRPC from logging a lost client like an error of this node."""
-    logging.getLogger(GRPC_LOGGER).addFilter(_tells_of_this_node)
+    logging.getLogger(GRPC_LOGGER).addFilter(_is_about_this_node)
 
 
-def _tells_of_this_node(record: logging.LogRecord) -> bool:
+def _is_about_this_node(record: logging.LogRecord) -> bool:
     return not record.getMessage().startswith(_CLIENT_GONE)
 
 

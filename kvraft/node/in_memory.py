@@ -111,19 +111,19 @@ class Log:
     role = Role.LEADER
     term = 1
 
-    def __init__(self) -> None:
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
         self.index = 0
         self.newest: _Snapshot | None = None
         self._proposed: list[tuple[bytes, ProposeDone]] = []
         self._readers: list[BarrierDone] = []
-        self.replica: Replica
 
     def tick(self) -> None:
         """Commit what was proposed."""
         proposed, self._proposed = self._proposed, []
         for payload, done in proposed:
             self.index += 1
-            done(Applied(self.index, self.replica.apply(self.index, payload)))
+            done(Applied(self.index, self._replica.apply(self.index, payload)))
         readers, self._readers = self._readers, []
         for each in readers:
             each(None)
@@ -166,7 +166,7 @@ class Log:
         return True
 
     def begin_snapshot(self) -> tuple[int, _Snapshot]:
-        return self.index, _Snapshot(self, self.replica.machine.revision)
+        return self.index, _Snapshot(self, self._replica.machine.revision)
 
     def send_to_peer(self, *_message: object, bulk: bool = False) -> bool:
         del bulk
@@ -176,15 +176,15 @@ class Log:
 class InMemoryEnvironment:
     """The environment of the replica: clock and loop."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, replica: Replica, log: Log) -> None:
         self.random = random.random
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._mark = (0.0, time.monotonic())
         """Its time, and the machine's, as of the last poll."""
         self._awake = self._stopped = False
-        self.replica: Replica
-        self.work: LoopIteration
+        self._replica = replica
+        self._work = LoopIteration(replica, log, self.now, housekeep=lambda: None)
 
     def now(self) -> float:
         """Return monotonic seconds; callable from any thread."""
@@ -194,32 +194,32 @@ class InMemoryEnvironment:
     def advance(self, seconds: float) -> None:
         """Let so much time pass, and with it what it ends."""
         self._mark = (self.now() + seconds, time.monotonic())
-        self.turn()
-        machine = self.replica.machine
+        self.iterate()
+        machine = self._replica.machine
         while (due := machine.next_deadline_ms()) is not None and due <= machine.cluster_time_ms:
-            self.turn()  # an entry ends a bounded number of leases
+            self.iterate()  # an entry ends a bounded number of leases
 
     def start(self) -> None:
-        """Begin to take turns."""
+        """Begin to take environment."""
         if not self._stopped:
             self._mark = (self.now(), time.monotonic())
-            self.work.poll()
+            self._work.poll()
             self._loop.call_later(TICK_S, self.start)
 
     def stop(self) -> None:
-        """Take no more turns."""
+        """Take no more environment."""
         self._stopped = True
 
-    def turn(self) -> None:
+    def iterate(self) -> None:
         """Propose what has come, commit and apply it."""
         self._awake = False
-        self.work.take()
+        self._work.take()
 
     def wake(self) -> None:
         """See `Environment`; so for what follows."""
         if not self._awake:
             self._awake = True
-            self._loop.call_soon(self.turn)
+            self._loop.call_soon(self.iterate)
 
     def wake_in(self, seconds: float) -> None:
         self._loop.call_later(seconds, self.wake)
@@ -240,16 +240,18 @@ class MemoryNode(Replica):
     """The node, on the loop that runs as it is made."""
 
     def __init__(self) -> None:
-        log = Log()
-        self.turns = turns = InMemoryEnvironment(log)
+        log = Log(self)
+        self.environment = environment = InMemoryEnvironment(self, log)
         consensus = cast("Consensus", log)
         super().__init__(
-            NAME, turns, lambda _: consensus, election_ms=DAY_MS, limits=LIMITS, version="in memory"
+            NAME,
+            environment,
+            lambda _: consensus,
+            election_ms=DAY_MS,
+            limits=LIMITS,
+            version="in memory",
         )
-        turns.replica = log.replica = self
-        turns.work = LoopIteration(self, log, turns.now, housekeep=lambda: None)
-        self.loses_answer = False
-        """Whether the answer to the next change gets lost."""
+        self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
         for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):  # it counts from the next entry
@@ -257,7 +259,7 @@ class MemoryNode(Replica):
         log.tick()
         self.on_leading(log.term)
         self.services = Services(self)
-        turns.start()
+        environment.start()
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
         """Return the node's end of a call of a method."""
@@ -268,13 +270,17 @@ class MemoryNode(Replica):
         if isinstance(command, Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
-        elif self.loses_answer and isinstance(command, CHANGES):
-            self.loses_answer = False
+        elif self._loses_answer and isinstance(command, CHANGES):
+            self._loses_answer = False
             text = "a test has lost the answer"
             lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
             super().submit(command, deadline, lambda _: done(lost))
         else:
             super().submit(command, deadline, done)
+
+    def lose_answer(self) -> None:
+        """Apply the next write, but report its outcome as unknown."""
+        self._loses_answer = True
 
     def end_lease(self, lease_id: int) -> None:
         """End a lease, with its keys and locks."""
@@ -290,4 +296,4 @@ class MemoryNode(Replica):
         done: list[Answer | Denied] = []
         super().submit(command, inf, done.append)
         while not done:
-            self.turns.turn()
+            self.environment.iterate()

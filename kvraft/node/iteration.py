@@ -49,7 +49,7 @@ class LoopIteration:
         self._requests.tick()
         self._engine.tick()
 
-    def look(self) -> None:
+    def check_timers(self) -> None:
         """Notice that time has passed, without a turn."""
         self._requests.expire()
         now = self._now()
@@ -59,5 +59,5 @@ class LoopIteration:
 
     def poll(self) -> None:
         """Take a turn because time has passed."""
-        self.look()
+        self.check_timers()
         self.take()

@@ -27,7 +27,7 @@ but slowed down to a standstill."""
 
 LAST_SHARE = 32
 """A node that reads its data ends when only this part (one in 32) of its memory is left."""
-LOOK_S = 0.02
+POLL_S = 0.02
 """Pause between two looks at the memory meanwhile: it grows by a few MiB."""
 
 MMAP_BYTES = 512 << 10
@@ -111,7 +111,7 @@ class MemoryWatchdog:
         self._over.set()
 
     def _watch(self) -> None:
-        while not self._over.wait(LOOK_S):
+        while not self._over.wait(POLL_S):
             allowed, used = allowed_bytes(), resident_bytes()
             if allowed and used > allowed - allowed // LAST_SHARE:
                 self._end(too_large(allowed))

@@ -13,10 +13,11 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
+from functools import partial
 from importlib.metadata import version
 from ipaddress import ip_address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from kvraft.api.cluster import HostStatus
 from kvraft.api.limits import ServiceLimits
@@ -46,7 +47,6 @@ from kvraft.node.event_loop import LogHandler, ends_the_node, quiet_about_client
 from kvraft.node.grpc_polling import is_slow
 from kvraft.node.memory import MemoryWatchdog, allowed_bytes, return_what_is_free
 from kvraft.problems import Code, Problem
-from kvraft.replica.housekeeping import Housekeeping
 from kvraft.replica.limits import limits_within, log_tail_bytes
 from kvraft.replica.replica import Replica
 from kvraft.storage.errors import (
@@ -132,7 +132,9 @@ class Server:
             )
         if config.peer_tls is not None:
             self._peer_tls = Certificates(config.peer_tls)
-        self._renewal = CertificateReloader({"client": self._client_tls, "peer": self._peer_tls})
+        self._certificates = CertificateReloader(
+            {"client": self._client_tls, "peer": self._peer_tls}
+        )
         self._timing = Timing()
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
@@ -152,15 +154,15 @@ class Server:
             requests=self._limits,
             limits=ServiceLimits(connections=connections_allowed(listeners)),
             host_status=HostStatus(
-                lambda: self._replica.admission.free_disk_bytes, self._renewal.ends
+                lambda: self._replica.admission.free_disk_bytes, self._certificates.ends
             ),
         )
         service = GrpcServer(services, str(listen), self._client_tls)
         self._engine.start()
         self._on_loaded()
         gc.collect()  # frees garbage of the start; the driver excludes the rest from collections
-        self._heed_signals(loop)
-        peers = await self._meet_peers()
+        self._handle_signals(loop)
+        peers = await self._connect_peers()
         if serves_only_here(config):
             self._warn(Code.CLIENT_PORT_LOOPBACK.of(address=config.listen))
         if config.rejoin is None and config.restore is None:
@@ -171,14 +173,14 @@ class Server:
         logger.info("serving clients on %s, %s", service.address, peers)
         if is_slow(grpc_version := version("grpcio")):
             logger.info(SLOW_GRPC, grpc_version)
-        watches = (self._renewal, self._settings, self._served)
-        looking = [asyncio.create_task(each.run()) for each in watches]
+        watches = (self._certificates, self._settings, self._served)
+        monitoring = [asyncio.create_task(each.run()) for each in watches]
         await self._stop.wait()
-        for task in looking:
+        for task in monitoring:
             task.cancel()
         await self._shut_down(service, http)
 
-    async def _meet_peers(self) -> str:
+    async def _connect_peers(self) -> str:
         """Open the port for peers, and dial them; return what the log says of that."""
         config, identity = self._config, self._disk.directory.identity
         if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
@@ -192,7 +194,7 @@ class Server:
         is_alone = config.is_single and not self._engine.status().peers
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
-    def _heed_signals(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _handle_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.admin.serve`),
         as loading can take long.
         """
@@ -217,7 +219,7 @@ class Server:
         if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
             yield Code.REJOIN_UNSET_AFTER_GROWTH.of()
         yield from self._settings.problems()
-        yield from self._renewal.problems()
+        yield from self._certificates.problems()
         yield from self._served.problems()
         replica, unreached = self._replica, self._transport.failures()
         is_cut_off = replica.cut_off_ms() >= CUT_OFF_MS and not replica.quorum_reachable()
@@ -244,23 +246,31 @@ class Server:
         return http
 
     def _compose(self, loop: asyncio.AbstractEventLoop) -> None:
-        config, disk = self._config, self._disk
-        self._driver = driver = Driver(loop, self._timing.tick_ms)
-        driver.on_fatal = disk.prepare_for_the_next_start
-        driver.leave = self._stop.set
-        driver.free_disk_bytes = disk.free_bytes
-        allowed = allowed_bytes()
-        driver.open_current = disk.open_current
         self._writer = LogWriter(
-            disk.wal,
+            self._disk.wal,
             loop.call_soon_threadsafe,
-            self._on_durable,
-            self._on_disk_error,
+            lambda sequence: self._engine.on_durable(sequence),  # noqa: PLW0108 - built below
+            lambda error: self._driver.fatal(str(error)),
+            lambda seconds: self._replica.timings.on_written(seconds),  # noqa: PLW0108
         )
-        self._replica = Replica(
+        self._transport, allowed = self._build_transport(), allowed_bytes()
+        self._driver = Driver(
+            partial(self._build_replica, allowed),
+            tick_ms=self._timing.tick_ms,
+            disk=self._disk,
+            writer=self._writer,
+            transport=self._transport,
+            leave=self._stop.set,
+            memory_limit=allowed,
+        )
+        self._replica, self._engine = self._driver.replica, self._driver.engine
+
+    def _build_replica(self, allowed: int, driver: Driver) -> Replica:
+        config, disk = self._config, self._disk
+        return Replica(
             config.name,
             driver,
-            lambda application: self._build_engine(application, allowed),
+            partial(self._build_engine, allowed, driver),
             election_ms=self._timing.election_min_ms,
             version=version("kvraft"),
             limits=limits_within(allowed),
@@ -270,12 +280,10 @@ class Server:
             host_problems=self._problems,
             make_room=driver.make_room,
         )
-        housekeeping = Housekeeping(self._replica, driver, allowed)
-        self._engine = cast("RaftEngine", self._replica.consensus)
-        self._transport = self._build_transport()
-        driver.connect(self._engine, self._replica, self._writer, self._transport, housekeeping)
 
-    def _build_engine(self, application: Application, memory_limit: int) -> RaftEngine:
+    def _build_engine(
+        self, memory_limit: int, driver: Driver, application: Application
+    ) -> RaftEngine:
         config, disk = self._config, self._disk
         on_disk = disk.directory.identity
         identity = NodeIdentity(
@@ -300,7 +308,7 @@ class Server:
             directory=disk,
             log=disk.wal,
             disk=NodeDisk(disk.wal, disk.snapshots, disk.directory, self._writer),
-            runtime=self._driver,
+            runtime=driver,
             application=application,
             timing=self._timing,
             flow=Flow(log_tail_bytes=log_tail_bytes(memory_limit)),
@@ -316,12 +324,6 @@ class Server:
         if config.peer_tls_optional:
             self._warn(Code.PEER_TLS_OPTIONAL.of())
         return peer_transport(config, tls, self._timing)
-
-    def _on_durable(self, sequence: int) -> None:
-        self._engine.on_durable(sequence)  # wakes the driver if something may commit or apply
-
-    def _on_disk_error(self, error: StorageError) -> None:
-        self._driver.fatal(str(error))
 
     def _on_loop_error(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error = context.get("exception")
@@ -521,16 +523,16 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     # A restarted process has data, with which this option is refused.
     if os.environ.pop(GOES_ON, None):
         config = replace(config, restore=None)
-    ceiling = MemoryWatchdog(_does_not_fit)
-    ceiling.start()
+    watchdog = MemoryWatchdog(_does_not_fit)
+    watchdog.start()
     try:
         try:
-            _serve(config, read_again, ceiling.stop)
+            _serve(config, read_again, watchdog.stop)
         except (DamagedFile, JournalError) as error:
             config = _set_aside(config, error)
         else:
             return 0
-        _serve(config, read_again, ceiling.stop)
+        _serve(config, read_again, watchdog.stop)
     except CANNOT_START as error:
         reason = f"{error}{owner_advice(error, config.data_dir)}"
         if isinstance(error, AdvisedError) and error.needs_rejoin:

@@ -67,11 +67,11 @@ class Congestion:
         """When the last entry was proposed."""
         self.behind = 0
         """Number of commands in that entry if others were left in the queue, else 0."""
-        self._standing_since = inf
+        self._backlog_since = inf
         """Since when every entry has left commands in the queue."""
         self.room = 0
         """Number of commands that may wait; new work beyond it is refused."""
-        self._make_room()
+        self._update_room()
 
     def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
         """Learn from an entry with these commands; `more`: others were left in the queue.
@@ -85,21 +85,21 @@ class Congestion:
         self.at = now
         if more:
             self.behind = len(batch)
-            self._standing_since = min(self._standing_since, now)
-            self._make_room()
+            self._backlog_since = min(self._backlog_since, now)
+            self._update_room()
         else:
             self.cleared()
 
     def cleared(self) -> None:
         """Start anew with an empty queue."""
         self.behind = 0
-        self._standing_since = inf
-        self._make_room()
+        self._backlog_since = inf
+        self._update_room()
 
-    def _make_room(self) -> None:
+    def _update_room(self) -> None:
         limits = self._limits
         room = int(self._wait_s / self.command_s) if self.command_s > 0 else limits.queue_commands
-        if self.at - self._standing_since < self._wait_s:
+        if self.at - self._backlog_since < self._wait_s:
             room = max(room, limits.queue_burst)
         self.room = min(room, limits.queue_commands)
 
@@ -284,6 +284,10 @@ class Batcher:
                 waiting.finish(late_unproposed())
             else:
                 waiting.finish(late_proposed())
+
+    def clear_overload(self) -> None:
+        """Forget the last overload error. The next rejected command sets it again."""
+        self.overloaded = None
 
     def refuse_queued(self, denied: Denied) -> None:
         """Answer all queued commands with `denied`, which says NOT_APPLIED."""

@@ -44,7 +44,7 @@ def log_room(
 WRITERS_SHARE = 3
 """New writes may take this part (one in 3) of what a laggard can receive; with the rest it gets
 nearer."""
-SLOWED_LOOKS = 9
+SLOWED_PERIODS = 9
 """After so many looks in a row, writers go free until the next: that shows what half is now."""
 BURST_S = 0.1
 """Time for which an unused rate is kept: answers leave only every few milliseconds."""
@@ -78,17 +78,17 @@ class Throttle:
         self._now = now
         self.lacking: Mapping[str, int] = {}
         """What each laggard lacked at the last look. If there is one, writes go to `admit`."""
-        self._looked_at = -inf
+        self._adjusted_at = -inf
         self._written = 0  # bytes since the last look
         self._demand = 0.0  # bytes a second, while writers last went free
         self._rate: float | None = None  # bytes a second that they may write; None: any
-        self._slowed_looks = 0
+        self._slowed_periods = 0
         self._paid_at = -inf  # when the rate has made up for all that was written
         self.deadlines: Deadlines[_Delayed] = Deadlines()
         self.slowed = 0
         """Number of answers that have waited."""
 
-    def look(self) -> None:
+    def adjust(self) -> None:
         """Set the rate by what has happened since the last look; called once a second."""
         now, before = self._now(), self.lacking
         self.lacking = {
@@ -96,18 +96,18 @@ class Throttle:
             for peer, lacks in self._consensus.laggards().items()
             if peer in before or lacks >= self._limits.laggard_bytes
         }
-        seconds, written = now - self._looked_at, self._written
-        self._looked_at, self._written = now, 0
+        seconds, written = now - self._adjusted_at, self._written
+        self._adjusted_at, self._written = now, 0
         if self._rate is None:
-            self._demand, self._slowed_looks = written / seconds, 0
+            self._demand, self._slowed_periods = written / seconds, 0
         rates = [
             self._rate_for((before[peer] - lacks + written) / seconds)
             for peer, lacks in self.lacking.items()
             if peer in before
         ]
         rate = min(rates, default=inf)
-        if rate < self._demand and self._slowed_looks < SLOWED_LOOKS:
-            self._rate, self._slowed_looks = rate, self._slowed_looks + 1
+        if rate < self._demand and self._slowed_periods < SLOWED_PERIODS:
+            self._rate, self._slowed_periods = rate, self._slowed_periods + 1
         else:
             self._release()
 
@@ -127,18 +127,13 @@ class Throttle:
             len(self.deadlines) >= HELD_CALLS or (self._paid_at - now) * self._rate > HELD_BYTES
         )
         if is_full or self._paid_at - now > wait_s:
-            retry_ms = self._limits.retry_ms
-            done(
-                Denied(
-                    Reason.OVERLOAD, Outcome.NOT_APPLIED, str(self._why), retry_after_ms=retry_ms
-                )
-            )
+            text, retry_ms = str(self._why), self._limits.retry_ms
+            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms))
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
-        self._paid_at = paid_at + min(
-            size / self._rate, wait_s / 2
-        )  # one large write refuses nobody
+        cost_s = min(size / self._rate, wait_s / 2)  # one large write must not cause rejections
+        self._paid_at = paid_at + cost_s
         due = min(paid_at, (now + deadline) / 2)  # the answer must not come too late
 
         def answer(outcome: Answer | Denied) -> None:

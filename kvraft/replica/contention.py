@@ -2,9 +2,11 @@
 
 import heapq
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
-from typing import Generic, Protocol, TypeVar
+from dataclasses import dataclass, field
+from itertools import chain, islice
+from typing import Generic, TypeVar
 
 from kvraft.core.commands import Acquire, Command, CompareAndSet, Request, Txn
 from kvraft.core.conditions import Condition, Target, clauses_of
@@ -27,14 +29,7 @@ from kvraft.core.results import (
 # weight is ever too low, and `error` says by how much it may be too high.
 
 
-class Row(Protocol):
-    """What is kept of one item."""
-
-    weight: int
-    error: int
-
-
-R = TypeVar("R", bound=Row)
+R = TypeVar("R", bound="KeyRow | LockRow")
 
 
 class SpaceSaving(Generic[R]):
@@ -119,34 +114,27 @@ class Histogram:
         self.sum += value * times
 
 
+@dataclass(slots=True)
 class KeyRow:
-    """One key: how often a condition on it was evaluated, and how often it was false."""
+    """Statistics of one key. The weight counts the conditions on the key that were false."""
 
-    __slots__ = ("attempts", "error", "weight")
+    weight: int = 0
+    error: int = 0
+    attempts: int = 0
 
-    def __init__(self) -> None:
-        self.weight = self.error = self.attempts = 0
 
-
+@dataclass(slots=True)
 class LockRow:
-    """One lock; its weight is the time that callers waited for it, in milliseconds."""
+    """Statistics of one lock. The weight is the total waiting time for it, in milliseconds."""
 
-    __slots__ = (
-        "abandoned",
-        "error",
-        "grants",
-        "hold_ms",
-        "overheld",
-        "wait_ms",
-        "waits",
-        "weight",
-    )
-
-    def __init__(self) -> None:
-        self.weight = self.error = 0
-        self.grants = self.waits = self.abandoned = self.overheld = 0
-        self.wait_ms = Histogram()
-        self.hold_ms = Histogram()
+    weight: int = 0
+    error: int = 0
+    grants: int = 0
+    waits: int = 0
+    abandoned: int = 0
+    overheld: int = 0
+    wait_ms: Histogram = field(default_factory=Histogram)
+    hold_ms: Histogram = field(default_factory=Histogram)
 
 
 class Contention:
@@ -208,12 +196,8 @@ class Contention:
 
     def overheld(self, now_ms: int) -> dict[bytes, int]:
         """Return how many places hold each lock for longer than their `max_hold_ms`."""
-        found: dict[bytes, int] = {}
-        for until_ms, names in self._holds.values():
-            if now_ms > until_ms:
-                for name in names:
-                    found[name] = found.get(name, 0) + 1
-        return found
+        late = (names for until_ms, names in self._holds.values() if now_ms > until_ms)
+        return Counter(chain.from_iterable(late))
 
     # -- conditions
 

@@ -315,9 +315,8 @@ class Forwarder:
         """Answer UNKNOWN to all that was sent on a link that broke."""
         self._broken.add(peer)
         self.answers.on_peer_lost(peer)
-        self._give_up(
-            peer, f"the connection to the leader {peer} broke after the command was forwarded"
-        )
+        text = f"the connection to the leader {peer} broke after the command was forwarded"
+        self._give_up(peer, text)
 
     def on_following(self, leader: str | None, now: float) -> None:
         """Limit the wait for a former leader, which answers soon or never."""
@@ -329,9 +328,8 @@ class Forwarder:
         if now >= self._silent_at:
             self._silent_at = inf
             for peer in {sent.peer for sent in self._sent.values()} - {self._leader}:
-                self._give_up(
-                    peer, f"{peer} has not answered, and leads no more as far as is known"
-                )
+                text = f"{peer} has not answered, and leads no more as far as is known"
+                self._give_up(peer, text)
 
     def _give_up(self, peer: str, text: str) -> None:
         denied = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)

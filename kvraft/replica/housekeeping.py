@@ -7,24 +7,15 @@ from kvraft.replica.replica import Replica
 SPARE_SHARE = 5
 """This part (one in 5) of the memory is free when the process starts again. A growing table needs
 that much at once, and more is read before the next check."""
-NEWS_SHARE = 64
+NOISE_SHARE = 64
 """A change of the memory limit by less than this part is none: limits of addresses always vary."""
-
-
-class EventSink(Protocol):
-    """Where lines for people go."""
-
-    def __call__(self, text: str, *, warning: bool = False) -> None:
-        """Report one line; `warning`: somebody should look at it."""
-        ...
 
 
 class Host(Protocol):
     """The machine and the process that a node runs in."""
 
-    @property
-    def event(self) -> EventSink:
-        """Reports a line for people."""
+    def event(self, text: str, *, warning: bool = False) -> None:
+        """Write one line to the node's log."""
         ...
 
     def free_disk_bytes(self) -> int | None:
@@ -52,17 +43,18 @@ class Housekeeping:
         self._host = host
         self.memory_limit = memory_limit
         """Bytes of memory that this process may use, as last seen; 0: unknown."""
-        self._is_short = self._has_looked = False
+        self._is_short = self._has_checked = False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check disk and memory, and tell the other members; to be called once a second."""
-        self._has_looked = True
+        self._has_checked = True
         self._watch_disk()
         self._watch_memory()
-        self._replica.help_laggards(self.memory_limit)
+        self._replica.help_lagging_followers(self.memory_limit)
 
     def _watch_disk(self) -> None:
-        free = self._replica.admission.free_disk_bytes = self._host.free_disk_bytes()
+        free = self._host.free_disk_bytes()
+        self._replica.admission.set_free_disk(free)
         if free is None:
             return
         to = self._replica.handover.watch_disk(free)
@@ -73,7 +65,7 @@ class Housekeeping:
     def _watch_memory(self) -> None:
         """Heed limits that change while the node runs, as containers can be resized."""
         limit, before = self._host.memory_limit(), self.memory_limit
-        if abs(limit - before) > before // NEWS_SHARE:
+        if abs(limit - before) > before // NOISE_SHARE:
             text = f"may use {limit >> 20} MiB of memory, no longer {before >> 20}"
             self._host.event(text)
             self.memory_limit = limit
@@ -88,11 +80,11 @@ class Housekeeping:
     def make_room(self) -> None:
         """Start again if the memory cannot hold the current state and the one being loaded.
 
-        The new state is durable, and is read at the start. That load precedes the first `look`, and
-        never restarts the process.
+        The new state is durable, and is read at the start. That load precedes the first `check`,
+        and never restarts the process.
         """
         used, limit = self._host.memory_used(), self.memory_limit
-        if not self._has_looked or not limit or used <= limit - limit // SPARE_SHARE:
+        if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:
             return
         text = (
             f"starting again, to load a snapshot: {used >> 20} MiB of memory are in use, "

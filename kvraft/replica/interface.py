@@ -79,15 +79,13 @@ class Node(Protocol):
     its `deadline` has passed; possibly before the method returns.
     """
 
-    @property
-    def name(self) -> str:
-        """Return the name of this node."""
-        ...
-
-    @property
-    def machine(self) -> StateMachine:
-        """The state, for reading only; a new snapshot replaces the object, so keep no reference."""
-        ...
+    name: str
+    machine: StateMachine
+    """The state, for reading only. Installing a snapshot replaces the object: keep no reference."""
+    watches: WatchHub
+    locks: LockHub
+    contention: Contention
+    timings: Timings
 
     @property
     def overloaded(self) -> Denied | None:
@@ -107,26 +105,6 @@ class Node(Protocol):
     @property
     def leader(self) -> str | None:
         """The leader's name, as far as this node knows."""
-        ...
-
-    @property
-    def watches(self) -> WatchHub:
-        """Return the watches of this node."""
-        ...
-
-    @property
-    def locks(self) -> LockHub:
-        """Return the streams of this node that follow acquisitions."""
-        ...
-
-    @property
-    def contention(self) -> Contention:
-        """Return the figures of contention that this node has collected."""
-        ...
-
-    @property
-    def timings(self) -> Timings:
-        """Return how long this node's entries and reads take."""
         ...
 
     def quorum_reachable(self) -> bool:

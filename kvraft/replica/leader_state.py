@@ -29,10 +29,10 @@ class LeaderState:
         stamp_ms = self.clock.advance(now)
         if not machine.cluster_id:
             self.members.step(machine, now)
-        elif now >= self.upgrades.look_at:
+        elif now >= self.upgrades.poll_at:
             self.upgrades.step(machine, now)
             self.naming.step(machine)
-        elif now >= self.reconfiguration.look_at:
+        elif now >= self.reconfiguration.poll_at:
             self.reconfiguration.step(machine, now)
         batcher.flush(now, stamp_ms)
         if self.ticker.due(machine, stamp_ms):

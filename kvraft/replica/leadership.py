@@ -3,13 +3,21 @@
 from collections.abc import Callable, Mapping
 
 from kvraft.consensus.interface import Consensus, Hello, NotHandedOver, Role
-from kvraft.core.commands import EMPTY_SLOT, Bootstrap, Member, MemberDisk, Outcome, Reason
+from kvraft.core.commands import (
+    EMPTY_SLOT,
+    Bootstrap,
+    Configure,
+    Member,
+    MemberDisk,
+    Outcome,
+    Reason,
+)
 from kvraft.core.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Refused
 from kvraft.replica.forwarding import HasRoom, encode
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied
+from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Denied, Done
 
 # -- Cluster time
 #
@@ -55,7 +63,7 @@ class Ticker:
     def due(self, machine: StateMachine, stamp_ms: int) -> bool:
         """Return whether an entry stamped `stamp_ms` is needed now."""
         if machine.index != self._index or machine is not self._machine:
-            self._look_at(machine)
+            self._refresh(machine)
         deadline = self._deadline_ms
         if deadline is None:
             return False
@@ -64,11 +72,11 @@ class Ticker:
     def overdue(self, machine: StateMachine) -> bool:
         """Return whether something that was due at the last stamp has not ended yet."""
         if machine.index != self._index or machine is not self._machine:
-            self._look_at(machine)
+            self._refresh(machine)
         deadline = self._deadline_ms
         return deadline is not None and deadline <= machine.cluster_time_ms
 
-    def _look_at(self, machine: StateMachine) -> None:
+    def _refresh(self, machine: StateMachine) -> None:
         self._machine, self._index = machine, machine.index
         self._deadline_ms = machine.next_deadline_ms()
         if self._deadline_ms is None:
@@ -87,7 +95,7 @@ class Ticker:
 # See ARCHITECTURE, "Disks and identities".
 
 
-Submit = Callable[[Bootstrap | MemberDisk, Callable[[Answer | Denied], None]], None]
+Submit = Callable[[Bootstrap | MemberDisk | Configure, Done], None]
 
 
 class MemberProposer:
@@ -153,6 +161,16 @@ class MemberProposer:
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)
 
+    def configure(self, wanted: Configure, done: Done) -> None:
+        """Propose a configuration. No new disk is proposed until it has been answered."""
+
+        def answered(outcome: Answer | Denied) -> None:
+            self.is_configuring = False
+            done(outcome)
+
+        self.is_configuring = True
+        self._submit(wanted, answered)
+
     def _joined(self, outcome: Answer | Denied) -> None:
         """Note the outcome; a joining node asks again until it sees its own entry."""
         self._joining -= 1
@@ -186,9 +204,9 @@ class LeadershipTransfer:
         self._consensus = consensus
         self._leader = leader
         self._least_free = free_disk_bytes
-        self._roomy: set[str] = set()
+        self._have_space: set[str] = set()
         """Peers that have reported room since the last check; each reports once a second."""
-        self._were_roomy: set[str] = set()
+        self._had_space: set[str] = set()
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
 
     def start(self, to: str | None, deadline: float, done: BarrierDone) -> None:
@@ -210,14 +228,14 @@ class LeadershipTransfer:
 
         A peer without room would hand leadership on at once.
         """
-        roomy, status = self._roomy | self._were_roomy, self._consensus.status()
+        roomy, status = self._have_space | self._had_space, self._consensus.status()
         peers = [each for each in status.peers if each.name in roomy and not each.is_learner]
         best = max(peers, key=lambda peer: (peer.connected, peer.match_index), default=None)
         return best.name if best is not None and best.connected else None
 
     def on_room(self, peer: str) -> None:
         """Note that a peer has room on its disk."""
-        self._roomy.add(peer)
+        self._have_space.add(peer)
 
     def watch_disk(self, free_bytes: int) -> str | None:
         """Return to whom this leader should hand over for want of disk space; called every second.
@@ -225,8 +243,8 @@ class LeadershipTransfer:
         The successor has twice what a leader needs, so that leadership does not return at once. It
         is also fully caught up: proposals wait until it is, and would do so again every second.
         """
-        roomy = self._were_roomy = self._roomy
-        self._roomy = set()
+        roomy = self._had_space = self._have_space
+        self._have_space = set()
         leader, role = self._leader(), self._consensus.role
         if role is Role.FOLLOWER and leader is not None and free_bytes >= 2 * self._least_free:
             self._consensus.send_to_peer(leader, encode(HasRoom()))

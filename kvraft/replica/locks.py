@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from kvraft.core.commands import Acquire, Attach, Command, Outcome, Reason, Release
 from kvraft.core.limits import RequestLimits
@@ -17,53 +18,34 @@ from kvraft.replica.watches import Alarm
 # the newest state is kept.
 
 
+@dataclass(slots=True, eq=False)
 class Waiter:
-    """One stream. Its owner calls `take` until it gets nothing, then waits for `on_news`."""
+    """One Acquire stream. Its owner calls `take` until it gets None, then waits for `_on_news`."""
 
-    __slots__ = (
-        "_hub",
-        "_news",
-        "_on_news",
-        "asked_again",
-        "command",
-        "deadline",
-        "ended",
-        "has_entered",
-        "index",
-        "is_answered",
-        "is_closed",
-        "is_due",
-        "is_finished",
-        "revision",
-        "standing",
-    )
-
-    def __init__(self, hub: "LockHub", command: Acquire, on_news: Callable[[], None]) -> None:
-        self._hub = hub
-        self._on_news = on_news
-        self._news: AcquireResult | None = None
-        self.command = command
-        self.standing: AcquireResult | None = None
-        """The acquisition's state as this node knows it; None: there is no answer yet."""
-        self.ended: Answer | Denied | None = None
-        """Why there will be no more news: the command was refused, or this node cannot follow
-        it."""
-        self.is_answered = False
-        self.index = 0
-        """Log index of the stream's own Acquire; 0: unknown."""
-        self.revision = 0
-        """The store's revision after that entry."""
-        self.asked_again = 0
-        """Log index of the last Acquire with the same key, from any client."""
-        self.has_entered = False
-        """Whether the place was queued or granted while this stream was open, so that no other
-        stream has confirmed it."""
-        self.deadline = 0.0
-        """When to check its position in the queue."""
-        self.is_due = False
-        """Whether the hub is about to wake it."""
-        self.is_finished = False
-        self.is_closed = False
+    _hub: "LockHub"
+    command: Acquire
+    _on_news: Callable[[], None]
+    _news: AcquireResult | None = None
+    standing: AcquireResult | None = None
+    """State of the lock request as this node knows it; None before the first response."""
+    ended: Answer | Denied | None = None
+    """Why the stream failed: its command was rejected, or this node cannot track the request."""
+    is_answered: bool = False
+    index: int = 0
+    """Log index of the stream's own Acquire command; 0 if unknown."""
+    revision: int = 0
+    """The store's revision after the stream's own Acquire command."""
+    asked_again: int = 0
+    """Log index of the last Acquire command with the same key, from any client."""
+    has_entered: bool = False
+    """Whether the lock request was queued or granted while this stream was open. If so, no other
+    stream has confirmed the request."""
+    deadline: float = 0.0
+    """Time of the next check of the request's position in the lock's queue."""
+    is_due: bool = False
+    """Whether the stream is in the hub's queue of streams to wake."""
+    is_finished: bool = False
+    is_closed: bool = False
 
     @property
     def key(self) -> bytes:
@@ -135,17 +117,13 @@ class Waiter:
 Submit = Callable[[Command, float, Done], None]
 
 
+@dataclass(slots=True, eq=False)
 class _PendingRelease:
-    """One place that is to be released."""
-
-    __slots__ = ("command", "deadline", "give_up_at", "index")
-
-    def __init__(self, command: Release, index: int, deadline: float, give_up_at: float) -> None:
-        self.command = command
-        self.index = index
-        self.deadline = deadline
-        """When to release it, or to try again."""
-        self.give_up_at = give_up_at
+    command: Release
+    index: int
+    deadline: float
+    """Time of the next attempt to release the lock request."""
+    give_up_at: float
 
 
 class PendingReleases:
@@ -248,7 +226,7 @@ class LockHub:
         self._submit = submit
         self._waiters: dict[Waiter, None] = {}
         self._by_key: dict[bytes, list[Waiter]] = {}
-        self._looks: Deadlines[Waiter] = Deadlines()
+        self._position_checks: Deadlines[Waiter] = Deadlines()
         self._to_wake: deque[Waiter] = deque()
         self._wakes_left = limits.lock_wakes
         self._pending = PendingReleases(limits, machine, submit)
@@ -290,7 +268,7 @@ class LockHub:
         for change in machine.lock_changes:
             for waiter in self._by_key.get(change.key, ()):
                 waiter.has_entered |= change.kind is not LockRequestState.ENDED
-                self._look(waiter)
+                self._refresh(waiter)
         for command in commands:
             if isinstance(command, Acquire):
                 self._forget_closed(self._by_key.get(command.key, ()))
@@ -318,7 +296,7 @@ class LockHub:
             retry_ms = self._limits.retry_ms
             self._end_all(Denied(Reason.NO_QUORUM, Outcome.UNKNOWN, text, retry_after_ms=retry_ms))
             return
-        self._look_at_positions(now)
+        self._check_positions(now)
         if now >= self._attach_at:
             self._attach(now)
         if self._to_wake:
@@ -380,7 +358,7 @@ class LockHub:
         if waiter not in self._waiters:
             return
         del self._waiters[waiter]
-        self._looks.discard(waiter)
+        self._position_checks.discard(waiter)
         others = self._by_key[waiter.key]
         others.remove(waiter)
         if not others:
@@ -402,7 +380,7 @@ class LockHub:
         for waiter in self._by_key.get(key, ()):
             waiter.asked_again = index
 
-    def _look(self, waiter: Waiter) -> None:
+    def _refresh(self, waiter: Waiter) -> None:
         """Look up a place, and wake its stream now or soon if its state is new."""
         machine = self._machine()
         if not waiter.index or machine.index < waiter.index:
@@ -412,10 +390,10 @@ class LockHub:
             waiter.is_due = True
             self._to_wake.append(waiter)
 
-    def _look_at_positions(self, now: float) -> None:
-        for waiter in self._looks.take_due(now):
+    def _check_positions(self, now: float) -> None:
+        for waiter in self._position_checks.take_due(now):
             if waiter.is_queued:
-                self._look(waiter)
+                self._refresh(waiter)
                 self._schedule(waiter, now)
 
     def _schedule(self, waiter: Waiter, now: float) -> None:
@@ -423,7 +401,7 @@ class LockHub:
         limits = self._limits
         period_ms = max(limits.lock_position_ms, len(self._waiters) * limits.lock_pause_ms)
         waiter.deadline = now + period_ms / 1000
-        self._looks.add(waiter)
+        self._position_checks.add(waiter)
 
     def _attach(self, now: float) -> None:
         """Keep the places alive whose clients wait here; repeat what is refused soon."""

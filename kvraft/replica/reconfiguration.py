@@ -17,9 +17,9 @@ from kvraft.problems import Code, Problem
 from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.outcomes import Answer, Denied, Done
 
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 """Pause between two looks at the members."""
-NEAR_LOOKS: Final = 3
+NEAR_POLLS: Final = 3
 """A member is up to date if it holds what was committed so many looks ago."""
 CONTACT_MS: Final = 300
 """And if it has answered a heartbeat that was sent within this time."""
@@ -42,7 +42,6 @@ class Reconfiguration:
         self,
         consensus: Consensus,
         *,
-        submit: Callable[[Configure, Done], None],
         membership: MemberProposer,
         handover: LeadershipTransfer,
         too_small: Callable[[str], str | None],
@@ -50,17 +49,16 @@ class Reconfiguration:
     ) -> None:
         """`too_small` returns why a member's memory cannot hold the state, or None."""
         self._consensus = consensus
-        self._submit = submit
         self._membership = membership
         self._handover = handover
         self._too_small = too_small
         self._event = event
-        self._commits = deque([consensus.status().commit_index] * NEAR_LOOKS, maxlen=NEAR_LOOKS)
+        self._commits = deque([consensus.status().commit_index] * NEAR_POLLS, maxlen=NEAR_POLLS)
         """The commit index at each of the last steps."""
         self._steady_at: dict[str, float] = {}
         self.waits: Mapping[str, Problem | None] = {}
         """Why each learner is no voter yet; None: it is ready."""
-        self.look_at = 0.0
+        self.poll_at = 0.0
         """When to call `step`."""
 
     # -- for operators
@@ -137,7 +135,7 @@ class Reconfiguration:
     # -- by itself
     def step(self, machine: StateMachine, now: float) -> None:
         """Promote a learner that is ready, or record addresses that have changed."""
-        self.look_at = now + LOOK_S
+        self.poll_at = now + POLL_S
         present, status = machine.configuration, self._consensus.status()
         self._commits.append(status.commit_index)
         self.waits = self._waiting(machine, status, now) if status.learners else {}
@@ -201,13 +199,11 @@ class Reconfiguration:
         wanted, before = replace(wanted, peers=peers), machine.configuration
 
         def answered(outcome: Answer | Denied) -> None:
-            self._membership.is_configuring = False
             if isinstance(outcome, Answer) and before.generation:
                 self._event(f"the members are now: {_described(wanted)}")
             done(outcome)
 
-        self._membership.is_configuring = True
-        self._submit(wanted, answered)
+        self._membership.configure(wanted, answered)
 
 
 def _described(configuration: Configure) -> str:

@@ -77,7 +77,7 @@ from kvraft.replica.space import Admission
 from kvraft.replica.timings import Timings
 from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, waits_for
-from kvraft.replica.watches import WatchHub
+from kvraft.replica.watches import Alarm, WatchHub
 
 # -- Reads: all that arrive before a barrier begins share it (thesis 6.4)
 #
@@ -155,23 +155,11 @@ class Readers:
 # peers and the log through `Consensus`, so that production and the simulator run the same object.
 
 
-class Environment(Protocol):
+class Environment(Alarm, Protocol):
     """Time, randomness, event loop and files, as the replica uses them."""
-
-    def now(self) -> float:
-        """Return monotonic seconds."""
-        ...
 
     def random(self) -> float:
         """Return a random number in [0, 1)."""
-        ...
-
-    def wake(self) -> None:
-        """Call `tick` soon (once, after what runs now)."""
-        ...
-
-    def wake_in(self, seconds: float) -> None:
-        """Call `tick` after about so many seconds, or sooner."""
         ...
 
     def event(self, text: str) -> None:
@@ -286,7 +274,6 @@ class Replica:
             ClusterNameProposer(consensus, submit),
             Reconfiguration(
                 consensus,
-                submit=submit,
                 membership=members,
                 handover=self.handover,
                 too_small=self._too_small,
@@ -443,22 +430,22 @@ class Replica:
         state_limit = self._request_limits.state_bytes
         report = Report(memory_limit, state_limit, self.quorum_reachable(), self.problems())
         self.reports.tell(report, self.now())
-        self._heed_limits()
+        self._update_limits()
         if report.reaches_majority:
             self._majority_at = self.now()
 
-    def help_laggards(self, memory_limit: int) -> None:
+    def help_lagging_followers(self, memory_limit: int) -> None:
         """Set how much log is kept for followers that are far behind, and the writers' rate."""
         state, free = self.machine.state_bytes, self.admission.free_disk_bytes
         self.consensus.keep_log(log_room(self._limits, state, memory_limit, free))
-        self._throttle.look()
+        self._throttle.adjust()
 
-    def _heed_limits(self) -> None:
+    def _update_limits(self) -> None:
         limits, status = self.reports.memory_limits(), self.consensus.status()
         counted = {status.name, *(peer.name for peer in status.peers if not peer.is_learner)}
-        self.admission.memory.update({name: limits[name] for name in counted & limits.keys()})
         by_settings = self.reports.state_limit(self._request_limits.state_bytes)
-        self.admission.state_limit = self.machine.limits.state_bytes or by_settings
+        memory = {name: limits[name] for name in counted & limits.keys()}
+        self.admission.set_limits(self.machine.limits.state_bytes or by_settings, memory)
 
     def _too_small(self, name: str) -> str | None:
         allowed = self.reports.memory_limits().get(name, 0)
@@ -495,7 +482,7 @@ class Replica:
     def expire(self) -> None:
         """Answer the callers whose deadline has passed; called every few milliseconds."""
         now = self.now()
-        self._batcher.overloaded = None  # set again soon, if the node is still overloaded
+        self._batcher.clear_overload()
         expire(self._expiring, now)
         if self._leading:
             self._leading.upgrades.expire(now)
@@ -551,7 +538,7 @@ class Replica:
             if isinstance(result, MemberResult | UpgradeResult | NameResult):
                 self._members_changed()
             elif isinstance(result, LimitsResult):
-                self._heed_limits()
+                self._update_limits()
             elif isinstance(result, MarkerResult):
                 self._hashes.on_marker(machine, index, result.nonce)
         if self._leading and self._leading.ticker.overdue(machine):
@@ -579,7 +566,7 @@ class Replica:
         """Begin to propose and to stamp entries: one of this leader's own term is applied."""
         self._leading, self._leader = self._build_leader_state(self.now()), self.name
         # Now, not within the next second: the smallest member could be filled until then.
-        self._heed_limits()
+        self._update_limits()
         self._environment.wake()
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002

@@ -33,6 +33,13 @@ class Admission:
         nothing."""
         self.memory = MemoryMonitor(limits)
 
+    def set_limits(self, state_bytes: int, memory: Mapping[str, int]) -> None:
+        self.state_limit = state_bytes
+        self.memory.update(memory)
+
+    def set_free_disk(self, free_bytes: int | None) -> None:
+        self.free_disk_bytes = free_bytes
+
     def check(self, command: Command, machine: StateMachine) -> Denied | None:
         """Return the refusal for a command that needs space which is not there, or None."""
         if isinstance(command, SetLimits):
@@ -119,6 +126,8 @@ class MemoryMonitor:
 
     def __init__(self, limits: ReplicaLimits) -> None:
         self._limits = limits
+        self._index = -1
+        self._shortage: Problem | None = None
         self.smallest: tuple[int, str] | None = None
         """Bytes and name of the member with the lowest limit; None: unknown, refuses nothing."""
 

@@ -36,7 +36,7 @@ class Upgrades:
         self._submitted = False
         self._hold: bool | None = None
         """Whether an operator wants it held; None: as the table says."""
-        self.look_at = 0.0
+        self.poll_at = 0.0
         """When to look at the members again."""
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
         """Callers who wait until the table says what they want."""
@@ -44,7 +44,7 @@ class Upgrades:
 
     def step(self, machine: StateMachine, now: float) -> None:
         """Take the next step, if there is one; called on the leader of a cluster."""
-        self.look_at = now + self._pause_s
+        self.poll_at = now + self._pause_s
         if self._submitted or self._membership.is_joining:
             return
         hellos = present(self._consensus)
@@ -80,7 +80,7 @@ class Upgrades:
         caller: Caller[Denied | None] = Caller(deadline, done)
         self._holders.append(caller)
         self.deadlines.add(caller)
-        self.look_at = 0.0
+        self.poll_at = 0.0
 
     def stop(self) -> None:
         """Answer the waiting callers, because this node steps down."""
@@ -116,7 +116,7 @@ class Upgrades:
 
     def _answered(self, _outcome: Answer | Denied) -> None:
         self._submitted = False
-        self.look_at = 0.0
+        self.poll_at = 0.0
 
     def _version(self, member: Member, hellos: Mapping[str, Hello]) -> int:
         hello = hellos.get(member.name)

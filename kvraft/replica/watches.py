@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.history import Event, Revision
+from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Deadlines, Denied
 
@@ -91,19 +92,6 @@ class Chunk:
         self.size = sum(change.size(previous=previous) for change in changes)
 
 
-class Reader(Protocol):
-    """A watch that reads a topic's buffer."""
-
-    @property
-    def next_chunk(self) -> int:
-        """Number of the first chunk that it has not taken completely."""
-        ...
-
-    def fall_behind(self, revision: int) -> None:
-        """Continue in the history, above `revision`: the buffer has dropped what comes next."""
-        ...
-
-
 class Topic:
     """One set of watched keys, its watches, and the events that not all of them have taken."""
 
@@ -113,7 +101,7 @@ class Topic:
         self.spec = spec
         self.members = 0
         """Number of its watches, including those that read the history."""
-        self.readers: dict[Reader, None] = {}
+        self.readers: dict[Watcher, None] = {}
         self.size_bytes = 0
         self._chunks: deque[Chunk] = deque()
         self._first = 0
@@ -245,21 +233,6 @@ def _drop(topics: dict[bytes, list[Topic]], start: bytes, topic: Topic) -> None:
 #
 # No event is skipped: a watch that is too slow for its topic's buffer reads the history, and one
 # that is too slow for that ends with the revision from which to resume.
-
-
-class Past(Protocol):
-    """The state's history, as watches read it."""
-
-    revision: int
-
-    @property
-    def compacted_revision(self) -> int:
-        """Revision up to which the history was dropped."""
-        ...
-
-    def history_after(self, revision: int, limit: int, events: int | None) -> list[Revision]:
-        """Return the first revisions above one that is not compacted, within both limits."""
-        ...
 
 
 class Message(NamedTuple):
@@ -516,10 +489,13 @@ WATCH_ENDS = (CLOSED, Reason.COMPACTED.value, Reason.NO_QUORUM.value, Reason.SHU
 class WatchHub:
     """All watches of a node: gives them events, and wakes them."""
 
-    def __init__(self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], Past]) -> None:
+    def __init__(
+        self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
+    ) -> None:
         """`past` returns the current state, which a snapshot may replace."""
         self.limits = limits
         self.past = past
+        self.now = alarm.now
         self._alarm = alarm
         self._topics = Topics()
         self._watchers: dict[Watcher, None] = {}
@@ -539,10 +515,6 @@ class WatchHub:
 
     def __len__(self) -> int:
         return len(self._watchers)
-
-    def now(self) -> float:
-        """Monotonic seconds."""
-        return self._alarm.now()
 
     def lag(self) -> int:
         """Return how many revisions the slowest watch has still to look through."""
@@ -607,7 +579,7 @@ class WatchHub:
             self._end_all(Reason.NO_QUORUM, text)
             return
         for watcher in self._marks.take_due(now):
-            self._look_at(watcher, now, is_led=is_led)
+            self._check_progress(watcher, now, is_led=is_led)
         if self._news and now >= self._flush_at and not self._to_wake:
             self._flush(now)
         if self._to_wake or self._news:
@@ -691,7 +663,7 @@ class WatchHub:
                 topic.cut(keep)
             self._size_bytes -= before - topic.size_bytes
 
-    def _mark_before_compaction(self, past: Past) -> None:
+    def _mark_before_compaction(self, past: StateMachine) -> None:
         """Have watches report their progress before the history behind it is dropped."""
         self._marked_behind = (past.compacted_revision + past.revision) // 2
         for watcher in self._watchers:
@@ -699,7 +671,7 @@ class WatchHub:
                 self._mark(watcher)
         self._alarm.wake()
 
-    def _look_at(self, watcher: Watcher, now: float, *, is_led: bool) -> None:
+    def _check_progress(self, watcher: Watcher, now: float, *, is_led: bool) -> None:
         """Make a progress report due, unless there is no leader: it says that the node has one."""
         if is_led and watcher.is_idle and now >= watcher.sent_at + watcher.progress_s:
             self._mark(watcher)
@@ -718,7 +690,6 @@ class WatchHub:
         for topic in self._news:
             woken += len(topic.readers)
             for reader in topic.readers:
-                assert isinstance(reader, Watcher), "the hub has no other readers"
                 reader.is_due = True
                 self._to_wake.append(reader)
         self._shrink(list(self._news), None)

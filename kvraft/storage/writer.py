@@ -41,6 +41,7 @@ class LogWriter:
         call_soon_threadsafe: Callable[..., object],
         on_durable: Callable[[int], None],
         on_error: Callable[[StorageError], None],
+        on_written: Callable[[float], object] = lambda _seconds: None,
     ) -> None:
         self._wal = wal
         self._call_soon_threadsafe = call_soon_threadsafe
@@ -54,7 +55,7 @@ class LogWriter:
         self.batches = 0
         self.slowest_ms = 0.0
         self._recent_ms = 0.0
-        self.on_written: Callable[[float], object] = lambda _seconds: None
+        self._on_written = on_written
         """Called after each batch with the seconds that it took."""
         self._batches: SimpleQueue[Batch | Literal["mark"] | None] = SimpleQueue()
         self._tasks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -183,7 +184,7 @@ class LogWriter:
         self.batches += 1
         self._recent_ms = max(self._recent_ms, took_ms)
         self.slowest_ms = max(self.slowest_ms, took_ms)
-        self.on_written(took_ms / 1000)
+        self._on_written(took_ms / 1000)
         self.kick()  # first, so that the disk does not idle while the loop acts on this one
         if not self._stopped:  # by now: what the loop wrote itself may have failed
             self._on_durable(durable)

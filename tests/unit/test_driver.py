@@ -3,7 +3,7 @@
 import subprocess
 import sys
 import time
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -16,9 +16,22 @@ from unittest.mock import Mock
 from kvraft.node.driver import Driver
 
 print(os.getpid(), sys.argv[1:], os.environ.pop("{GOES_ON}", "begins"), flush=True)
-Driver(Mock(), tick_ms=10).start_again()
+Driver.start_again(Mock())
 """
 """Says who it is, and starts again, for ever."""
+
+
+def driver_on(loop):
+    with patch("asyncio.get_running_loop", return_value=loop):
+        return Driver(
+            Mock(),
+            tick_ms=10,
+            disk=Mock(),
+            writer=Mock(),
+            transport=Mock(),
+            leave=Mock(),
+            memory_limit=0,
+        )
 
 
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="CLOCK_MONOTONIC counts it there")
@@ -27,12 +40,12 @@ def test_a_nodes_clock_counts_the_time_in_which_the_machine_was_suspended(monkey
     monkeypatch.setattr(time, "clock_gettime", hours.__getitem__)
     monkeypatch.setattr(time, "monotonic", lambda: hours[time.CLOCK_MONOTONIC])
 
-    assert Driver(Mock(), tick_ms=10).now() == 9.0
+    assert driver_on(Mock()).now() == 9.0
 
 
 def test_a_pause_ends_with_a_turn_not_with_a_request_for_one():
     loop = Mock()
-    driver = Driver(loop, tick_ms=10)
+    driver = driver_on(loop)
     driver._work, driver._transport = Mock(), Outbox()
 
     driver.wake_in(0.5)

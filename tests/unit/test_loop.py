@@ -77,16 +77,16 @@ def test_the_load_is_that_of_the_last_minute():
     assert (load.ratio, load.longest_stall) == (0.0, 0.0)
     for second in range(100):
         load.called(second, 0.75)
-        load.look(second)
+        load.sample(second)
 
     assert load.ratio == pytest.approx(0.2)
     assert load.longest_stall == 0.25
     load.called(200.0, 0.75)
-    load.look(200)
+    load.sample(200)
     assert load.longest_stall == 100.25
     for second in range(201, 261):
         load.called(second, 1.0)
-        load.look(second)
+        load.sample(second)
     assert load.longest_stall == 0.0
 
 

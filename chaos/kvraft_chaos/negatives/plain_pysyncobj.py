@@ -40,6 +40,7 @@ from kvraft.consensus.interface import (
 from kvraft.consensus.transport.framing import Address
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
+from kvraft.node.driver import Driver
 
 # -- Plain PySyncObj, with names and addresses for the node around it
 
@@ -353,6 +354,12 @@ class NoPeerPlane:
     def flush(self) -> None:
         """Do nothing."""
 
+    def forget(self, peer: str, *_more: object, **_options: object) -> None:
+        """Fail: only kvraft's own consensus manages connections to peers."""
+        raise AssertionError(f"a connection to {peer} was changed")
+
+    reset = dial_at = dial_now = forget
+
     def corked(self, work: Callable[[object], None], argument: object) -> None:
         """Call `work`; nothing is queued here."""
         work(argument)
@@ -368,9 +375,11 @@ class NoPeerPlane:
 class PlainServer(kvraft.node.server.Server):
     """kvraft's server with two parts replaced."""
 
-    def _build_engine(self, application: Application, _memory_limit: int) -> RaftEngine:
+    def _build_engine(
+        self, _memory_limit: int, driver: Driver, application: Application
+    ) -> RaftEngine:
         config = self._config
-        engine = PlainEngine(config, config.advertise, self._driver, application)
+        engine = PlainEngine(config, config.advertise, driver, application)
         return cast("RaftEngine", engine)  # it has every method that is used
 
     def _build_transport(self) -> PeerTransport:

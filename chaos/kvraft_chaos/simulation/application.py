@@ -504,7 +504,7 @@ class Store(Replica):
         """Note the term."""
         super().on_leading(term)
         if self._leading and self._command_version < NEWEST_VERSION:
-            self._leading.upgrades.look_at = inf  # older nodes know no upgrades
+            self._leading.upgrades.poll_at = inf  # older nodes know no upgrades
         self.leading.append(term)
 
     def propose(self, command: Command, done: ProposeDone) -> None:

@@ -317,7 +317,7 @@ class Process:
         if isinstance(self.ledger, Ledger):
             return lambda: None
         self._keeper = Housekeeping(self.ledger, self, self.memory_limit())
-        return self._keeper.look
+        return self._keeper.check
 
     def _build_writer(self) -> SimulatedWriter:
         return SimulatedWriter(
@@ -762,7 +762,7 @@ class SimulatedNode:
             self._ticked_at, since = scheduler.now, 0.0
             self.run(process.turn.poll)
         else:
-            self.run(process.turn.look)  # it has just taken a turn
+            self.run(process.turn.check_timers)  # it has just taken a turn
         jitter = 1.0 + self._poll_jitter * self.random()
         scheduler.after(pause * jitter - since, lambda: self._poll(process))
 

@@ -72,7 +72,7 @@ class MemoryStore:
         )
         self._thread.start()
         self.node = self.run(MemoryNode)
-        self.now = self.node.turns.now
+        self.now = self.node.environment.now
         """Returns the store's time, by which its clients go, too."""
         self._all[self.endpoints] = self
 
@@ -93,7 +93,7 @@ class MemoryStore:
         if self._all.pop(self.endpoints, None) is None:
             return
         self.cut()
-        self.run(self.node.turns.stop)
+        self.run(self.node.environment.stop)
         self.run(self.node.services.stop)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
@@ -124,7 +124,7 @@ class MemoryStore:
         """Let time pass at once, for the store and its clients: as if the program had been
         suspended. Leases end that are not renewed in the meantime, which is all that are shorter.
         """
-        self.run(lambda: self.node.turns.advance(seconds))
+        self.run(lambda: self.node.environment.advance(seconds))
 
     def end_lease(self, lease: Lease | AsyncLease | int) -> None:
         """End a lease, with its keys and locks; its holder does not know yet."""
@@ -138,7 +138,7 @@ class MemoryStore:
 
     def lose_answer(self) -> None:
         """Do the next change, but answer nothing: its caller gets OutcomeUnknown."""
-        self.node.loses_answer = True
+        self.node.lose_answer()
 
     def cut(self) -> None:
         """Make the store unreachable, until `heal`."""

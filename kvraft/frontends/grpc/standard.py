@@ -59,7 +59,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
             name = request.service[:SHOWN_CHARACTERS]
             await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no service {name!r}")
         if request.service != LIVENESS:
-            await self._health.hindrance()
+            await self._health.check()
         return self._response(request.service)
 
     async def List(
@@ -70,14 +70,14 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
     ) -> "health_pb2.HealthListResponse":
         """Return for every service whether it can serve now."""
         del request, context
-        await self._health.hindrance()
+        await self._health.check()
         statuses = {service: self._response(service) for service in NAMES}
         return health_pb2.HealthListResponse(statuses=statuses)
 
     async def _encoded_list(self, request: bytes, context: Rpc) -> bytes:
         """Return the encoding of what `List` returns: a map, whose entries have the fields 1, 2."""
         del request, context
-        await self._health.hindrance()
+        await self._health.check()
 
         def field(number: int, content: bytes) -> bytes:
             return bytes((number << 3 | 2, len(content))) + content  # all are below 128 bytes

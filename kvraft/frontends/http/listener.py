@@ -5,8 +5,8 @@ import logging
 import socket
 import ssl
 import time
-from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -20,7 +20,7 @@ REVIEW_S: Final = 5.0
 """Pause between two looks at the certificates of clients that are connected."""
 
 
-class _Shown(NamedTuple):
+class _ClientCertificate(NamedTuple):
     """By what a client was let in."""
 
     authorities: frozenset[bytes]
@@ -41,17 +41,15 @@ class HttpListener:
     ) -> None:
         """`connections`: those that are open, each from its handshake on."""
         self._connections = connections
-        self._greeting: dict[asyncio.Task[None], socket.socket] = {}
+        self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
         """Connections whose TLS handshake is under way: they take files too."""
-        self._is_short = False
+        self._is_rejecting = False
         """Whether the last connection could not be accepted."""
-        self._shown: WeakKeyDictionary[Connection, _Shown] = WeakKeyDictionary()
+        self._certificates: WeakKeyDictionary[Connection, _ClientCertificate] = WeakKeyDictionary()
         self._reviewing: asyncio.Task[None] | None = None
         self._limits = limits
         self._tls = tls
-        self._connect: Callable[[], Connection] = lambda: Connection(
-            answer, refusal, self._connections, limits
-        )
+        self._connect = partial(Connection, answer, refusal, connections, limits)
 
     async def open(self, host: str, port: int) -> str:
         """Listen, and return the address with the port that was opened; else BindError."""
@@ -70,7 +68,7 @@ class HttpListener:
         self._listener.close()
         if self._reviewing is not None:
             self._reviewing.cancel()
-        if greeting := dict(self._greeting):
+        if greeting := dict(self._handshakes):
             for each in greeting:
                 each.cancel()
             await asyncio.wait(greeting)
@@ -84,16 +82,16 @@ class HttpListener:
 
     def _admit(self, sock: socket.socket) -> None:
         """Begin with a connection, or close it if there are too many."""
-        if len(self._connections) + len(self._greeting) >= self._limits.connections:
+        if len(self._connections) + len(self._handshakes) >= self._limits.connections:
             sock.close()
             self._refuses(f"{self._limits.connections} are open, which is the limit")
             return
-        self._is_short = False
-        greeting = asyncio.create_task(self._greet(sock))
-        self._greeting[greeting] = sock
-        greeting.add_done_callback(self._greeting.pop)
+        self._is_rejecting = False
+        greeting = asyncio.create_task(self._handshake(sock))
+        self._handshakes[greeting] = sock
+        greeting.add_done_callback(self._handshakes.pop)
 
-    async def _greet(self, sock: socket.socket) -> None:
+    async def _handshake(self, sock: socket.socket) -> None:
         """Hand a connection to its protocol, once a client has shown its certificate."""
         tls, connect = self._tls, asyncio.get_running_loop().connect_accepted_socket
         with suppress(OSError):  # it has left, or is not let in
@@ -105,16 +103,16 @@ class HttpListener:
                 self._connect, sock, ssl=context, ssl_handshake_timeout=limit_s
             )
             end = ssl.cert_time_to_seconds(transport.get_extra_info("peercert")["notAfter"])
-            self._shown[connection] = _Shown(_authorities(context), end)
+            self._certificates[connection] = _ClientCertificate(_authorities(context), end)
 
     async def _review(self, tls: Certificates) -> None:
         """End connections of clients that would not be let in again, or perhaps not."""
         while True:
             await asyncio.sleep(REVIEW_S)
             now, authorities = time.time(), _authorities(tls.server)
-            for connection, shown in list(self._shown.items()):
+            for connection, shown in list(self._certificates.items()):
                 if shown.end < now or not shown.authorities <= authorities:
-                    del self._shown[connection]
+                    del self._certificates[connection]
                     connection.retire()
 
     def _failed(self, error: OSError) -> None:
@@ -122,9 +120,9 @@ class HttpListener:
 
     def _refuses(self, why: str) -> None:
         """Tell once that connections are not accepted."""
-        if not self._is_short:
+        if not self._is_rejecting:
             logger.warning("cannot accept HTTP connections: %s", why)
-        self._is_short = True
+        self._is_rejecting = True
 
 
 def _authorities(context: ssl.SSLContext) -> frozenset[bytes]:

@@ -62,7 +62,7 @@ class NodeSample:
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
         self.host = services.host_status
-        self.connections: Values = {("grpc",): len(services.pipelines), ("http",): len(http)}
+        self.connections: Values = {("grpc",): len(services.pipelines.open), ("http",): len(http)}
 
     @property
     def leads(self) -> bool:
@@ -148,18 +148,18 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "has_leader",
             GAUGE,
             "1 if the node knows the current leader, otherwise 0.",
-            lambda look: look.node.leader is not None,
+            lambda seen: seen.node.leader is not None,
             alerts=True,
         ),
         Metric(
-            "is_leader", GAUGE, "1 if the node is the leader, otherwise 0.", lambda look: look.leads
+            "is_leader", GAUGE, "1 if the node is the leader, otherwise 0.", lambda seen: seen.leads
         ),
         Metric(
             "quorum_reachable",
             GAUGE,
             "1 if the node can serve writes and linearizable reads; 0 if it rejects them with "
             "NO_QUORUM.",
-            lambda look: look.node.quorum_reachable,
+            lambda seen: seen.node.quorum_reachable,
             alerts=True,
         ),
         Metric(
@@ -167,14 +167,14 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "1 while the node does not count towards a quorum yet, for example after a start with "
             "an empty disk.",
-            lambda look: look.consensus.role is Role.REJOINING,
+            lambda seen: seen.consensus.role is Role.REJOINING,
             alerts=True,
         ),
         Metric(
             "voters",
             GAUGE,
             "Number of voting members. Absent until the node knows the membership.",
-            lambda look: look.members(look.consensus.voters),
+            lambda seen: seen.members(seen.consensus.voters),
             alerts=True,
         ),
         Metric(
@@ -182,41 +182,41 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Number of learners: members that receive the log but do not vote yet. Absent until "
             "the node knows the membership.",
-            lambda look: look.members(look.consensus.learners),
+            lambda seen: seen.members(seen.consensus.learners),
             alerts=True,
         ),
         Metric(
             "is_learner",
             GAUGE,
             "1 if the node is a learner, otherwise 0.",
-            lambda look: look.consensus.name in look.consensus.learners,
+            lambda seen: seen.consensus.name in seen.consensus.learners,
             alerts=True,
         ),
-        Metric("term", GAUGE, "The node's current Raft term.", lambda look: look.consensus.term),
+        Metric("term", GAUGE, "The node's current Raft term.", lambda seen: seen.consensus.term),
         Metric(
             "leader_changes_total",
             COUNTER,
             "Number of times the node became leader or started to follow a leader.",
-            lambda look: look.counter("leader_changes"),
+            lambda seen: seen.counter("leader_changes"),
             alerts=True,
         ),
         Metric(
             "elections_total",
             COUNTER,
             "Number of elections in which the node was a candidate.",
-            lambda look: look.counter("elections"),
+            lambda seen: seen.counter("elections"),
         ),
         Metric(
             "prevotes_total",
             COUNTER,
             "Number of pre-vote rounds that the node started.",
-            lambda look: look.counter("prevotes"),
+            lambda seen: seen.counter("prevotes"),
         ),
         Metric(
             "peer_connected",
             GAUGE,
             "1 if the node and the member named by `peer` are connected in both directions.",
-            lambda look: look.peers(lambda peer: peer.connected),
+            lambda seen: seen.peers(lambda peer: peer.connected),
             ("peer",),
             alerts=True,
         ),
@@ -224,7 +224,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "peer_is_learner",
             GAUGE,
             "1 if the member named by `peer` is a learner, otherwise 0.",
-            lambda look: look.peers(lambda peer: peer.name in look.consensus.learners),
+            lambda seen: seen.peers(lambda peer: peer.name in seen.consensus.learners),
             ("peer",),
             alerts=True,
         ),
@@ -233,7 +233,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Time since the leader's last confirmed contact with the follower named by `peer`. "
             "Reported only by the leader.",
-            lambda look: look.peers(
+            lambda seen: seen.peers(
                 lambda peer: None if peer.contact_age_ms is None else peer.contact_age_ms / 1000
             ),
             ("peer",),
@@ -251,7 +251,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "warnings",
             GAUGE,
             "Number of warnings that `kvraft status` shows for the node.",
-            lambda look: len(look.status.problems),
+            lambda seen: len(seen.status.problems),
             alerts=True,
         ),
         Metric(
@@ -259,14 +259,14 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Number of the node's current warnings with the warning code `code`. Codes without a "
             "current warning are absent.",
-            lambda look: Counter((each.code.name,) for each in look.status.problems),
+            lambda seen: Counter((each.code.name,) for each in seen.status.problems),
             ("code",),
         ),
         Metric(
             "state_hash_mismatch",
             GAUGE,
             "1 if the last `kvraft hash` served by this node found nodes with different states.",
-            lambda look: look.counter("state_hash_mismatch"),
+            lambda seen: seen.counter("state_hash_mismatch"),
             alerts=True,
         ),
     ),
@@ -294,7 +294,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Open client connections by `protocol`: grpc counts pipeline streams, and http counts "
             "HTTP connections.",
-            lambda look: look.connections,
+            lambda seen: seen.connections,
             ("protocol",),
         ),
         Metric(
@@ -302,7 +302,7 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             COUNTER,
             "Invalid messages received on the peer port, usually from a program that is not a "
             "node.",
-            lambda look: look.counter("malformed_frames"),
+            lambda seen: seen.counter("malformed_frames"),
             alerts=True,
         ),
     ),
@@ -311,59 +311,59 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "commit_index",
             GAUGE,
             "Index of the newest log entry that the node knows to be committed.",
-            lambda look: look.consensus.commit_index,
+            lambda seen: seen.consensus.commit_index,
             alerts=True,
         ),
         Metric(
             "applied_index",
             GAUGE,
             "Index of the newest log entry that the node has applied to its state.",
-            lambda look: look.consensus.applied_index,
+            lambda seen: seen.consensus.applied_index,
             alerts=True,
         ),
         Metric(
             "commands_total",
             COUNTER,
             "Commands, such as writes, that the node proposed as leader.",
-            lambda look: look.counter("commands"),
+            lambda seen: seen.counter("commands"),
         ),
         Metric(
             "entries_total",
             COUNTER,
             "Log entries that the node proposed as leader. Each entry holds a batch of commands.",
-            lambda look: look.counter("entries"),
+            lambda seen: seen.counter("entries"),
         ),
         Metric(
             "commit_seconds",
             HISTOGRAM,
             "Time from proposing a log entry to applying it. Measured only on the leader.",
-            lambda look: buckets(look.node.timings.commit),
+            lambda seen: buckets(seen.node.timings.commit),
             alerts=True,
         ),
         Metric(
             "fsync_seconds",
             HISTOGRAM,
             "Time to write a batch of log records and fsync it.",
-            lambda look: buckets(look.node.timings.write),
+            lambda seen: buckets(seen.node.timings.write),
             alerts=True,
         ),
         Metric(
             "apply_seconds",
             HISTOGRAM,
             "Time to apply one log entry to the state machine.",
-            lambda look: buckets(look.node.timings.apply),
+            lambda seen: buckets(seen.node.timings.apply),
         ),
         Metric(
             "read_barriers_total",
             COUNTER,
             "ReadIndex rounds for linearizable reads. Concurrent reads share one round.",
-            lambda look: look.counter("barriers"),
+            lambda seen: seen.counter("barriers"),
         ),
         Metric(
             "read_barrier_seconds",
             HISTOGRAM,
             "Duration of a successful ReadIndex round.",
-            lambda look: buckets(look.node.timings.barrier),
+            lambda seen: buckets(seen.node.timings.barrier),
         ),
     ),
     "Machine": (
@@ -371,55 +371,55 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "loop_busy_ratio",
             GAUGE,
             "Fraction of the last minute in which the event loop was running or waiting for a CPU.",
-            lambda look: look.counter("loop_busy_permille") / 1000,
+            lambda seen: seen.counter("loop_busy_permille") / 1000,
             alerts=True,
         ),
         Metric(
             "loop_longest_stall_seconds",
             GAUGE,
             "Longest time for which the event loop was blocked during the last minute.",
-            lambda look: look.counter("loop_longest_stall_us") / 1e6,
+            lambda seen: seen.counter("loop_longest_stall_us") / 1e6,
         ),
         Metric(
             "disk_stalls_total",
             COUNTER,
             "Number of times a disk write exceeded the stall timeout. A leader with a stalled "
             "disk stops sending heartbeats, so that another node takes over.",
-            lambda look: look.counter("disk_stalls"),
+            lambda seen: seen.counter("disk_stalls"),
         ),
         Metric(
             "damaged_files_total",
             COUNTER,
             "Number of times the node found a damaged data file and started a repair.",
-            lambda look: look.counter("damaged_files"),
+            lambda seen: seen.counter("damaged_files"),
             alerts=True,
         ),
         Metric(
             "disk_free_bytes",
             GAUGE,
             "Free space on the file system of the data directory.",
-            lambda look: look.host.free_disk_bytes(),
+            lambda seen: seen.host.free_disk_bytes(),
             alerts=True,
         ),
         Metric(
             "log_written_bytes_total",
             COUNTER,
             "Bytes written to the Raft log.",
-            lambda look: look.counter("log_bytes"),
+            lambda seen: seen.counter("log_bytes"),
         ),
         Metric(
             "last_snapshot_timestamp_seconds",
             GAUGE,
             "Unix time at which the node wrote or received its newest snapshot, or loaded it at "
             "startup. 0 if the node has no snapshot.",
-            lambda look: look.counter("last_snapshot_s"),
+            lambda seen: seen.counter("last_snapshot_s"),
         ),
         Metric(
             "last_backup_timestamp_seconds",
             GAUGE,
             "Unix time at which the node last sent a complete backup. 0 if it has sent none since "
             "it started.",
-            lambda look: look.traffic.last_backup_s,
+            lambda seen: seen.node.last_backup_s,
             alerts=True,
         ),
         Metric(
@@ -433,12 +433,12 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         ),
     ),
     "Space": (
-        Metric("keys", GAUGE, "Number of keys in the store.", lambda look: look.amounts.keys),
+        Metric("keys", GAUGE, "Number of keys in the store.", lambda seen: seen.amounts.keys),
         Metric(
             "state_bytes",
             GAUGE,
             "Total size of all keys and values.",
-            lambda look: look.amounts.state_bytes,
+            lambda seen: seen.amounts.state_bytes,
             alerts=True,
         ),
         Metric(
@@ -446,14 +446,14 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Limit on the total size of all keys and values. At the limit, writes that add data "
             "fail with NO_SPACE.",
-            lambda look: look.status.state_limit_bytes,
+            lambda seen: seen.status.state_limit_bytes,
             alerts=True,
         ),
         Metric(
             "memory_needed_bytes",
             GAUGE,
             "Estimated peak memory that the node needs for the store's current contents.",
-            lambda look: look.counter("memory_needed_bytes"),
+            lambda seen: seen.counter("memory_needed_bytes"),
             alerts=True,
         ),
         Metric(
@@ -461,49 +461,49 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             GAUGE,
             "Memory available to the node; 0 if unknown. The voter with the least memory limits "
             "the size of the store.",
-            lambda look: look.counter("memory_limit_bytes"),
+            lambda seen: seen.counter("memory_limit_bytes"),
             alerts=True,
         ),
         Metric(
             "leases",
             GAUGE,
             "Number of granted leases, excluding the implicit leases of writes with a TTL.",
-            lambda look: look.status.leases,
+            lambda seen: seen.status.leases,
             alerts=True,
         ),
         Metric(
             "leases_limit",
             GAUGE,
             "Maximum number of granted leases.",
-            lambda look: look.node.limits.leases,
+            lambda seen: seen.node.limits.leases,
             alerts=True,
         ),
         Metric(
             "sessions",
             GAUGE,
             "Number of open client sessions.",
-            lambda look: look.node.sessions,
+            lambda seen: seen.node.sessions,
             alerts=True,
         ),
         Metric(
             "sessions_limit",
             GAUGE,
             "Maximum number of open client sessions.",
-            lambda look: look.node.limits.sessions,
+            lambda seen: seen.node.limits.sessions,
             alerts=True,
         ),
         Metric(
             "stored_outcomes_bytes",
             GAUGE,
             "Memory used by the write results that are stored to deduplicate retries.",
-            lambda look: look.amounts.outcome_bytes,
+            lambda seen: seen.amounts.outcome_bytes,
             alerts=True,
         ),
         Metric(
             "stored_outcomes_limit_bytes",
             GAUGE,
             "Maximum memory for the write results that are stored to deduplicate retries.",
-            lambda look: look.node.limits.outcome_bytes,
+            lambda seen: seen.node.limits.outcome_bytes,
             alerts=True,
         ),
     ),
@@ -512,49 +512,49 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
             "locks_held",
             GAUGE,
             "Number of lock requests that currently hold their locks.",
-            lambda look: look.node.lock_requests - look.node.contention.waiting,
+            lambda seen: seen.node.lock_requests - seen.node.contention.waiting,
         ),
         Metric(
             "lock_waiters",
             GAUGE,
             "Number of lock requests that are waiting in a queue.",
-            lambda look: look.node.contention.waiting,
+            lambda seen: seen.node.contention.waiting,
         ),
         Metric(
             "lock_wait_seconds_total",
             COUNTER,
             "Total time that lock requests spent waiting, whether or not they got the lock.",
-            lambda look: look.node.contention.waited_ms / 1000,
+            lambda seen: seen.node.contention.waited_ms / 1000,
         ),
         Metric(
             "lock_waits_abandoned_total",
             COUNTER,
             "Lock requests that left the queue without the lock: after a timeout, a cancellation "
             "or the loss of the client.",
-            lambda look: look.node.contention.abandoned,
+            lambda seen: seen.node.contention.abandoned,
         ),
         Metric(
             "locks_too_long",
             GAUGE,
             "Number of lock holders that have exceeded their `max_hold` time.",
-            lambda look: look.node.contention.held_too_long(look.status.cluster_time_ms),
+            lambda seen: seen.node.contention.held_too_long(seen.status.cluster_time_ms),
             alerts=True,
         ),
         Metric(
-            "watches", GAUGE, "Number of open watches on the node.", lambda look: look.node.watches
+            "watches", GAUGE, "Number of open watches on the node.", lambda seen: seen.node.watches
         ),
         Metric(
             "watch_lag_revisions",
             GAUGE,
             "Number of revisions by which the node's slowest watch lags behind the store.",
-            lambda look: look.node.watch_lag,
+            lambda seen: seen.node.watch_lag,
         ),
         Metric(
             "watches_ended_total",
             COUNTER,
             "Watches that were closed, by `reason`: CLOSED if the client closed the watch, "
             "otherwise the cause for which the node closed it.",
-            lambda look: {(why,): count for why, count in look.node.watch_ends.items()},
+            lambda seen: {(why,): count for why, count in seen.node.watch_ends.items()},
             ("reason",),
         ),
     ),
@@ -681,15 +681,15 @@ class Metrics:
         """Return the type of content and the text of all metrics."""
         now, seen = self._services.gateway.now(), self._seen
         if seen is None or now - seen.at >= FRESH_S:
-            seen = self._seen = _Seen(now, self._look(), {})
+            seen = self._seen = _Seen(now, self._sample(), {})
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._thread, self._writer.write, seen, accept)
 
-    def _look(self) -> Mapping[str, Values]:
-        look = NodeSample(self._services, self._http)
+    def _sample(self) -> Mapping[str, Values]:
+        seen = NodeSample(self._services, self._http)
         found: dict[str, Values] = {}
         for metric in METRICS:
-            value = metric.read(look)
+            value = metric.read(seen)
             if value is not None:
                 found[metric.name] = value if isinstance(value, Mapping) else {(): value}
         return found

@@ -150,7 +150,7 @@ class HttpServer:
         self._names = frozenset(name.lower() for name in names)
         self._limits = limits or HttpLimits(connections=services.limits.connections)
         self._connections: set[Connection] = set()
-        self._ports: list[HttpListener] = []
+        self._listeners: list[HttpListener] = []
         self._is_stopping = False
         metrics = Metrics(services, self._connections)
         rpcs = Rpcs(services)
@@ -166,19 +166,23 @@ class HttpServer:
 
     async def start(self, host: str, port: int, tls: Certificates | None = None) -> str:
         """Listen on an address, and return it with the port that was opened; else BindError."""
-        answer = partial(self._answer, self._serve)
-        return await self._open(
-            HttpListener(answer, _refusal, self._connections, self._limits, tls), host, port
-        )
+        return await self._open(self._serve, self._connections, (host, port), tls)
 
     async def start_monitoring(self, host: str, port: int) -> str:
         """Listen for monitoring and probes, without TLS; nothing else is served there."""
-        answer = partial(self._answer, self._serve_monitoring)
-        return await self._open(HttpListener(answer, _refusal, set(), self._limits), host, port)
+        return await self._open(self._serve_monitoring, set(), (host, port), None)
 
-    async def _open(self, port: HttpListener, host: str, number: int) -> str:
-        address = await port.open(host, number)
-        self._ports.append(port)
+    async def _open(
+        self,
+        serve: Route,
+        connections: set[Connection],
+        at: tuple[str, int],
+        tls: Certificates | None,
+    ) -> str:
+        answer = partial(self._answer, serve)
+        listener = HttpListener(answer, _refusal, connections, self._limits, tls)
+        address = await listener.open(*at)
+        self._listeners.append(listener)
         return address
 
     def drain(self) -> None:
@@ -187,7 +191,7 @@ class HttpServer:
 
     async def stop(self, grace_s: float) -> None:
         """Accept nothing more, and give the answers under way some time."""
-        await asyncio.gather(*(port.close(grace_s) for port in self._ports))
+        await asyncio.gather(*(each.close(grace_s) for each in self._listeners))
 
     async def _answer(self, serve: Route, request: Request) -> Response | None:
         """Return the answer, or what went wrong."""
@@ -212,7 +216,7 @@ class HttpServer:
 
     async def _serve(self, request: Request, query: Query) -> Response | None:
         path = request.path
-        self._let_in(request, path)
+        self._check_origin(request, path)
         require_id(self._gateway.cluster_id, request.headers.get(CLUSTER_HEADER.lower()))
         self._rpcs.context(request)  # probes and pages refuse another cluster's name too
         return await self._route(request, path)(request, query)
@@ -224,7 +228,7 @@ class HttpServer:
             raise ProblemError(404, "PATH_NOT_FOUND", text)
         return await self._route(request, path)(request, query)
 
-    def _let_in(self, request: Request, path: str) -> None:
+    def _check_origin(self, request: Request, path: str) -> None:
         """Refuse requests of foreign pages, also if their DNS name points to this machine."""
         headers = request.headers
         # Browsers send this only where DNS cannot lie: by HTTPS, and to this machine.
@@ -288,15 +292,15 @@ class HttpServer:
 
     async def _livez(self, _request: Request, _query: Query) -> Response:
         """Answer as long as the node need not be restarted, also while it waits for others."""
-        return _word(200, "alive")
+        return _text(200, "alive")
 
     async def _readyz(self, _request: Request, _query: Query) -> Response:
         """Tell whether requests that need a majority can succeed here, or why not."""
-        why = "it is stopping" if self._is_stopping else await self._services.health.hindrance()
+        why = "it is stopping" if self._is_stopping else await self._services.health.check()
         if why is not None:
-            return _word(503, f"not ready: {why}")
+            return _text(503, f"not ready: {why}")
         seen = self._services.figures().status.consensus
-        return _word(200, "; ".join(("ready", *_unfinished(seen))))
+        return _text(200, "; ".join(("ready", *_unfinished(seen))))
 
 
 def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
@@ -325,5 +329,5 @@ def _refusal(status: int, why: str) -> Response:
     return _safe(ProblemError(status, reason.value, why).response())
 
 
-def _word(status: int, text: str) -> Response:
+def _text(status: int, text: str) -> Response:
     return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())

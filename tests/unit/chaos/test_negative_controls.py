@@ -11,7 +11,7 @@ from dataclasses import asdict
 import pytest
 
 from kvraft.consensus.transport.framing import Address
-from kvraft.node import server
+from kvraft.node import driver, server
 from kvraft_chaos.cluster import KVRAFT
 from kvraft_chaos.negatives.catalogue import NEGATIVES, BlindRetries, CheckThenSet, Impatient
 from kvraft_chaos.negatives.plain_pysyncobj import NoPeerPlane
@@ -45,7 +45,8 @@ def test_each_control_starts_honest_nodes_or_an_existing_replacement(name):
 
 
 def test_plain_pysyncobj_has_all_that_a_server_asks_of_its_connections():
-    asked = set(re.findall(r"self\._transport\.(\w+)", inspect.getsource(server)))
+    source = inspect.getsource(server) + inspect.getsource(driver)
+    asked = set(re.findall(r"[ _]transport\.(\w+)", source))
     instead = NoPeerPlane(Address("127.0.0.1", 1))
 
     assert "start" in asked

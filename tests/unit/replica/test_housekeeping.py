@@ -39,7 +39,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
     housekeeping = Housekeeping(replica, host, host.limit)
     for mebibytes in (1_024, 1_030, 2_048, 500):
         host.limit = mebibytes * MIB
-        housekeeping.look()
+        housekeeping.check()
 
     told = [call.args[0] // MIB for call in replica.tell_peers.call_args_list]
     assert told == [1_024, 1_024, 2_048, 500]
@@ -53,7 +53,7 @@ def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
     housekeeping = Housekeeping(replica, host, host.limit)
     counts = []
     for _ in range(4):
-        housekeeping.look()
+        housekeeping.check()
         counts.append(len(host.lines))
     assert counts == [1, 1, 1, 2]
 
@@ -61,9 +61,9 @@ def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():
 def test_a_leader_whose_disk_is_nearly_full_says_to_whom_it_hands_over():
     host, replica = Host(free=5 * MIB), Mock(leader="n2")
     replica.handover.watch_disk.return_value = "n3"
-    Housekeeping(replica, host, host.limit).look()
+    Housekeeping(replica, host, host.limit).check()
     assert host.lines == ["only 5 MiB of disk space left: handing leadership over to n3"]
-    assert replica.admission.free_disk_bytes == 5 * MIB
+    replica.admission.set_free_disk.assert_called_once_with(5 * MIB)
 
 
 @pytest.mark.parametrize(
@@ -76,8 +76,8 @@ def test_a_process_without_memory_for_a_second_state_starts_again(used, limit, s
     replica.handover.watch_disk.return_value = None
     housekeeping = Housekeeping(replica, host, host.limit)
     housekeeping.make_room()
-    assert not host.started_again, "the first state is loaded before the first look"
-    housekeeping.look()
+    assert not host.started_again, "the first state is loaded before the first check"
+    housekeeping.check()
     housekeeping.make_room()
     assert host.started_again == starts_again
     assert len(host.lines) == starts_again

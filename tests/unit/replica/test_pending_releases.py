@@ -160,7 +160,8 @@ def test_closed_streams_leave_nothing_behind(held: LockHubHarness) -> None:
     held.tick(1.1)
     held.log()
     hub = held.hub
-    assert (hub._by_key, hub._waiters, len(hub._looks), len(hub._pending.by_key)) == ({}, {}, 0, 0)
+    assert (hub._by_key, hub._waiters, hub._pending.by_key) == ({}, {}, {})
+    assert len(hub._position_checks) == 0
     assert held.machine.place_count == 1
 
 

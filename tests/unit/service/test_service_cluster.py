@@ -180,7 +180,7 @@ async def test_a_node_without_a_quorum_gives_a_backup_only_on_request(
     wire.node.reachable, wire.node.hold = False, True
     (part,) = [part async for part in wire.cluster.Snapshot(OWN_STATE)]
     assert (part.chunk, part.cut_off_ms) == (b"x", 9_000)
-    assert wire.server.services.traffic.last_backup_s == 0, "it is no backup of the cluster"
+    assert wire.server.services.backups.last_sent_s == 0, "it is no backup of the cluster"
 
     call = wire.cluster.Snapshot(cluster_pb2.SnapshotRequest(), timeout=10)
     first = asyncio.ensure_future(call.read())

@@ -251,9 +251,9 @@ async def test_a_disconnected_client_leaves_nothing_behind(
     node.hold = True
     await pipe.send(put(1))
     await node.until_held(1)
-    assert len(wire.server.services.pipelines) == 1
+    assert len(wire.server.services.pipelines.open) == 1
     pipe.call.cancel()
-    while wire.server.services.pipelines:
+    while wire.server.services.pipelines.open:
         await asyncio.sleep(0.01)
     node.release()
 

@@ -91,7 +91,7 @@ class TestSlowReaders:
         for number in range(200):
             await pipe.send(get(number + 1))
         async with asyncio.timeout(20):
-            while wire.server.services.pipelines:
+            while wire.server.services.pipelines.open:
                 await asyncio.sleep(0.05)
                 await wire.kv.Get(kv_pb2.GetRequest(key=b"other"))
         assert len(node.barriers) < 100
