@@ -49,7 +49,7 @@ def start(cluster: LocalCluster, extra: Sequence[str] = ()) -> None:
 def pid_of(node: LocalNode) -> int:
     """Return the process ID of a running node."""
     pid = node.pid()
-    assert pid is not None, f"{node.name} is not running: {node.last_words()}"
+    assert pid is not None, f"{node.name} is not running: {node.last_log_line()}"
     return pid
 
 

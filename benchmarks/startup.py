@@ -33,5 +33,5 @@ def _write(cluster: LocalCluster, end: float) -> None:
                 return
             for node in cluster.nodes:
                 if node.pid() is None:
-                    raise ClusterError(f"{node.name} exited: {node.last_words()}")
+                    raise ClusterError(f"{node.name} exited: {node.last_log_line()}")
     raise ClusterError(f"no write was acknowledged in {GIVE_UP_S:.0f} s")

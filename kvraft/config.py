@@ -50,7 +50,7 @@ OTHER_VARIABLES = re.compile(
 """Known variables that are no option of a node."""
 CLIENTS_TLS = ("KVRAFT_TLS_CA", "KVRAFT_TLS_CERT", "KVRAFT_TLS_KEY")
 """Variables of clients, which people also give to a node."""
-SURELY = 0.8
+TYPO_SIMILARITY = 0.8
 """Similarity from which one name was surely meant to be the other."""
 _UNSEEN = r"\x00-\x1f\x7f\u200b-\u200f\u2028\u2029\u2060\ufeff"
 AROUND = re.compile(rf"^[\s{_UNSEEN}]+|[\s{_UNSEEN}]+$")
@@ -367,7 +367,7 @@ def _toml_path(flags: Values, environment: Mapping[str, str]) -> Path | None:
 
 def misspelt(environment: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning about each variable that looks like an option but is none."""
-    for name, meant in _strange_variables(environment):
+    for name, meant in _unknown_variables(environment):
         yield f"{name} is no setting, and is ignored{_did_you_mean(meant, PREFIX)}"
 
 
@@ -382,7 +382,7 @@ def unused_tls(environment: Mapping[str, str], config: ServerConfig) -> Iterator
         )
 
 
-def _strange_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, str | None]]:
+def _unknown_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, str | None]]:
     """Yield each such variable, and the option that was probably meant, in capitals."""
     options = [name.upper() for name in SETTINGS]
     for name in sorted(environment):
@@ -394,10 +394,10 @@ def _strange_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, st
 
 def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
     """Refuse a misspelt variable if its option is not set otherwise."""
-    for name, meant in _strange_variables(environment):
+    for name, meant in _unknown_variables(environment):
         if (
             meant is not None
-            and _closest(name[len(PREFIX) :].upper(), [meant], SURELY)
+            and _closest(name[len(PREFIX) :].upper(), [meant], TYPO_SIMILARITY)
             and meant.lower() not in flags
             and PREFIX + meant not in environment
         ):
@@ -601,7 +601,7 @@ def _build(settings: Values) -> ServerConfig:
     listen, advertise = _for_clients(settings, host.host)
     listeners = {"listen": listen, "peer_listen": peer_listen}
     listeners |= {each: _value(settings, each) for each in ("http_listen", "metrics_listen")}
-    _check_apart(listeners)
+    _check_distinct_ports(listeners)
     rejoin, join = _join_mode(settings, own)
     tls_optional = bool(_value(settings, "peer_tls_optional"))
     if tls_optional and not settings.get("peer_tls_ca"):
@@ -648,7 +648,7 @@ def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
     return listen, advertise
 
 
-def _check_apart(listeners: Mapping[str, Address | None]) -> None:
+def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
     """Refuse one port for two purposes; otherwise it would seem that another program has it."""
     given = [(SETTINGS[name].flag, at) for name, at in listeners.items() if at is not None]
     for (option, one), (other, two) in combinations(given, 2):

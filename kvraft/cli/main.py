@@ -12,12 +12,12 @@ def main() -> None:
     """Run the command line, or say which package is missing."""
     _hold_closed_streams()
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, _end_quietly)  # until there is something to interrupt
+        signal.signal(signal.SIGINT, _exit_quietly)  # until there is something to interrupt
     if sys.argv[1:2] == ["serve"]:  # a node needs no typer
         from kvraft.cli.admin.serve import main as serve  # noqa: PLC0415
 
         sys.exit(serve(sys.argv[2:]))
-    _spell_out_what_is_not_there()
+    _escape_unencodable()
     # The default for gRPC's log level; otherwise gRPC prints a line for every failed handshake.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     try:
@@ -32,10 +32,10 @@ def main() -> None:
         app()
     finally:
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-            signal.signal(signal.SIGINT, _end_quietly)  # all output is complete
+            signal.signal(signal.SIGINT, _exit_quietly)  # all output is complete
 
 
-def _end_quietly(_number: int, _frame: FrameType | None) -> None:
+def _exit_quietly(_number: int, _frame: FrameType | None) -> None:
     """End without an exception, because nothing has begun or everything is done."""
     os._exit(130)
 
@@ -52,7 +52,7 @@ def _hold_closed_streams() -> None:
                 setattr(sys, name, os.fdopen(number, "w", closefd=False))
 
 
-def _spell_out_what_is_not_there() -> None:
+def _escape_unencodable() -> None:
     """Escape characters that the terminal's encoding lacks, instead of failing."""
 
     def spelled(error: UnicodeError) -> tuple[str, int]:

@@ -13,7 +13,7 @@ from shell_jobs import cluster, machine  # noqa: F401 - fixtures
 from waiting import until
 
 from kvraft.cli.locks.lock import TTL_S
-from kvraft.cli.locks.renewing import INTERVAL_MIN_S, RENEWALS_PER_TTL
+from kvraft.cli.locks.renewals import INTERVAL_MIN_S, RENEWALS_PER_TTL
 from kvraft.cli.locks.supervision import grace_period
 
 TERMINAL = [sys.executable, "-c", "import pty, sys; sys.exit(pty.spawn(sys.argv[1:]) >> 8)"]

@@ -142,7 +142,7 @@ def test_a_graceful_stop_hands_over_and_exits_with_0(cluster: LocalCluster) -> N
             pid = node.pid()
             os.kill(pid, signal.SIGTERM)
             _, status = await asyncio.to_thread(os.waitpid, pid, 0)
-            assert os.waitstatus_to_exitcode(status) == 0, node.last_words()
+            assert os.waitstatus_to_exitcode(status) == 0, node.last_log_line()
             await asyncio.to_thread(start, cluster)
 
     acknowledged = asyncio.run(write_while(cluster.endpoints, disturb))

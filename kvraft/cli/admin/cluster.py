@@ -1,39 +1,32 @@
 """`kvraft cluster start|stop|status`: three nodes on this machine."""
 
 import os
-import shlex
 import time
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
 from kvraft.cli.admin import local_cluster
-from kvraft.cli.admin.local_cluster import DEFAULT_DIRECTORY, ClusterError, LocalCluster, LocalNode
+from kvraft.cli.admin.local_cluster import (
+    DEFAULT_DIRECTORY,
+    ClusterError,
+    LocalCluster,
+    LocalNode,
+    dir_option,
+)
 from kvraft.cli.ui.arguments import names_in, path_of
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, reporting_command
-from kvraft.cli.ui.output import print_json, print_table
+from kvraft.cli.ui.options import Commands
+from kvraft.cli.ui.output import print_json, print_table, spinner
+from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 from kvraft.formats.printable import printable
 from kvraft_client.values import NodeStatus
 
-if TYPE_CHECKING:
-    from rich.console import Console
-    from rich.status import Status
-
 COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
 
-app = Commands(help="Run a cluster of nodes on this machine.")
-
-
-@cache
-def _console() -> "Console":
-    """Return the console for people, which can show progress on a terminal."""
-    from rich.console import Console  # noqa: PLC0415
-
-    return Console(stderr=True, markup=False, emoji=False)
+app = Commands(name="cluster", help="Run a cluster of nodes on this machine.")
 
 
 Directory = Annotated[
@@ -49,7 +42,7 @@ Backup = Annotated[
 ]
 
 
-@app.command(epilog="example: kvraft cluster start --nodes 3")
+@app.local_command("start", "kvraft cluster start --nodes 3")
 def start(
     directory: Directory = DEFAULT_DIRECTORY,
     nodes: Annotated[
@@ -73,7 +66,7 @@ def start(
     """Start all nodes that are not running, and wait until the cluster is ready."""
     from kvraft.cli.admin.readiness import wait_until_ready  # noqa: PLC0415 - loads the client
 
-    def begin() -> None:
+    with _reporting_errors():
         if restore is not None and rejoin:
             raise ClusterError(
                 "use either --rejoin (return to a cluster) or --restore (start a new one)"
@@ -81,9 +74,11 @@ def start(
         cluster = local_cluster.describe(directory, nodes, base_port)
         begun = time.monotonic()
         if restore is None and (backup := local_cluster.unfinished_restore(directory)) is not None:
-            text = f"the restore from {printable(str(backup))} has not finished: it goes on"
-            _console().print(text, soft_wrap=True)
-        with _starting(cluster), local_cluster.claimed(cluster):
+            typer.echo(
+                f"the restore from {printable(str(backup))} has not finished: it goes on", err=True
+            )
+        label = f"starting {len(cluster.nodes)} nodes in {printable(str(cluster.directory))}"
+        with spinner(label), local_cluster.claimed(cluster):
             if restore is None:
                 started = local_cluster.start(cluster, rejoin=names_in(rejoin), http=True)
             else:
@@ -91,44 +86,28 @@ def start(
             wait_until_ready(cluster, started)
         names = ", ".join(node.name for node in started) or "nothing: all were running"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
-        _console().print(told, soft_wrap=True)
-
-    _or_one_line(begin)
+        typer.echo(told, err=True)
 
 
-def _starting(cluster: LocalCluster) -> "Status":
-    from rich.text import Text  # noqa: PLC0415 - a plain string would be read as markup
-
-    where = printable(str(cluster.directory))
-    return _console().status(Text(f"starting {len(cluster.nodes)} nodes in {where}"))
-
-
-@app.command(epilog="example: kvraft cluster stop")
+@app.local_command("stop", "kvraft cluster stop")
 def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
     """Stop all nodes; keeps their data."""
-
-    def end() -> None:
+    with _reporting_errors():
         cluster = _existing(directory)
-        with _console().status("stopping"):
+        with spinner("stopping"):
             names = local_cluster.stop(list(cluster.nodes))
-        _console().print(f"stopped {', '.join(names) or 'nothing: no node was running'}")
-
-    _or_one_line(end)
+        typer.echo(f"stopped {', '.join(names) or 'nothing: no node was running'}", err=True)
 
 
-@app.command(epilog="example: kvraft cluster status -o json")
-@reporting_command
+@app.reporting_command("status", "kvraft cluster status -o json")
 def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
     """Show every node: process, role, term, indexes."""
-
-    def show() -> None:
+    with _reporting_errors():
         rows = _rows(_existing(directory))
         if as_json:
             print_json({"nodes": rows})
         else:
             print_table(COLUMNS, ([row[name] for name in COLUMNS] for row in rows))
-
-    _or_one_line(show)
 
 
 def _addresses(cluster: LocalCluster) -> str:
@@ -147,16 +126,16 @@ def _http(cluster: LocalCluster) -> str:
 
 def _existing(directory: Path) -> LocalCluster:
     if not (directory / "cluster.json").exists():
-        where = "" if directory == DEFAULT_DIRECTORY else f" --dir {shlex.quote(str(directory))}"
-        raise ClusterError(f"no cluster in {directory}; to start one: kvraft cluster start{where}")
+        raise ClusterError(
+            f"no cluster in {directory}; to start one: kvraft cluster start{dir_option(directory)}"
+        )
     return local_cluster.describe(directory, None, None)
 
 
 def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
     from kvraft.cli.admin.readiness import statuses  # noqa: PLC0415 - loads the client
 
-    pairs = zip(cluster.nodes, statuses(cluster), strict=True)
-    return [_row(node, answer) for node, answer in pairs]
+    return list(map(_row, cluster.nodes, statuses(cluster)))
 
 
 def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:
@@ -176,12 +155,12 @@ def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:
     return row
 
 
-def _or_one_line(action: Callable[[], None]) -> None:
+@contextmanager
+def _reporting_errors() -> Iterator[None]:
     try:
-        action()
+        yield
     except BrokenPipeError:  # the reader of the output has seen enough: no error
         raise
     except (ClusterError, OSError) as error:
-        told = f"kvraft cluster: {printable(str(error))}"
-        _console().print(told, style="red", highlight=False, soft_wrap=True)
+        typer.echo(f"kvraft cluster: {printable(str(error))}", err=True)
         raise typer.Exit(1) from error

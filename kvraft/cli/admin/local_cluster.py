@@ -40,9 +40,9 @@ LISTENS = (b"--listen", b"--peer-listen", b"--http-listen")
 PROCESSES = Path("/proc")
 RESTORING = "restoring"
 """The file with the backup of a restore that has not finished."""
-OF_KERNEL = 0x200000
+KERNEL_THREAD = 0x200000
 """The flag of a kernel thread in `/proc/PID/stat`: PF_KTHREAD. It has no arguments either."""
-OF_ONE_NODE = tuple(
+PER_NODE_VARIABLES = tuple(
     f"{PREFIX}{option}"
     for option in ("ADVERTISE", "DIAL", "JOIN", "PEER_ADVERTISE", "REJOIN", "RESTORE", "SINGLE")
 )
@@ -110,7 +110,7 @@ class LocalNode:
             return None
         return pid if _serves(pid, self.data) else None
 
-    def last_words(self) -> str:
+    def last_log_line(self) -> str:
         """Return the last line of its log, which says why it ended."""
         try:
             lines = self.log.read_text(errors="replace").strip().splitlines()
@@ -127,7 +127,7 @@ def _serves(pid: int, data: Path) -> bool:
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
         return not (PROCESSES / "self").exists()  # without /proc, trust the file
-    if stat[0] == "Z" or int(stat[6]) & OF_KERNEL:
+    if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
         return False
     if words == [b""]:  # during exec, before its arguments are visible
         return True
@@ -173,6 +173,11 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
         name, port = f"n{number + 1}", base_port + number * PORT_STEP
         nodes.append(LocalNode(name, directory / name, port, port + PEER_PORT - CLIENT_PORT))
     return LocalCluster(directory, tuple(nodes))
+
+
+def dir_option(directory: Path) -> str:
+    """Return the `--dir` option for a suggested command; empty for the default directory."""
+    return "" if directory == DEFAULT_DIRECTORY else f" --dir {shlex.quote(str(directory))}"
 
 
 def _read_description(file: Path) -> tuple[int, int]:
@@ -234,12 +239,14 @@ def start(
             remember_restore(cluster.directory, backup)
         for node in missing:
             ports = _http(node) if http else ()
-            _spawn(cluster, node, [*extra, *ports, *_beginning(cluster, node, rejoin)])
+            _spawn(cluster, node, [*extra, *ports, *_startup_options(cluster, node, rejoin)])
             started.append(node)
     return started
 
 
-def _beginning(cluster: LocalCluster, node: LocalNode, rejoin: Sequence[str]) -> Sequence[str]:
+def _startup_options(
+    cluster: LocalCluster, node: LocalNode, rejoin: Sequence[str]
+) -> Sequence[str]:
     """Return the options of a node that does not start with the data in its directory."""
     if node.name in rejoin:
         _set_aside(node)
@@ -316,7 +323,7 @@ def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[
         raise ClusterError(f"--restore: there is no file {backup}")
     begun = unfinished_restore(cluster.directory)
     for node in cluster.nodes:
-        if begun != backup.absolute() and node.data.exists() and not _is_unborn(node, begun):
+        if begun != backup.absolute() and node.data.exists() and not _awaits_restore(node, begun):
             raise ClusterError(
                 f"--restore begins a new cluster, and {node.data} is there already: "
                 "move it away, or name another --dir"
@@ -324,7 +331,7 @@ def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[
     return start(cluster, backup=backup, http=http)
 
 
-def _is_unborn(node: LocalNode, begun: Path | None) -> bool:
+def _awaits_restore(node: LocalNode, begun: Path | None) -> bool:
     """Whether an interrupted restore has not given a node its data yet."""
     return begun is not None and node.pid() is None and _needs_backup(node.data)
 
@@ -412,16 +419,14 @@ def stop(nodes: list[LocalNode]) -> list[str]:
     running = [(node, pid) for node in nodes if (pid := node.pid()) is not None]
     for _, pid in running:
         _signal(pid, signal.SIGTERM)
-    end = time.monotonic() + STOP_WAIT_S
+    kill_at = time.monotonic() + STOP_WAIT_S
     for node, pid in running:
-        while node.pid() == pid and time.monotonic() < end:
-            _reap(pid)
+        while node.pid() == pid:
+            if time.monotonic() >= kill_at:
+                _signal(pid, signal.SIGKILL)
+            with contextlib.suppress(ChildProcessError):  # reap the node if it is our child
+                os.waitpid(pid, os.WNOHANG)
             time.sleep(POLL_S)
-        if node.pid() == pid:
-            _signal(pid, signal.SIGKILL)
-            while node.pid() == pid:
-                _reap(pid)
-                time.sleep(POLL_S)
         if node.pid() is None:  # otherwise another `start` was faster
             (node.directory / "pid").unlink(missing_ok=True)
     return [node.name for node, _ in running]
@@ -436,22 +441,16 @@ def _signal(pid: int, number: int) -> None:
         pass
 
 
-def _reap(pid: int) -> None:
-    """Collect an ended process, if it is a child of this one."""
-    with contextlib.suppress(ChildProcessError):
-        os.waitpid(pid, os.WNOHANG)
-
-
 def _check_ports(nodes: Sequence[LocalNode]) -> None:
     for port in (port for node in nodes for port in (node.client_port, node.peer_port)):
         error = _port_error(port)
         if error is not None:
             if error.errno == errno.EADDRINUSE:
-                raise ClusterError(f"port {port} is in use by {_user_of(port)}") from error
+                raise ClusterError(f"port {port} is in use by {_port_owner(port)}") from error
             raise ClusterError(f"port {port} cannot be used: {error.strerror}") from error
 
 
-def _user_of(port: int) -> str:
+def _port_owner(port: int) -> str:
     """Say what uses a port: often a cluster that was started in another folder."""
     for process in PROCESSES.glob("[0-9]*/cmdline"):
         try:
@@ -493,7 +492,9 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     command += ["--peer-listen", node.peer]  # also a store of one node, so that it can grow
     command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
     command += extra
-    environment = {name: value for name, value in os.environ.items() if name not in OF_ONE_NODE}
+    environment = {
+        name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
+    }
     environment[f"{PREFIX}REJOIN"] = "false"  # this cluster begins by itself
     try:
         node.directory.mkdir(parents=True, exist_ok=True)

@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kvraft.cli.ui.exit_status import INTERRUPTED, asking, note
-from kvraft.cli.ui.help_pages import Commands, Group
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import print_done, print_json, print_table, printable
+from kvraft.cli.ui.exit_status import INTERRUPTED, asking, failure, note, tell
+from kvraft.cli.ui.help_pages import Group
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import print_done, print_json, print_table
 from kvraft.cli.ui.suggestions import NO_MEMBER_COMMANDS
+from kvraft.formats.printable import printable
 from kvraft_client.errors import InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.values import Member
 
@@ -52,11 +53,12 @@ class _Group(Group):
         return super().resolve_command(ctx, args)
 
 
-app = Commands(cls=_Group, help="Members: list, add, remove and replace them while it runs.")
+app = Commands(
+    name="member", cls=_Group, help="Members: list, add, remove and replace them while it runs."
+)
 
 
-@app.command("list", epilog="Example: kvraft member list")
-@client_command
+@app.client_command("list", "kvraft member list")
 def list_members(settings: Settings) -> None:
     """List the voters and learners, also without a majority.
 
@@ -81,8 +83,7 @@ def list_members(settings: Settings) -> None:
         note("no majority answers: this is what one node knows, and it may be out of date")
 
 
-@app.command("add", epilog="Example: kvraft member add n4=10.0.0.4:4380 n5=10.0.0.5:4380")
-@client_command
+@app.client_command("add", "kvraft member add n4=10.0.0.4:4380 n5=10.0.0.5:4380")
 def add_members(
     settings: Settings,
     members: Annotated[
@@ -109,8 +110,7 @@ def add_members(
     _print_result(settings, _roles(found, [*new]), found)
 
 
-@app.command("remove", epilog="Example: kvraft member remove n3")
-@client_command
+@app.client_command("remove", "kvraft member remove n3")
 def remove_member(
     settings: Settings,
     name: Annotated[str, typer.Argument(help="A voter or a learner.", metavar="NAME")],
@@ -131,8 +131,7 @@ def remove_member(
     _print_result(settings, f"{name} is removed", found)
 
 
-@app.command("replace", epilog="Example: kvraft member replace n3 n4=10.0.0.4:4380")
-@client_command
+@app.client_command("replace", "kvraft member replace n3 n4=10.0.0.4:4380")
 def replace_member(
     settings: Settings,
     old: Annotated[str, typer.Argument(help="The member that goes.", metavar="OLD")],
@@ -160,12 +159,12 @@ def replace_member(
         goes = old in found and (old, found[old].peer_address) != (name, address)
         if goes and _goes_first(found[old], name, address):
             found, goes = _remove(settings, kv, old, found), False
-            _tell(f"{old} is removed; if this command ends early: {_add_command(settings, wanted)}")
+            tell(f"{old} is removed; if this command ends early: {_add_command(settings, wanted)}")
         found = _add(settings, kv, wanted, found, leaving=old)
         stays = f"; {old} is still a member" if goes else ""
         found = _await_voters(settings, kv, wanted, found, wait, also=stays)
         if goes and old in found:
-            _tell(f"{name} is a voter; removing {old}")
+            tell(f"{name} is a voter; removing {old}")
             found = _remove(settings, kv, old, found)
     gone = f"{old} is removed" if old in before else f"{old} is no member"
     _print_result(settings, _roles(found, [name]) + ("" if old == name else f"; {gone}"), found)
@@ -257,7 +256,7 @@ def _add(
     for name in new:
         if found[name].is_learner and not found[name].disk_id:
             start = _serve_command(settings, found, name, leaving)
-            _tell(f"{name} is added; start it with an empty directory: {start}")
+            tell(f"{name} is added; start it with an empty directory: {start}")
     return found
 
 
@@ -269,13 +268,13 @@ def _remove(
         try:
             kv.remove_member(name, allow_single=single)
         except OutcomeUnknown as unknown:
-            if not _is_gone_after_all(kv, name, single=single):
+            if not _confirm_removal(kv, name, single=single):
                 unknown.why += f"; see kvraft member list{settings.cluster_options}"
                 raise
     return {each: member for each, member in found.items() if each != name}
 
 
-def _is_gone_after_all(kv: "Client", name: str, *, single: bool) -> bool:
+def _confirm_removal(kv: "Client", name: str, *, single: bool) -> bool:
     """Settle a removal without an answer, as from a node that was the one to end."""
     with suppress(KvraftError):
         kv.remove_member(name, allow_single=single)
@@ -308,16 +307,16 @@ def _await_voters(
                 return found
             for name, reason in waiting.items():
                 if reason and reason != told.get(name):
-                    _tell(f"{name} waits for {reason}")
+                    tell(f"{name} waits for {reason}")
                     told[name] = reason
             if time.monotonic() >= end:
                 break
             time.sleep(POLL_S)
     except KeyboardInterrupt:
-        _tell(f"interrupted: {_unfinished(settings, found, [*new], trouble + also)}")
-        raise typer.Exit(INTERRUPTED) from None
-    _tell(f"error: after {wait_s:g} s, {_unfinished(settings, found, [*new], trouble + also)}")
-    raise typer.Exit(1)
+        state = _unfinished(settings, found, [*new], trouble + also)
+        raise failure(f"interrupted: {state}", INTERRUPTED) from None
+    state = _unfinished(settings, found, [*new], trouble + also)
+    raise failure(f"error: after {wait_s:g} s, {state}")
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
@@ -398,8 +397,3 @@ def _print_result(settings: Settings, done: str, found: Members) -> None:
         )
     elif len(voters) % 2 == 0:
         note(f"there are {len(voters)} voters, an even number, until a learner has caught up")
-
-
-def _tell(text: str) -> None:
-    """Print how far the command has come, apart from its result."""
-    typer.echo(f"kvraft: {printable(text)}", err=True)

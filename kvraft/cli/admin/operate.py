@@ -10,23 +10,17 @@ import typer
 from kvraft.cli.admin.offline import DataDir, read_directories
 from kvraft.cli.admin.status import require_answer, warn
 from kvraft.cli.ui.arguments import names_in, path_of
-from kvraft.cli.ui.exit_status import asking
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import print_done, print_json, print_table, printable
+from kvraft.cli.ui.exit_status import asking, failure, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import print_done, print_json, print_records, print_table
+from kvraft.formats.printable import printable
 from kvraft_client.errors import InvalidRequest
 from kvraft_client.values import NodeHash, NodeStatus, StateHash
 
-
-def register(app: typer.Typer) -> None:
-    """Add the commands on the cluster."""
-    app.command("hash", epilog="Example: kvraft hash")(client_command(state_hash))
-    app.command("transfer", epilog="Example: kvraft transfer n2")(client_command(transfer))
-    app.command(epilog="Example: kvraft bootstrap --without n3")(client_command(bootstrap))
-    app.command("resume", epilog="Example: kvraft resume --data-dir /var/lib/kvraft")(resume)
-    app.command("limits", epilog="Example: kvraft limits set leases=50000")(client_command(limits))
-    app.command("upgrade", epilog="Example: kvraft upgrade hold")(client_command(upgrade))
+app = Commands()
 
 
+@app.client_command("hash", "kvraft hash")
 def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
     """Compare the state of all nodes by its hash at one log index.
 
@@ -53,14 +47,9 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
         print_table(columns, rows)
         warn(result.problems)
     if result.missing:
-        names = ", ".join(result.missing)
-        typer.echo(f"kvraft: no answer in time from {names}: not all nodes are compared", err=True)
+        tell(f"no answer in time from {', '.join(result.missing)}: not all nodes are compared")
     if not result.is_equal:
-        typer.echo(
-            "kvraft: error: the nodes' states differ at one log index: a bug in kvraft",
-            err=True,
-        )
-        raise typer.Exit(1)
+        raise failure("error: the nodes' states differ at one log index: a bug in kvraft")
     if result.missing:
         raise typer.Exit(3)
 
@@ -75,6 +64,7 @@ def _stored_hash(data_dir: Path) -> StateHash:
     return StateHash((NodeHash(stored.node, machine.index, machine.revision, digest),), ())
 
 
+@app.client_command("transfer", "kvraft transfer n2")
 def transfer(
     settings: Settings,
     to: Annotated[
@@ -90,6 +80,7 @@ def transfer(
     print_done(settings, f"{leader} leads", {"leader": leader})
 
 
+@app.client_command("bootstrap", "kvraft bootstrap --without n3")
 def bootstrap(
     settings: Settings,
     *,
@@ -129,6 +120,7 @@ def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
         )
 
 
+@app.local_command("resume", "kvraft resume --data-dir /var/lib/kvraft")
 def resume(
     data_dir: Annotated[
         Path,
@@ -153,6 +145,7 @@ def resume(
     typer.echo(printable(text))
 
 
+@app.client_command("limits", "kvraft limits set leases=50000")
 def limits(
     settings: Settings,
     words: Annotated[
@@ -166,10 +159,7 @@ def limits(
     shown = [each for each in found if not changes or each.name in changes]
     columns = ("name", "value", "usual", "least", "most")
     rows = [(each.name, each.value, each.usual, each.least, each.most) for each in shown]
-    if settings.as_json:
-        print_json({"limits": [dict(zip(columns, row, strict=True)) for row in rows]})
-    else:
-        print_table(columns, rows)
+    print_records(settings, "limits", columns, rows)
 
 
 def _changes(words: list[str]) -> dict[str, int]:
@@ -199,6 +189,7 @@ class Step(StrEnum):
     GO = "go"
 
 
+@app.client_command("upgrade", "kvraft upgrade hold")
 def upgrade(
     settings: Settings,
     step: Annotated[

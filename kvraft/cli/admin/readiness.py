@@ -1,7 +1,6 @@
 """Waits until a local cluster answers, and identifies the nodes that failed."""
 
 import os
-import shlex
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -9,11 +8,11 @@ from pathlib import Path
 import grpc
 
 from kvraft.cli.admin.local_cluster import (
-    DEFAULT_DIRECTORY,
     POLL_S,
     ClusterError,
     LocalCluster,
     LocalNode,
+    dir_option,
     forget_restore,
     stop,
     stopped_on_failure,
@@ -27,10 +26,10 @@ START_WAIT_S = 30.0
 """Longest wait without progress. New nodes take a second, those with much data take minutes."""
 PROBE_S = 1.0
 """Longest wait for one node's answer."""
-BUSY_S = 1.0
-"""Processor time that proves that a node without an answer is working: it is loading its data."""
-RECEIVED_BYTES = 1 << 20
-"""Bytes received from peers that prove that a node is getting a snapshot, not just heartbeats."""
+STEPS = {"busy": 1.0, "received": 1 << 20}
+"""Growth that counts as progress: CPU seconds of a node that is still loading its data, and bytes
+received from peers (a snapshot, not only heartbeats). An index counts whenever it grows.
+"""
 
 
 def wait_until_ready(
@@ -46,7 +45,7 @@ def wait_until_ready(
     with stopped_on_failure(started):
         while True:
             answers = dict(zip(cluster.nodes, statuses(cluster), strict=True))
-            lacking = [node for node, answer in answers.items() if not _counts(answer)]
+            lacking = [node for node, answer in answers.items() if not _is_ready(answer)]
             late = patience.is_over({node: answers[node] for node in lacking})
             starting = any(answers[node].error and node.pid() for node in lacking)
             counting = [node for node in cluster.nodes if node not in lacking]
@@ -62,7 +61,7 @@ def wait_until_ready(
     if failed:
         lost = [node for node in failed if _needs_rejoin(node, answers[node], disks)]
         stop([node for node in failed if node in started])
-        raise ClusterError(_gone_on_without(cluster, failed, lost))
+        raise ClusterError(_partial_failure(cluster, failed, lost))
     forget_restore(cluster.directory)
 
 
@@ -72,7 +71,7 @@ def statuses(cluster: LocalCluster) -> list[NodeStatus]:
         return client.status(timeout=PROBE_S)
 
 
-def _counts(answer: NodeStatus) -> bool:
+def _is_ready(answer: NodeStatus) -> bool:
     """Whether the node is a member in contact with a majority."""
     return answer.quorum_reachable and answer.cluster_id != 0
 
@@ -98,32 +97,30 @@ def _failure(
 ) -> str | None:
     """Return why a node will not count; None: it may still do so."""
     if node.pid() is None:
-        return f"{node.name} ended: {node.last_words()}"
+        return f"{node.name} ended: {node.last_log_line()}"
     if _needs_rejoin(node, answer, disks):
         return f"{node.name} is refused: its data was lost or replaced, so it needs --rejoin"
-    return f"{node.name} is not ready: {node.last_words()}" if late else None
+    return f"{node.name} is not ready: {node.last_log_line()}" if late else None
 
 
 def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None) -> bool:
     """Return whether a node has lost its data, or runs on a disk that the cluster does not know."""
     if node.pid() is None:
-        return node.last_words().endswith(REJOIN_TAG)
+        return node.last_log_line().endswith(REJOIN_TAG)
     if any(each.code == Code.LOST_ENTRIES.name for each in answer.warnings):
         return True
     known = (disks or {}).get(node.name)
     return bool(known) and answer.disk_id not in ("", known) and answer.role != "rejoining"
 
 
-def _gone_on_without(
+def _partial_failure(
     cluster: LocalCluster, failed: Mapping[LocalNode, str], lost: Sequence[LocalNode]
 ) -> str:
     text = f"{'; '.join(failed.values())}. The other nodes run and answer"
     if not lost:
         return text
-    directory = shlex.quote(str(cluster.directory))
-    where = "" if cluster.directory == DEFAULT_DIRECTORY else f" --dir {directory}"
-    options = "".join(f" --rejoin {node.name}" for node in lost)
-    return f"{text}; to copy the data from them: kvraft cluster start{where}{options}"
+    options = dir_option(cluster.directory) + "".join(f" --rejoin {node.name}" for node in lost)
+    return f"{text}; to copy the data from them: kvraft cluster start{options}"
 
 
 class ProgressTimeout:
@@ -140,15 +137,12 @@ class ProgressTimeout:
         now = time.monotonic()
         for node, answer in awaited.items():
             work, before = _work(node, answer), self._seen.get(node.name, {})
-            if any(after >= before.get(kind, 0.0) + step(kind) for kind, after in work.items()):
+            if any(
+                after >= before.get(kind, 0.0) + STEPS.get(kind, 1) for kind, after in work.items()
+            ):
                 self._seen[node.name] = {**before, **work}
                 self._end = now + self._limit_s
         return now >= self._end
-
-
-def step(kind: str) -> float:
-    """Return how much a value must grow to count as progress."""
-    return {"busy": BUSY_S, "received": float(RECEIVED_BYTES)}.get(kind, 1.0)
 
 
 def _work(node: LocalNode, answer: NodeStatus) -> Mapping[str, float]:

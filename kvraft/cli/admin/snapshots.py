@@ -1,7 +1,6 @@
 """snapshot save, check: backups."""
 
 import sys
-from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 
@@ -9,28 +8,25 @@ import typer
 
 from kvraft.cli.admin.offline import DataDirs, read_directories
 from kvraft.cli.ui.arguments import Serializable, path_of
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import Settings, client_command, reporting_command
-from kvraft.cli.ui.output import count_of_keys, print_done, print_json, printable, tell_if_old
+from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import count_of_keys, print_done, print_json, spinner, tell_if_old
+from kvraft.formats.printable import printable
 from kvraft_client.values import SnapshotInfo
 
 if TYPE_CHECKING:
     from kvraft_client import Client
 
 SALVAGED = (
-    "this backup has what one node had stored: it can include last writes that were never "
-    "acknowledged, and lacks what only the other nodes had"
-)
-COMBINED = (
-    "this backup has what these nodes had stored: it can include last writes that were never "
-    "acknowledged, and lacks what only other members had"
+    "this backup has only the data of the given directories: it can include last writes that were "
+    "never acknowledged, and lacks writes that only other members had"
 )
 CUT_OFF = (
     "this backup lacks the log's entries from {before} on ({count} in all), whose clients may have "
     "been told that they are done; if a node that still runs has applied them, save from that one"
 )
 
-app = Commands(help="Backups.")
+app = Commands(name="snapshot", help="Backups.")
 
 
 def backup_target(name: str) -> "Path | BinaryIO":
@@ -47,8 +43,7 @@ def backup_target(name: str) -> "Path | BinaryIO":
     return sys.stdout.buffer
 
 
-@app.command("save", epilog="Example: kvraft snapshot save backup.kvraft")
-@client_command
+@app.client_command("save", "kvraft snapshot save backup.kvraft")
 def save(
     settings: Settings,
     file: Annotated[
@@ -77,7 +72,7 @@ def save(
     Without a majority it ends within 5 seconds; else it may take 5 minutes. --timeout replaces both
     limits.
     """
-    with _busy("saving a snapshot ..."):
+    with spinner("saving a snapshot ..."):
         if data_dirs:
             info = _salvage(data_dirs, before, file)
         elif before is not None:
@@ -93,8 +88,7 @@ def save(
         typer.echo(done, err=True)
 
 
-@app.command("check", epilog="Example: kvraft snapshot check backup.kvraft")
-@reporting_command
+@app.reporting_command("check", "kvraft snapshot check backup.kvraft")
 def check(
     file: Annotated[Path, typer.Argument(help="The backup.", metavar="FILE", parser=path_of)],
     *,
@@ -109,12 +103,11 @@ def check(
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
 
-    with _busy("reading the backup ..."):
+    with spinner("reading the backup ..."):
         try:
             backup, state = read_backup(OsDisk(), str(file))
         except StorageError as error:
-            typer.echo(f"kvraft: error: {printable(str(error))}", err=True)
-            raise typer.Exit(1) from error
+            raise failure(f"error: {error}") from error
     cluster = f"{state.cluster_id:016x}"
     if as_json:
         shown = {"file": str(file), "index": backup.index, "revision": state.revision}
@@ -169,18 +162,9 @@ def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO")
         info = target.commit()
     finally:
         target.abort()
-    text = SALVAGED if len(data_dirs) == 1 else COMBINED
+    text = SALVAGED
     if before is not None:
         text = CUT_OFF.format(before=before, count=stored.left_out)
     for line in (text, *stored.doubts):
-        typer.echo(f"kvraft: {printable(line)}", err=True)
+        tell(line)
     return info
-
-
-def _busy(text: str) -> AbstractContextManager[Any]:
-    """Show on a terminal that an operation is in progress."""
-    if not sys.stderr.isatty():
-        return nullcontext()
-    from rich.console import Console  # noqa: PLC0415
-
-    return Console(stderr=True, markup=False, emoji=False).status(text)

@@ -8,10 +8,12 @@ from typing import Any
 
 import typer
 
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import output_width, print_json, print_table, printable
-from kvraft.cli.ui.reachability import advice
+from kvraft.cli.ui.exit_status import failure, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import output_width, print_json, print_table
+from kvraft.cli.ui.reachability import absence_of
 from kvraft.cli.ui.table import width_of, widths_of
+from kvraft.formats.printable import printable
 from kvraft_client.values import NodeStatus
 
 COLUMNS = (
@@ -22,14 +24,10 @@ COLUMNS = (
 LEFT_OUT = ("commit", "revision", "term", "keys")
 """Those that a narrow terminal goes without, in this order."""
 
-
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("status", epilog="Example: kvraft status -o json")(
-        client_command(status, asks_each=True)
-    )
+app = Commands()
 
 
+@app.client_command("status", "kvraft status -o json", asks_each=True)
 def status(settings: Settings) -> None:
     """Show each node's role, progress and free room, and warn of nodes that take no part.
 
@@ -48,15 +46,11 @@ def status(settings: Settings) -> None:
     require_answer(nodes)
 
 
-def require_answer(nodes: Iterable[NodeStatus]) -> None:
-    """End with status 1 if no node has answered."""
-    errors = [node.error for node in nodes]
-    if None not in errors:
-        is_stopped = all("refused" in str(error) for error in errors)
-        endpoints = ",".join(node.endpoint for node in nodes)
-        hint = f"; {advice(endpoints)}" if is_stopped else ""
-        typer.echo(f"kvraft: error: no endpoint answers{hint}", err=True)
-        raise typer.Exit(1)
+def require_answer(nodes: Sequence[NodeStatus]) -> None:
+    """Exit with status 1 if no node has responded."""
+    if all(node.error is not None for node in nodes):
+        absence = absence_of(",".join(node.endpoint for node in nodes))
+        raise failure("error: no endpoint answers" + (f": {absence}" if absence else ""))
 
 
 def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
@@ -76,7 +70,7 @@ def _tell_members(nodes: Iterable[NodeStatus]) -> None:
     if node.learners or voters % 2 == 0:
         kinds = {"voters": node.voters, "learners": node.learners}
         text = "; ".join(f"{kind}: {', '.join(names)}" for kind, names in kinds.items() if names)
-        typer.echo(f"kvraft: {printable(text.encode())}", err=True)
+        tell(text)
     if voters % 2 == 0:
         advised = "" if node.learners else ": add or remove a member"
         warn([f"{voters} voters survive no more failures than {voters - 1}{advised}"])
@@ -87,11 +81,8 @@ def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
     waiting = [node for node in nodes if node.upgrade_waits_for]
     if waiting:
         lines = dict.fromkeys(line for node in waiting for line in node.upgrade_waits_for)
-        reasons = printable("; ".join(lines).encode())
         used = waiting[0].command_version
-        typer.echo(
-            f"kvraft: the cluster uses version {used}; the next one waits: {reasons}", err=True
-        )
+        tell(f"the cluster uses version {used}; the next one waits: {'; '.join(lines)}")
 
 
 def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
@@ -115,7 +106,7 @@ def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
 def warn(problems: Iterable[str]) -> None:
     """Print each problem once, as text."""
     for problem in dict.fromkeys(problems):
-        typer.echo(f"kvraft: warning: {printable(problem.encode())}", err=True)
+        tell(f"warning: {problem}")
 
 
 def node_json(node: NodeStatus) -> dict[str, Any]:
@@ -185,6 +176,7 @@ def print_nodes(nodes: Sequence[NodeStatus]) -> None:
 def _node_row(node: NodeStatus) -> Sequence[Any]:
     if node.error is not None:
         return (node.name, node.endpoint, "no answer", *(None,) * (len(COLUMNS) - 3))
+    limit, free, expiry = node.state_limit_bytes, node.disk_free_bytes, node.certificate_end_s
     return (
         node.name,
         node.endpoint,
@@ -193,9 +185,9 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
         node.commit_index,
         node.revision,
         node.keys,
-        _store_cell(node),
-        _disk_cell(node),
-        _certificate_cell(node),
+        f"{node.state_bytes / limit:.0%}" if limit else None,
+        None if free is None else f"{free / (1 << 30):.1f} GiB",
+        None if expiry is None else str(datetime.fromtimestamp(expiry, UTC).date()),
         _note_cell(node),
     )
 
@@ -209,21 +201,3 @@ def _note_cell(node: NodeStatus) -> str | None:
     if is_joining or (node.voters and node.name not in node.voters):
         return "no member yet"
     return None if node.quorum_reachable else "no quorum"
-
-
-def _store_cell(node: NodeStatus) -> str | None:
-    """Return how full the store is."""
-    limit = node.state_limit_bytes
-    return f"{node.state_bytes / limit:.0%}" if limit else None
-
-
-def _disk_cell(node: NodeStatus) -> str | None:
-    """Return what the disk has left."""
-    free = node.disk_free_bytes
-    return None if free is None else f"{free / (1 << 30):.1f} GiB"
-
-
-def _certificate_cell(node: NodeStatus) -> str | None:
-    """Return when the node's certificate expires."""
-    end = node.certificate_end_s
-    return None if end is None else str(datetime.fromtimestamp(end, UTC).date())

@@ -9,9 +9,10 @@ from typing import Any
 import typer
 
 from kvraft.cli.ui.arguments import bytes_of
-from kvraft.cli.ui.exit_status import note, telling
+from kvraft.cli.ui.exit_status import note, printing_result
 from kvraft.cli.ui.options import Settings
-from kvraft.cli.ui.output import entry_json, print_entries, print_json, printable
+from kvraft.cli.ui.output import entry_json, print_entries, print_json
+from kvraft.formats.printable import printable
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
 from kvraft_client.named_values import Values
@@ -27,14 +28,14 @@ def condition_of(
     from kvraft_client.text import parse_condition  # noqa: PLC0415 - loads the parser
 
     own = None if key is None else bytes_of(key)
-    with told_as("--if"):
+    with naming_option("--if"):
         return reduce(
             and_, [parse_condition(text, own, values=values, strict=True) for text in texts]
         )
 
 
 @contextmanager
-def told_as(option: str) -> Iterator[None]:
+def naming_option(option: str) -> Iterator[None]:
     """Add the name of the option to errors in its text."""
     try:
         yield
@@ -44,12 +45,14 @@ def told_as(option: str) -> Iterator[None]:
 
 
 @contextmanager
-def told_if_false(settings: Settings, when: Condition | None, key: str | None) -> Iterator[None]:
+def reporting_false_condition(
+    settings: Settings, when: Condition | None, key: str | None
+) -> Iterator[None]:
     """If the condition is false, print the false clause and the current entries; exit status 2."""
     try:
         yield
     except ConditionFailed as failed:
-        with telling("the condition was false"):
+        with printing_result("the condition was false"):
             if settings.as_json:
                 print_json({"unmet": unmet_json(failed.unmet, when, key)})
             else:

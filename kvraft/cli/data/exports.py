@@ -12,8 +12,8 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from kvraft.cli.ui.output import printable
 from kvraft.core.limits import RequestLimits
+from kvraft.formats.printable import printable
 from kvraft.formats.text_file import is_compressed, opened
 
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"

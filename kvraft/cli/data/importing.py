@@ -11,9 +11,10 @@ import typer
 
 from kvraft.cli.data.exports import Export, ExportError, read
 from kvraft.cli.ui.arguments import Fences, fences_in, path_of
-from kvraft.cli.ui.exit_status import INTERRUPTED, note, telling
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, printable
+from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, printing_result, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, count_of_keys, print_json, progress_bar
+from kvraft.formats.printable import printable
 from kvraft_client.conditions import All, exists
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from kvraft_client import Client
     from kvraft_client.fences import Fence
 
-EXAMPLE = "Example: kvraft import keys.json --dry-run"
 STDIN = Path("/dev/stdin")
 OPERATIONS = 256
 """Most keys in a transaction, which is the store's limit."""
@@ -49,12 +49,10 @@ AllowEmpty = Annotated[
     typer.Option("--allow-empty", help="Load an etcd listing that has no values as empty values."),
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("import", epilog=EXAMPLE)(client_command(import_keys))
+app = Commands()
 
 
+@app.client_command("import", "kvraft import keys.json --dry-run")
 def import_keys(
     settings: Settings,
     file: File,
@@ -78,22 +76,22 @@ def import_keys(
     if len(valueless) > 1:
         raise typer.BadParameter(_no_values(file, valueless))
     with settings.client() as kv:
-        loading = Loading(
+        importer = Importer(
             kv, export.values, overwrite=overwrite, skips=skip_existing, fence=fences_in(fence)
         )
-        if overwrite and valueless.intersection(loading.different):
+        if overwrite and valueless.intersection(importer.different):
             raise typer.BadParameter(_no_values(file, valueless))
         _note_losses(file, export, valueless)
-        if not (dry_run or loading.is_refused):
-            with _resumable(loading), _progress(len(loading.writes)) as advance:
-                loading.load(advance)
-    with telling(f"loaded {count_of_keys(loading.loaded)}"):
-        _tell(settings, loading, dry_run=dry_run)
-    if loading.is_refused:
+        if not (dry_run or importer.is_refused):
+            with _resumable(importer), progress_bar(len(importer.writes)) as advance:
+                importer.load(advance)
+    with printing_result(f"loaded {count_of_keys(importer.loaded)}"):
+        _print_summary(settings, importer, dry_run=dry_run)
+    if importer.is_refused:
         raise typer.Exit(2)
 
 
-class Loading:
+class Importer:
     """Compares the keys of a file with those of the store, and writes what the store lacks."""
 
     def __init__(
@@ -121,13 +119,13 @@ class Loading:
         """The keys to write, in order."""
         return sorted(self.new + self.different) if self._overwrite else self.new
 
-    def load(self, advance: Callable[[int], None]) -> None:
+    def load(self, advance: Callable[[int, str], None]) -> None:
         """Write them, in transactions of many keys."""
         for keys in self._chunks():
             self._write(keys)
             if self.is_refused:
                 return
-            advance(len(keys))
+            advance(len(keys), "loading")
 
     def _chunks(self) -> Iterator[list[bytes]]:
         chunk: list[bytes] = []
@@ -213,53 +211,34 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
 
 
 @contextmanager
-def _resumable(loading: Loading) -> Iterator[None]:
+def _resumable(importer: Importer) -> Iterator[None]:
     """If loading ends early, say how far it came, and that it can be repeated."""
     try:
         yield
     except (KvraftError, KeyboardInterrupt) as error:
         why, status = "interrupted", INTERRUPTED
         if isinstance(error, KvraftError):
-            why = printable(" ".join(str(getattr(error, "why", None) or error).split()))
+            why = " ".join(str(getattr(error, "why", None) or error).split())
             status = 3 if isinstance(error, OutcomeUnknown) else 1
-        typer.echo(
-            f"kvraft: {why}: {loading.loaded} of {count_of_keys(len(loading.writes))} are loaded; "
-            "the same command loads the rest",
-            err=True,
-        )
-        raise typer.Exit(status) from error
+        loaded = f"{importer.loaded} of {count_of_keys(len(importer.writes))} are loaded"
+        raise failure(f"{why}: {loaded}; the same command loads the rest", status) from error
 
 
-@contextmanager
-def _progress(total: int) -> Iterator[Callable[[int], None]]:
-    """Show on a terminal how many keys are loaded."""
-    if not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    from rich.console import Console  # noqa: PLC0415
-    from rich.progress import Progress  # noqa: PLC0415
-
-    with Progress(console=Console(stderr=True, markup=False, emoji=False), transient=True) as bars:
-        task = bars.add_task("loading", total=total)
-        yield lambda keys: bars.update(task, advance=keys)
-
-
-def _tell(settings: Settings, loading: Loading, *, dry_run: bool) -> None:
+def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> None:
     """Print what was done, or would be."""
     if settings.as_json:
-        different = [bytes_json("key", key) for key in loading.different]
-        counts = {"loaded": loading.loaded, "new": len(loading.new), "same": loading.same}
+        different = [bytes_json("key", key) for key in importer.different]
+        counts = {"loaded": importer.loaded, "new": len(importer.new), "same": importer.same}
         print_json({**counts, "different": different})
         return
-    number = len(loading.writes) if dry_run and not loading.is_refused else loading.loaded
+    number = len(importer.writes) if dry_run and not importer.is_refused else importer.loaded
     told = [f"{'would load' if dry_run else 'loaded'} {count_of_keys(number)}"]
-    if loading.same:
-        told.append(f"{loading.same} already here")
-    if loading.different:
-        named = [printable(key) for key in loading.different[:SHOWN]]
-        named += ["..."] * (len(loading.different) > SHOWN)
-        told.append(f"{len(loading.different)} with another value here ({', '.join(named)})")
+    if importer.same:
+        told.append(f"{importer.same} already here")
+    if importer.different:
+        named = [printable(key) for key in importer.different[:SHOWN]]
+        named += ["..."] * (len(importer.different) > SHOWN)
+        told.append(f"{len(importer.different)} with another value here ({', '.join(named)})")
     typer.echo(", ".join(told))
-    if loading.is_refused:
-        text = "kvraft: nothing is replaced: --overwrite does, --skip-existing loads the others"
-        typer.echo(text, err=True)
+    if importer.is_refused:
+        tell("nothing is replaced: --overwrite does, --skip-existing loads the others")

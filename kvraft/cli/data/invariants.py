@@ -15,21 +15,14 @@ from kvraft.cli.ui.arguments import (
     one_target,
     prefix_of,
 )
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
-from kvraft.cli.ui.output import (
-    bytes_json,
-    print_done,
-    print_json,
-    print_removed,
-    print_table,
-    printable,
-)
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
+from kvraft.formats.printable import printable
 from kvraft_client.values import Invariant
 
 INT64_MIN = -INT64_MAX - 1
 
-app = Commands(help="Invariants: rules for values that the store enforces.")
+app = Commands(name="invariant", help="Invariants: rules for values that the store enforces.")
 
 Min = Annotated[
     int | None,
@@ -44,8 +37,7 @@ Immutable = Annotated[
 ]
 
 
-@app.command("set", epilog="Example: kvraft invariant set --prefix stock/ --min 0")
-@client_command
+@app.client_command("set", "kvraft invariant set --prefix stock/ --min 0")
 def set_invariant(
     settings: Settings,
     key: OneKey = None,
@@ -79,8 +71,7 @@ def set_invariant(
     note_of_all_keys(prefix)
 
 
-@app.command("remove", epilog="Example: kvraft invariant remove --prefix stock/")
-@client_command
+@app.client_command("remove", "kvraft invariant remove --prefix stock/")
 def remove_invariant(
     settings: Settings,
     key: OneKey = None,
@@ -103,8 +94,7 @@ def remove_invariant(
     print_removed(settings, what, existed=(name, is_prefix) in known)
 
 
-@app.command("list", epilog="Example: kvraft invariant list -o json")
-@client_command
+@app.client_command("list", "kvraft invariant list -o json")
 def list_invariants(settings: Settings) -> None:
     """List all invariants; `-o json` prints {"invariants": [...]}."""
     with settings.client() as kv:

@@ -6,25 +6,18 @@ import typer
 
 from kvraft.cli.ui.arguments import Fences, IdempotencyKey, fences_in
 from kvraft.cli.ui.exit_status import asking
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
-from kvraft.cli.ui.output import (
-    count_of_keys,
-    lease_json,
-    print_done,
-    print_json,
-    print_table,
-    printable,
-)
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
+from kvraft.cli.ui.output import bytes_json, count_of_keys, print_done, print_json, print_records
+from kvraft.formats.printable import printable
+from kvraft_client.values import LeaseGrant
 
 LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
 
 
-app = Commands(help="Leases: grant, renew, revoke, show.")
+app = Commands(name="lease", help="Leases: grant, renew, revoke, show.")
 
 
-@app.command("grant", epilog="Example: kvraft lease grant 10")
-@client_command
+@app.client_command("grant", "kvraft lease grant 10")
 def grant(
     settings: Settings,
     ttl: Annotated[float, typer.Argument(help="Seconds, 1 to 86400.", metavar="TTL")],
@@ -35,29 +28,24 @@ def grant(
     """Grant a lease. It is not renewed automatically: see `lease keepalive`."""
     with settings.client() as kv:
         granted = kv.leases.grant(ttl, fence=fences_in(fence), idempotency_key=idempotency_key)
-    print_done(
-        settings,
-        f"lease {granted.lease_id} granted for {granted.ttl_ms / 1_000:g} s",
-        {"lease_id": granted.lease_id, "ttl_ms": granted.ttl_ms},
-    )
+    _print_grant(settings, granted, "granted")
 
 
-@app.command("keepalive", epilog="Example: kvraft lease keepalive 17")
-@client_command
+@app.client_command("keepalive", "kvraft lease keepalive 17")
 def keepalive(settings: Settings, lease_id: LeaseId) -> None:
     """Renew a lease once, for its full TTL. Exit status 1 if it has ended."""
     question = f"lease show {lease_id}{settings.cluster_options}"
     with settings.client() as kv, asking(kv, question):
         renewed = kv.leases.keep_alive(lease_id)
-    print_done(
-        settings,
-        f"lease {renewed.lease_id} renewed for {renewed.ttl_ms / 1_000:g} s",
-        {"lease_id": renewed.lease_id, "ttl_ms": renewed.ttl_ms},
-    )
+    _print_grant(settings, renewed, "renewed")
 
 
-@app.command("revoke", epilog="Example: kvraft lease revoke 17")
-@client_command
+def _print_grant(settings: Settings, lease: LeaseGrant, verb: str) -> None:
+    done = f"lease {lease.lease_id} {verb} for {lease.ttl_ms / 1_000:g} s"
+    print_done(settings, done, {"lease_id": lease.lease_id, "ttl_ms": lease.ttl_ms})
+
+
+@app.client_command("revoke", "kvraft lease revoke 17")
 def revoke(
     settings: Settings,
     lease_id: LeaseId,
@@ -77,14 +65,15 @@ def revoke(
     )
 
 
-@app.command("show", epilog="Example: kvraft lease show 17 -o json")
-@client_command
+@app.client_command("show", "kvraft lease show 17 -o json")
 def show(settings: Settings, lease_id: LeaseId) -> None:
     """Show the remaining time of a lease (a lower bound) and its keys."""
     with settings.client() as kv:
         lease = kv.leases.describe(lease_id)
     if settings.as_json:
-        print_json(lease_json(lease))
+        times = {"ttl_ms": lease.ttl_ms, "remaining_ms": lease.remaining_ms}
+        keys = [bytes_json("key", key) for key in lease.keys]
+        print_json({"lease_id": lease.lease_id, **times, "keys": keys})
         return
     remaining = f"{lease.remaining_ms / 1_000:g} of {lease.ttl_ms / 1_000:g} s"
     typer.echo(f"lease {lease.lease_id}: {remaining} remain, {count_of_keys(len(lease.keys))}")
@@ -92,15 +81,10 @@ def show(settings: Settings, lease_id: LeaseId) -> None:
         typer.echo(f"  {printable(key)}")
 
 
-@app.command("list", epilog="Example: kvraft lease list")
-@client_command
+@app.client_command("list", "kvraft lease list")
 def list_leases(settings: Settings) -> None:
     """List all leases; `-o json` prints {"leases": [...]}, where `keys` is the number of keys."""
     with settings.client() as kv:
         leases = list(kv.leases.list())
     rows = [(each.lease_id, each.ttl_ms, each.remaining_ms, each.keys) for each in leases]
-    columns = ("lease_id", "ttl_ms", "remaining_ms", "keys")
-    if settings.as_json:
-        print_json({"leases": [dict(zip(columns, row, strict=True)) for row in rows]})
-    else:
-        print_table(columns, rows)
+    print_records(settings, "leases", ("lease_id", "ttl_ms", "remaining_ms", "keys"), rows)

@@ -13,7 +13,7 @@ from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import Values
 from kvraft_client.operations import Operation
 
-_OF_ONE: dict[str, Callable[[str], Operation]] = {
+_UNARY: dict[str, Callable[[str], Operation]] = {
     "get": operations.get,
     "list": operations.list,
     "delete": operations.delete,
@@ -29,7 +29,7 @@ def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operatio
     A key or value `:name` is one of `values`, if that has one of this name.
     """
     words = words_of(text)
-    operation = _Reading(values).operation(words)
+    operation = _Parser(values).operation(words)
     if operation is not None:
         return operation
     verb = words[0] if words else ""
@@ -37,7 +37,7 @@ def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operatio
     raise InvalidRequest(f"{text!r} is not one of: {', '.join(valid)} (put spaces in quotes)")
 
 
-class _Reading:
+class _Parser:
     """Converts the words of one operation."""
 
     def __init__(self, values: Values) -> None:
@@ -48,10 +48,10 @@ class _Reading:
         match words:
             case ["put" | "update", _, _, *_]:
                 return self._write(words)
-            case [verb, only] if verb in _OF_ONE:
-                return _OF_ONE[verb](self._plain(only))
+            case [verb, only] if verb in _UNARY:
+                return _UNARY[verb](self._plain(only))
             case ["list" | "delete" as verb, "--prefix", prefix]:
-                return _OF_ONE["list" if verb == "list" else "delete-prefix"](self._plain(prefix))
+                return _UNARY["list" if verb == "list" else "delete-prefix"](self._plain(prefix))
             case ["list-range", start, end]:
                 return operations.list(start=self._plain(start), end=self._plain(end))
             case ["delete-range", start, end]:
@@ -136,7 +136,7 @@ def words_of(text: str) -> list[str]:
     words, begun = [], 0
     while (word := _next(lexer, text)) is not None:
         ended = stream.tell()
-        words.append(_meant(text[begun:ended].strip(), word))
+        words.append(_intended_word(text[begun:ended].strip(), word))
         begun = ended
     return words
 
@@ -148,7 +148,7 @@ def _next(lexer: shlex.shlex, text: str) -> str | None:
         raise InvalidRequest(f"{text!r}: {str(error).lower()}") from error
 
 
-def _meant(written: str, read: str) -> str:
+def _intended_word(written: str, read: str) -> str:
     """Return the intended word, given its text and how a shell reads it."""
     if _QUOTED.fullmatch(written) or _PLAIN.fullmatch(written):
         return read

@@ -6,8 +6,8 @@ import typer
 
 from kvraft.cli.data.conditional import print_unmet, unmet_json
 from kvraft.cli.data.replies import reply_json
-from kvraft.cli.ui.exit_status import telling
-from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
+from kvraft.cli.ui.exit_status import printing_result
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import entry_json, print_entries, print_json
 from kvraft.formats.printable import printable
 from kvraft_client.answers import Applied, Fate, Refused
@@ -28,14 +28,10 @@ Sequence = Annotated[
     typer.Option(help="As the command printed it.", metavar="N", min=1, max=INT64_MAX),
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the question for an outcome."""
-    app.command("outcome", epilog="Example: kvraft outcome --idempotency-key order-17")(
-        client_command(outcome)
-    )
+app = Commands()
 
 
+@app.client_command("outcome", "kvraft outcome --idempotency-key order-17")
 def outcome(
     settings: Settings,
     *,
@@ -52,14 +48,13 @@ def outcome(
     identity = _identity(idempotency_key, session, sequence)
     with settings.client() as kv:
         fate = kv.outcome(identity)
-    with telling("the outcome is known"):
+    with printing_result("the outcome is known"):
         if settings.as_json:
             print_json(fate_json(fate))
         else:
             _print_fate(fate)
-    if isinstance(fate, Applied):
-        return
-    raise typer.Exit(2 if isinstance(fate, Refused) and fate.reason in CONDITIONS else 1)
+    if not isinstance(fate, Applied):
+        raise typer.Exit(2 if isinstance(fate, Refused) and fate.reason in CONDITIONS else 1)
 
 
 def _identity(key: str | None, session: int | None, sequence: int | None) -> Identity:

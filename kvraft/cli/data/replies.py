@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from kvraft.cli.data.conditional import unmet_json
-from kvraft.cli.ui.output import entry_json, printable
+from kvraft.cli.ui.output import entry_json
+from kvraft.formats.printable import printable
 from kvraft_client.answers import (
     DeleteResult,
     ListResult,

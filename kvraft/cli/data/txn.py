@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kvraft.cli.data.conditional import condition_of, note_if_earlier, print_unmet, told_as
+from kvraft.cli.data.conditional import condition_of, naming_option, note_if_earlier, print_unmet
 from kvraft.cli.data.replies import operation_lines, txn_json
 from kvraft.cli.ui.arguments import Fences, IdempotencyKey, Numbers, Texts, fences_in, named_values
-from kvraft.cli.ui.exit_status import telling
-from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.exit_status import printing_result
+from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json
 from kvraft.formats.printable import printable
 from kvraft_client.answers import TxnResult
@@ -17,10 +17,6 @@ if TYPE_CHECKING:
     from kvraft_client.named_values import Values
     from kvraft_client.operations import Operation
 
-EXAMPLE = (
-    'Example: kvraft txn --if \'value("seat/14C") = "free"\' '
-    "--then 'put seat/14C alice' --then \"update sold 'value += 1'\" --else 'get seat/14C'"
-)
 FORMS = (
     "get KEY",
     "list PREFIX",
@@ -47,12 +43,14 @@ Else = Annotated[
     typer.Option("--else", help="What to do if the condition is false.", metavar="OPERATION"),
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add transactions."""
-    app.command("txn", epilog=EXAMPLE)(client_command(txn))
+app = Commands()
 
 
+@app.client_command(
+    "txn",
+    'kvraft txn --if \'value("seat/14C") = "free"\' '
+    "--then 'put seat/14C alice' --then \"update sold 'value += 1'\" --else 'get seat/14C'",
+)
 def txn(
     settings: Settings,
     *,
@@ -82,7 +80,7 @@ def txn(
             idempotency_key=idempotency_key,
         )
     done = "--then" if result.succeeded else "the condition was false, --else"
-    with telling(f"{done} was applied"):
+    with printing_result(f"{done} was applied"):
         if settings.as_json:
             print_json(txn_json(result, when))
         else:
@@ -109,5 +107,5 @@ def _print_results(result: TxnResult, texts: list[str]) -> None:
 def _parsed(texts: list[str], option: str, values: "Values") -> "list[Operation]":
     from kvraft.cli.data.operation_text import parse_operation  # noqa: PLC0415 - loads gRPC
 
-    with told_as(option):
+    with naming_option(option):
         return [parse_operation(text, values, FORMS) for text in texts]

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.arguments import End, OneKey, Prefix, Start, note_of_one_key, one_target
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import bytes_json, entry_json, print_json, printable
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, entry_json, print_json
+from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client import Event, Watch
@@ -34,14 +35,10 @@ Previous = Annotated[bool, typer.Option("--previous", help="Also show the previo
 NoPuts = Annotated[bool, typer.Option("--no-puts", help="Only deletes.")]
 NoDeletes = Annotated[bool, typer.Option("--no-deletes", help="Only writes.")]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the watch."""
-    app.command("watch", epilog="Example: kvraft watch --prefix seat/ --previous")(
-        client_command(watch)
-    )
+app = Commands()
 
 
+@app.client_command("watch", "kvraft watch --prefix seat/ --previous")
 def watch(
     settings: Settings,
     key: OneKey = None,
@@ -64,7 +61,7 @@ def watch(
     bounds = (start, end)
     one_target(key, prefix, bounds, "KEY, --prefix P, or --start and --end")
     span = None if bounds == (None, None) else bounds
-    before = signal.signal(signal.SIGINT, _end_at_once)
+    before = signal.signal(signal.SIGINT, _exit_at_once)
     try:
         with settings.client() as kv:
             wanted = partial(
@@ -83,14 +80,14 @@ def watch(
             if key is not None:
                 note_of_one_key(key, "watch")
             with suppress(io.UnsupportedOperation, AttributeError):  # no file, or a closed one
-                Thread(target=_end_unread, args=(sys.stdout.fileno(),), daemon=True).start()
+                Thread(target=_exit_when_unread, args=(sys.stdout.fileno(),), daemon=True).start()
             for event in events:
                 _show(event, as_json=settings.as_json)
     finally:
         signal.signal(signal.SIGINT, before)
 
 
-def _end_at_once(_number: int, _frame: FrameType | None) -> None:
+def _exit_at_once(_number: int, _frame: FrameType | None) -> None:
     """End at once; every printed line has been flushed.
 
     A KeyboardInterrupt may be lost in a finaliser. Inside gRPC's bookkeeping of a call, it can make
@@ -99,7 +96,7 @@ def _end_at_once(_number: int, _frame: FrameType | None) -> None:
     os._exit(0)
 
 
-def _end_unread(output: int) -> None:
+def _exit_when_unread(output: int) -> None:
     """End once nobody reads the output any more, as in `kvraft watch KEY | head -1`.
 
     Writing would only fail with the next change, which may never come.

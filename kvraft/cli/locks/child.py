@@ -13,15 +13,15 @@ from kvraft.cli.locks.descendants import ARE_VISIBLE, Descendant, descendants_of
 
 NOT_FOUND, NOT_STARTED = 127, 126
 """Exit statuses of a shell if a command does not exist, or cannot be started."""
-LOOK_S = 0.05
+POLL_S = 0.05
 """Time between checks whether all descendants of the command have ended, of which there is no
 notification.
 """
-OF_TERMINAL = frozenset({signal.SIGINT, signal.SIGQUIT})
+TERMINAL_SIGNALS = frozenset({signal.SIGINT, signal.SIGQUIT})
 """Signals that a terminal sends to all its processes."""
-OF_COMMAND = (signal.SIGUSR1, signal.SIGUSR2)
+COMMAND_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 """Signals for the command alone: most of its descendants do not handle them, and would end."""
-FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *OF_COMMAND)
+FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *COMMAND_SIGNALS)
 
 
 class Child:
@@ -75,11 +75,11 @@ class Child:
 
     def signal(self, number: int) -> None:
         """Pass a signal on, unless the terminal has already sent it."""
-        if number in OF_COMMAND:
+        if number in COMMAND_SIGNALS:
             self._send_to_command(number)
         elif self._group is not None:
             self._send_all(number, [])
-        elif number not in OF_TERMINAL:
+        elif number not in TERMINAL_SIGNALS:
             self._send_all(number, descendants_of(self._process.pid))
 
     def end(self, left_s: Callable[[], float]) -> None:
@@ -90,7 +90,7 @@ class Child:
         """
         known = self._processes()
         self._send_all(signal.SIGTERM, known)
-        while (wait_s := min(LOOK_S, left_s())) > 0:
+        while (wait_s := min(POLL_S, left_s())) > 0:
             time.sleep(wait_s)
             if not any(each.is_alive() for each in known):  # a search costs more than this check
                 known = self._processes()

@@ -5,14 +5,14 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from types import FrameType
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kvraft.cli.locks.listing import place_json
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import bytes_json, print_json, print_table, printable, table_of
+from kvraft.cli.locks.listing import lock_request_json
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_json, print_table, table_of
+from kvraft.formats.printable import printable
 from kvraft_client.lock_values import Contention, Histogram, KeyContention, LockContention
 
 if TYPE_CHECKING:
@@ -31,14 +31,10 @@ Once = Annotated[bool, typer.Option("--once", help="Print once and exit.")]
 Limit = Annotated[int, typer.Option(help="At most this many of each.", metavar="N", min=1)]
 Interval = Annotated[float, typer.Option(help="Seconds between refreshes.", metavar="S", min=0.05)]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("contention", epilog="Example: kvraft contention --once")(
-        client_command(contention)
-    )
+app = Commands()
 
 
+@app.client_command("contention", "kvraft contention --once")
 def contention(
     settings: Settings,
     *,
@@ -55,41 +51,30 @@ def contention(
         if settings.as_json:
             print_json(contention_json(kv.contention(limit=limit)))
         elif once or not sys.stdout.isatty():
-            _print(kv.contention(limit=limit))
+            for columns, rows in _parts(kv.contention(limit=limit)):
+                print_table(columns, rows)
         else:
             _live(kv, limit, interval)
-
-
-def _print(seen: Contention) -> None:
-    for columns, rows in _parts(seen):
-        print_table(columns, rows)
 
 
 def _live(kv: "Client", limit: int, interval_s: float) -> None:
     """Refresh the tables until Ctrl-C."""
     from rich.live import Live  # noqa: PLC0415
 
+    def exit_at_once(*_signal: object) -> None:
+        # An exception during a gRPC call can make closing its channel hang.
+        live.stop()
+        sys.stdout.flush()
+        os._exit(0)
+
     with Live(_tables(kv.contention(limit=limit)), auto_refresh=False) as live:
-        before = signal.signal(signal.SIGINT, _ending(live))
+        before = signal.signal(signal.SIGINT, exit_at_once)
         try:
             while True:
                 time.sleep(interval_s)
                 live.update(_tables(kv.contention(limit=limit)), refresh=True)
         finally:
             signal.signal(signal.SIGINT, before)
-
-
-def _ending(live: Any) -> Any:
-    """Return a signal handler that ends at once, as in `watch`: an exception during a call can make
-    closing its channel hang.
-    """
-
-    def end(_number: int, _frame: FrameType | None) -> None:
-        live.stop()
-        sys.stdout.flush()
-        os._exit(0)
-
-    return end
 
 
 def _tables(seen: Contention) -> Any:
@@ -161,7 +146,7 @@ def _lock_json(lock: LockContention) -> dict[str, Any]:
         "hold_ms": _histogram_json(lock.hold_ms),
         "queue_length": lock.queue_length,
         "overheld": lock.overheld,
-        "holders": [place_json(each) for each in lock.holders],
+        "holders": [lock_request_json(each) for each in lock.holders],
         "blockers": list(lock.blockers),
         "error": lock.error,
     }

@@ -15,23 +15,15 @@ from kvraft.cli.ui.arguments import (
     one_prefix,
     prefix_of,
 )
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import (
-    bytes_json,
-    print_done,
-    print_json,
-    print_removed,
-    print_table,
-    printable,
-)
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_removed, print_table
+from kvraft.formats.printable import printable
 from kvraft_client.lock_values import Guard
 
-app = Commands(help="Guards: prefixes that can only be written with a lock's fence.")
+app = Commands(name="guard", help="Guards: prefixes that can only be written with a lock's fence.")
 
 
-@app.command("set", epilog="Example: kvraft guard set --prefix billing/ --lock billing")
-@client_command
+@app.client_command("set", "kvraft guard set --prefix billing/ --lock billing")
 def set_guard(
     settings: Settings,
     first: PrefixFirst = None,
@@ -62,8 +54,7 @@ def set_guard(
     note_of_all_keys(prefix_of(guarded))
 
 
-@app.command("remove", epilog="Example: kvraft guard remove --prefix billing/")
-@client_command
+@app.client_command("remove", "kvraft guard remove --prefix billing/")
 def remove_guard(
     settings: Settings,
     first: PrefixFirst = None,
@@ -83,8 +74,7 @@ def remove_guard(
     print_removed(settings, f"guard of {printable(wanted)}*", existed=wanted in known)
 
 
-@app.command("list", epilog="Example: kvraft guard list -o json")
-@client_command
+@app.client_command("list", "kvraft guard list -o json")
 def list_guards(settings: Settings) -> None:
     """List all guards; `-o json` prints {"guards": [...]}, with `lock` null where per key."""
     with settings.client() as kv:

@@ -6,18 +6,15 @@ from typing import Annotated, Any
 import typer
 
 from kvraft.cli.ui.arguments import Limit
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import bytes_json, print_json, print_table, printable
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_json, print_table
+from kvraft.formats.printable import printable
 from kvraft_client.lock_values import LockDescription, LockPlace
 
-
-def register(app: typer.Typer) -> None:
-    """Add the list of locks."""
-    app.command("locks", epilog="Example: kvraft locks --prefix jobs/ -o json")(
-        client_command(locks)
-    )
+app = Commands()
 
 
+@app.client_command("locks", "kvraft locks --prefix jobs/ -o json")
 def locks(
     settings: Settings,
     *,
@@ -42,14 +39,14 @@ def lock_json(lock: LockDescription) -> dict[str, Any]:
     return {
         **bytes_json("name", lock.name),
         "capacity": lock.capacity,
-        "holders": [place_json(each) for each in lock.holders],
-        "waiters": [place_json(each) for each in lock.waiters],
+        "holders": [lock_request_json(each) for each in lock.holders],
+        "waiters": [lock_request_json(each) for each in lock.waiters],
         "holder_count": lock.holder_count,
         "waiter_count": lock.waiter_count,
     }
 
 
-def place_json(place: LockPlace) -> dict[str, Any]:
+def lock_request_json(place: LockPlace) -> dict[str, Any]:
     """Return a holder, or a waiter (`token` null), as JSON."""
     return {
         "place": place.place,

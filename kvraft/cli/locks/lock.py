@@ -8,21 +8,19 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.locks.child import forwarded_signals
-from kvraft.cli.locks.supervision import GRACE_S, LOST, UnderLock, grace_period
-from kvraft.cli.ui.exit_status import note
+from kvraft.cli.locks.supervision import GRACE_S, LOST, SupervisedCommand, grace_period
+from kvraft.cli.ui.exit_status import failure, note
 from kvraft.cli.ui.help_pages import Page
-from kvraft.cli.ui.options import Settings, client_command
+from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.reachability import NoEndpointReachable
-from kvraft.formats.printable import printable
 from kvraft_client.errors import AccessDenied, AlreadyHeld, InvalidRequest, LockLost, NotApplied
 
 if TYPE_CHECKING:
     from kvraft_client import Client
 
-NOT_HAD = 75
+NOT_ACQUIRED = 75
 """Exit status if the lock was not acquired (EX_TEMPFAIL in sysexits)."""
 TTL_S = 10.0
-EXAMPLE = "Example: kvraft lock jobs/nightly --wait 30 -- ./report.sh --full"
 
 LockName = Annotated[str, typer.Argument(help="The lock's name.", metavar="NAME")]
 Command = Annotated[
@@ -69,11 +67,12 @@ class LockPage(Page):
         return rest
 
 
-def register(app: typer.Typer) -> None:
-    """Add the lock."""
-    app.command("lock", cls=LockPage, epilog=EXAMPLE)(client_command(lock))
+app = Commands()
 
 
+@app.client_command(
+    "lock", "kvraft lock jobs/nightly --wait 30 -- ./report.sh --full", cls=LockPage
+)
 def lock(
     settings: Settings,
     name: LockName,
@@ -110,13 +109,12 @@ def lock(
             raise
         except NotApplied as error:
             settings.explain(error)
-            raise _not_had(error) from error
+            raise _not_acquired(error) from error
         try:
             signals.is_waiting = False
-            status = UnderLock(settings, name, held, grace_s).status(command, signals)
+            status = SupervisedCommand(settings, name, held, grace_s).status(command, signals)
         except LockLost as error:  # lost before the command started
-            typer.echo(f"kvraft: {printable(str(error))}", err=True)
-            raise typer.Exit(LOST) from error
+            raise failure(str(error), LOST) from error
         finally:
             held.release()
     raise typer.Exit(status)
@@ -126,12 +124,11 @@ def _client(settings: Settings) -> "AbstractContextManager[Client]":
     try:
         return settings.client()
     except NoEndpointReachable as error:
-        raise _not_had(error) from error
+        raise _not_acquired(error) from error
 
 
-def _not_had(error: Exception) -> typer.Exit:
-    typer.echo(f"kvraft: lock not acquired: {printable(' '.join(str(error).split()))}", err=True)
-    return typer.Exit(NOT_HAD)
+def _not_acquired(error: Exception) -> typer.Exit:
+    return failure(f"lock not acquired: {' '.join(str(error).split())}", NOT_ACQUIRED)
 
 
 def _refuse_own(kv: "Client", name: str) -> None:

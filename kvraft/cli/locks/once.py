@@ -15,11 +15,10 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import typer
 
 from kvraft.cli.locks.child import forwarded_signals
-from kvraft.cli.locks.lock import NOT_HAD, TTL_S, Command, Grace, LockPage, Ttl
-from kvraft.cli.locks.supervision import UnderLock, grace_period, not_started
-from kvraft.cli.ui.exit_status import note
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.formats.printable import printable
+from kvraft.cli.locks.lock import NOT_ACQUIRED, TTL_S, Command, Grace, LockPage, Ttl
+from kvraft.cli.locks.supervision import SupervisedCommand, grace_period, not_started
+from kvraft.cli.ui.exit_status import failure, note
+from kvraft.cli.ui.options import Commands, Settings
 from kvraft_client.errors import LockTimeout
 
 if TYPE_CHECKING:
@@ -30,7 +29,6 @@ WAIT_TTLS = 1.5
 """Default wait for the job's lock, in TTLs: the lease of a holder that died expires within it."""
 POLL_S = 1.0
 """How often a waiting machine checks whether the holder of the lock has started this very run."""
-EXAMPLE = "Example: kvraft once report --per day -- ./report.sh (in the crontab of each machine)"
 
 
 class Period(StrEnum):
@@ -86,12 +84,14 @@ Wait = Annotated[
     ),
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("once", cls=LockPage, epilog=EXAMPLE)(client_command(once))
+app = Commands()
 
 
+@app.client_command(
+    "once",
+    "kvraft once report --per day -- ./report.sh (in the crontab of each machine)",
+    cls=LockPage,
+)
 def once(
     settings: Settings,
     name: Annotated[str, typer.Argument(help="The job's name.", metavar="NAME")],
@@ -123,7 +123,7 @@ def once(
 
         def run(held: "Lock") -> int:
             signals.is_waiting = False
-            return UnderLock(settings, name, held, grace_s).status(command, signals)
+            return SupervisedCommand(settings, name, held, grace_s).status(command, signals)
 
         keep = None if per is None else _KEEP_S.get(per)
         new_job = partial(kv.once, name, key=key, ttl=ttl, retry=retry, keep=keep)
@@ -132,12 +132,11 @@ def once(
         while state is None and (left_s := give_up_at - time.monotonic()) > 0:
             state = _attempt(kv, new_job(wait=min(left_s, POLL_S)), run, retry=retry)
     if state is None:
-        text = (
+        raise failure(
             f"{name} for {key} did not run: the lock {name!r} was not free within {wait_s:g} s. "
-            "See its holder with kvraft locks, or use a longer --wait"
+            "See its holder with kvraft locks, or use a longer --wait",
+            NOT_ACQUIRED,
         )
-        typer.echo(f"kvraft: {printable(text)}", err=True)
-        raise typer.Exit(NOT_HAD)
     if state not in ("done", "running"):
         note(f"{name} for {key} has {state}, and is not repeated: see kvraft runs, or --retry")
         raise typer.Exit(1)

@@ -5,22 +5,21 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kvraft.cli.ui.help_pages import Commands
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table, printable
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_table
+from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client._sync.runs import Runs
     from kvraft_client.marks import Job
 
-app = Commands(help="Runs: jobs and calls that happen once, and did not end well.")
+app = Commands(name="runs", help="Runs: jobs and calls that happen once, and did not end well.")
 
 Name = Annotated[str, typer.Argument(help="The name of the job or function.", metavar="NAME")]
 Key = Annotated[str, typer.Argument(help="Its key, as `kvraft runs list` shows it.", metavar="KEY")]
 
 
-@app.command("list", epilog="Example: kvraft runs list charge -o json")
-@client_command
+@app.client_command("list", "kvraft runs list charge -o json")
 def list_runs(
     settings: Settings,
     name: Annotated[
@@ -44,8 +43,7 @@ def list_runs(
     print_table(("name", "key", "state", "begun", "by", "error"), rows)
 
 
-@app.command("settle", epilog="""Example: kvraft runs settle charge order-17 --answer '"paid"'""")
-@client_command
+@app.client_command("settle", "kvraft runs settle charge order-17 --answer '\"paid\"'")
 def settle(
     settings: Settings,
     name: Name,
@@ -66,8 +64,7 @@ def settle(
     print_done(settings, f"{name} {key} is settled", {"settled": True})
 
 
-@app.command("repeat", epilog="Example: kvraft runs repeat charge order-17")
-@client_command
+@app.client_command("repeat", "kvraft runs repeat charge order-17")
 def repeat(settings: Settings, name: Name, key: Key) -> None:
     """Say that a run had no effect: the next call or machine runs it again."""
     with settings.client() as kv:

@@ -10,9 +10,8 @@ import typer
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
 from kvraft.cli.locks.descendants import adopting_orphans
-from kvraft.cli.ui.exit_status import note
+from kvraft.cli.ui.exit_status import note, tell
 from kvraft.cli.ui.options import Settings
-from kvraft.formats.printable import printable
 
 if TYPE_CHECKING:
     from kvraft_client import Lease, Lock
@@ -47,7 +46,7 @@ def grace_period(grace: float | None, ttl: float) -> float:
 
 def not_started(command: list[str], error: OSError) -> int:
     """Say why a command did not start, and return the exit status for that."""
-    typer.echo(f"kvraft: {printable(f'{command[0]}: {_why_not(command, error)}')}", err=True)
+    tell(f"{command[0]}: {_why_not(command, error)}")
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
 
 
@@ -60,7 +59,7 @@ def _why_not(command: list[str], error: OSError) -> str | None:
     return error.strerror
 
 
-class UnderLock:
+class SupervisedCommand:
     """One command under one lock, which has its own lease."""
 
     def __init__(self, settings: Settings, name: str, held: "Lock", grace_s: float) -> None:
@@ -73,7 +72,7 @@ class UnderLock:
 
     def status(self, command: list[str], signals: Signals) -> int:
         """Run the command, and return the exit status. LockLost: the command did not start."""
-        from kvraft.cli.locks.renewing import FrequentRenewals  # noqa: PLC0415 - loads gRPC
+        from kvraft.cli.locks.renewals import FrequentRenewals  # noqa: PLC0415 - loads gRPC
 
         granted_before = self._now()
         with FrequentRenewals(self._lease), adopting_orphans():

@@ -5,8 +5,7 @@ import json
 import os
 import secrets
 import signal
-import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
@@ -18,21 +17,20 @@ import typer
 from kvraft.cli.testing.closed_loop import Measured, closed_loop
 from kvraft.cli.testing.workloads import VALUE_BYTES, Workloads
 from kvraft.cli.ui.arguments import path_of
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import print_json, print_table, printable
+from kvraft.cli.ui.exit_status import INTERRUPTED, tell
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import print_json, print_table, progress_bar
 from kvraft_client.errors import KvraftError
 
 if TYPE_CHECKING:
     from kvraft_client import AsyncClient
 
-INTERRUPTED = 130
 CALLERS_MAX = 4_096
 """More callers would only measure this process, which has one core."""
 WARM_S = 0.5
 """Longest warm-up before each measurement, to open connections and fill caches."""
 SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
 COLUMNS = ("workload", "callers", "a second", "p50", "p95", "p99", "done", "unknown", "failed")
-EXAMPLE = "Example: kvraft bench --workload cas --callers 1,16 --seconds 2"
 
 
 class Workload(StrEnum):
@@ -109,12 +107,10 @@ ToFile = Annotated[
     ),
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("bench", epilog=EXAMPLE)(client_command(bench))
+app = Commands()
 
 
+@app.client_command("bench", "kvraft bench --workload cas --callers 1,16 --seconds 2")
 def bench(
     settings: Settings,
     *,
@@ -143,7 +139,9 @@ def bench(
         print_json(figures)
     else:
         print_table(COLUMNS, (row.cells() for row in rows))
-    _tell_errors(rows)
+    for row in rows:
+        if row.measured.first_error:
+            tell(f"{row.workload}, {row.callers} callers: {row.measured.first_error}")
     if interrupted:
         raise typer.Exit(INTERRUPTED)
     if any(not row.measured.took_ms for row in rows):
@@ -163,12 +161,12 @@ async def _measure(
 ) -> bool:
     """Append a row for each part of the plan; return whether Ctrl-C ended it early."""
     prefix = f"kvraft-bench/{secrets.token_hex(4)}/"
-    with _stopped_by_ctrl_c() as stop, _bar(len(plan)) as step:
+    with _stopped_by_ctrl_c() as stop, progress_bar(len(plan), completed=-1) as step:
         async with settings.async_client() as client:
             workloads = Workloads(client, prefix)
             try:
                 for name, callers in plan:
-                    step(f"{name}, {callers} callers")
+                    step(1, f"{name}, {callers} callers")
                     await workloads.prepare(callers)
                     if stop.is_set():
                         break
@@ -188,14 +186,7 @@ async def _delete(client: "AsyncClient", prefix: str) -> None:
     try:
         await client.delete_prefix(prefix)
     except KvraftError as error:
-        typer.echo(f"kvraft: keys under {prefix} may be left: {error}", err=True)
-
-
-def _tell_errors(rows: Sequence[Row]) -> None:
-    for row in rows:
-        if row.measured.first_error:
-            told = printable(row.measured.first_error.encode())
-            typer.echo(f"kvraft: {row.workload}, {row.callers} callers: {told}", err=True)
+        tell(f"keys under {prefix} may be left: {error}")
 
 
 @contextmanager
@@ -213,17 +204,3 @@ def _stopped_by_ctrl_c() -> Iterator[asyncio.Event]:
         yield stop
     finally:
         loop.remove_signal_handler(signal.SIGINT)
-
-
-@contextmanager
-def _bar(total: int) -> Iterator[Callable[[str], None]]:
-    """Show the progress on a terminal; yields a function that begins the next part."""
-    if not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    from rich.console import Console  # noqa: PLC0415
-    from rich.progress import Progress  # noqa: PLC0415
-
-    with Progress(console=Console(stderr=True, markup=False, emoji=False), transient=True) as bars:
-        task = bars.add_task("", total=total, completed=-1)
-        yield lambda text: bars.update(task, advance=1, description=text)

@@ -19,15 +19,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.arguments import path_of
-from kvraft.cli.ui.help_pages import Commands, Group
-from kvraft.cli.ui.options import (
-    DEFAULT_ENDPOINTS,
-    ENDPOINTS_VARIABLE,
-    Settings,
-    endpoints_of,
-    reporting_command,
-)
-from kvraft.cli.ui.output import print_json
+from kvraft.cli.ui.exit_status import failure
+from kvraft.cli.ui.help_pages import Group
+from kvraft.cli.ui.options import Commands, Settings, endpoints_of
+from kvraft.cli.ui.output import console, print_json
+from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 
 if TYPE_CHECKING:
     from kvraft_chaos.front import Front
@@ -41,21 +37,33 @@ NO_VERDICT = 3
 """Not 1 or 2, which would be a verdict on the cluster."""
 
 
-def chaos_module(name: str) -> Any:
+class ChaosGroup(Group):
+    """The exit status of its commands is a verdict, so a wrong option has a different status."""
+
+    error_status = NO_VERDICT
+
+
+app = Commands(
+    name="chaos",
+    cls=ChaosGroup,
+    help="Test a private cluster under faults, and check what its clients saw.",
+    epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the one line on stderr).",
+)
+
+
+def chaos_module(name: str, status: int = NO_VERDICT) -> Any:
     """Import a module of `kvraft_chaos`; explain what to install if it is missing."""
     try:
         return import_module(f"kvraft_chaos.{name}")
     except ModuleNotFoundError as error:
         if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
             raise
-        typer.echo(
-            f"kvraft: error: chaos needs {error.name}: pip install 'kvraft[chaos]'", err=True
-        )
-        raise typer.Exit(NO_VERDICT) from error
+        text = f"error: this command needs {error.name}: pip install 'kvraft[chaos]'"
+        raise failure(text, status) from error
 
 
 @contextmanager
-def told_as_no_verdict() -> Iterator[None]:
+def errors_as_no_verdict() -> Iterator[None]:
     """Convert errors to one line and exit status 3. Also for bugs, and silently if the output is
     closed (`| head`).
     """
@@ -83,19 +91,6 @@ def names_in(text: str) -> list[str]:
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
-def console(*, to_stderr: bool) -> Any:
-    """Return the console for people: standard error or standard output."""
-    from rich.console import Console  # noqa: PLC0415 - in an extra
-
-    return Console(
-        file=sys.stderr if to_stderr else sys.stdout,
-        highlight=False,
-        soft_wrap=True,
-        markup=False,
-        emoji=False,
-    )
-
-
 def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
     """Check a run, write its reports and print the verdict; return the exit status."""
     judge = chaos_module("run.judge")
@@ -110,10 +105,6 @@ def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
 
 # -- run
 
-RUN_EXAMPLE = (
-    "Example: kvraft chaos run --workload register --faults isolate-leader,one-way,kill "
-    "--duration 60 --seed 7"
-)
 RUNS = Path("runs")
 """The directory for runs without a given name."""
 
@@ -189,6 +180,12 @@ Verbose = Annotated[
 ]
 
 
+@app.reporting_command(
+    "run",
+    "kvraft chaos run --workload register --faults isolate-leader,one-way,kill "
+    "--duration 60 --seed 7",
+    may_reach=True,
+)
 def run(
     *,
     workload: Workload = None,
@@ -220,7 +217,7 @@ def run(
     if show:
         _print_catalogue(requests.catalogue(), as_json=as_json)
         return
-    with told_as_no_verdict():
+    with errors_as_no_verdict():
         asked = requests.Request(
             workload=workload,
             faults=None if faults is None else names_in(faults),
@@ -297,13 +294,14 @@ Directory = Annotated[
 EachFinding = Annotated[bool, typer.Option("--verbose", help="Print a line for each finding.")]
 
 
+@app.reporting_command("check", "kvraft chaos check runs/latest")
 def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) -> None:
     """Check a run again from its files, and draw its timeline again.
 
     `-o json` prints verdict.json on one line at the end, and everything else to stderr.
     Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (no run, or damaged files).
     """
-    with told_as_no_verdict():
+    with errors_as_no_verdict():
         run = chaos_module("run.directory").RunDirectory(directory)
         status = conclude(run, as_json=as_json, verbose=verbose)
     raise typer.Exit(status)
@@ -311,9 +309,6 @@ def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) 
 
 # -- proxy
 
-PROXY_EXAMPLE = (
-    "Example: kvraft chaos proxy --endpoints 127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
-)
 
 Endpoints = Annotated[
     str | None,
@@ -359,6 +354,9 @@ Interactive = Annotated[
 ProxyList = Annotated[bool, typer.Option("--list", help="List all faults and their parameters.")]
 
 
+@app.reporting_command(
+    "proxy", "kvraft chaos proxy --endpoints 127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
+)
 def proxy(
     *,
     endpoints: Endpoints = None,
@@ -380,7 +378,7 @@ def proxy(
     they connect only to the endpoints you give them. `-o json` prints these on one line. Ctrl-C
     heals everything and exits. Exit status: 0, or 3 if the proxy cannot start.
     """
-    with told_as_no_verdict():
+    with errors_as_no_verdict():
         front = chaos_module("front")
         if show:
             _print_faults(front.FAULTS, as_json=as_json)
@@ -441,19 +439,3 @@ def _print_faults(catalogue: dict[str, Any], *, as_json: bool) -> None:
     width = max(map(len, catalogue))
     for each in catalogue.values():
         typer.echo(f"{each.name:<{width}}  {each.sentence} ({', '.join(each.takes)})")
-
-
-class ChaosGroup(Group):
-    """The exit status of its commands is a verdict, so a wrong option has a different status."""
-
-    error_status = NO_VERDICT
-
-
-app = Commands(
-    cls=ChaosGroup,
-    help="Test a private cluster under faults, and check what its clients saw.",
-    epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the one line on stderr).",
-)
-app.command("run", epilog=RUN_EXAMPLE)(reporting_command(run, may_reach=True))
-app.command("check", epilog="Example: kvraft chaos check runs/latest")(reporting_command(check))
-app.command("proxy", epilog=PROXY_EXAMPLE)(reporting_command(proxy))

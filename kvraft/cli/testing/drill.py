@@ -3,19 +3,18 @@
 import os
 import sys
 from contextlib import ExitStack
-from importlib import import_module
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kvraft.cli.ui.options import reporting_command
+from kvraft.cli.testing.chaos import chaos_module
+from kvraft.cli.ui.exit_status import INTERRUPTED
+from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json
 
 if TYPE_CHECKING:
     from kvraft_chaos.drills.output import Drill
 
-INTERRUPTED = 130
-EXAMPLE = "Example: kvraft drill last-seat"
 
 Name = Annotated[str | None, typer.Argument(help="The drill; --list shows all.", metavar="NAME")]
 List = Annotated[bool, typer.Option("--list", help="List all drills.")]
@@ -23,12 +22,10 @@ NoInput = Annotated[
     bool, typer.Option("--no-input", help="Do not wait for a key press before each act.")
 ]
 
-
-def register(app: typer.Typer) -> None:
-    """Add the drills."""
-    app.command("drill", epilog=EXAMPLE)(reporting_command(drill))
+app = Commands()
 
 
+@app.reporting_command("drill", "kvraft drill last-seat")
 def drill(
     name: Name = None,
     *,
@@ -43,7 +40,7 @@ def drill(
     stdout at the end, and everything else to stderr. Exit status: 0 if the naive
     program failed as predicted and the store kept every guarantee, else 1.
     """
-    drills = _drills()
+    drills: dict[str, Drill] = chaos_module("drills.run", status=1).DRILLS
     if show:
         _list(drills, as_json=as_json)
         return
@@ -51,20 +48,6 @@ def drill(
         missing = "give NAME, or --list" if name is None else f"there is no drill {name!r}"
         raise typer.BadParameter(f"{missing}: {', '.join(drills)}")
     raise typer.Exit(_play(drills[name], wait=not no_input, as_json=as_json))
-
-
-def _drills() -> "dict[str, Drill]":
-    """Import the drills, which need an optional package."""
-    try:
-        found: dict[str, Drill] = import_module("kvraft_chaos.drills.run").DRILLS
-    except ModuleNotFoundError as error:
-        if error.name is None or error.name.partition(".")[0] == "kvraft_chaos":
-            raise
-        typer.echo(
-            f"kvraft: error: drills need {error.name}: pip install 'kvraft[chaos]'", err=True
-        )
-        raise typer.Exit(1) from error
-    return found
 
 
 def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
@@ -78,7 +61,7 @@ def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
 
 def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
     """Run a drill and print it; return the exit status."""
-    output, runs = (import_module(f"kvraft_chaos.drills.{each}") for each in ("output", "run"))
+    output, runs = chaos_module("drills.output"), chaos_module("drills.run")
     with ExitStack() as stack:
         waiting: dict[str, Any] = {}
         if wait and sys.stdin.isatty():

@@ -8,12 +8,10 @@ from typing import Annotated, Any
 
 import typer
 
-from kvraft.cli.testing.chaos import NO_VERDICT, STATUS, chaos_module, told_as_no_verdict
+from kvraft.cli.testing.chaos import NO_VERDICT, STATUS, chaos_module, errors_as_no_verdict
 from kvraft.cli.ui.help_pages import Page
-from kvraft.cli.ui.options import reporting_command
+from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json
-
-EXAMPLE = "Example: kvraft verify history.jsonl --model register"
 
 STDIN = Path("/dev/stdin")
 
@@ -58,11 +56,10 @@ class VerdictCommand(Page):
     error_status = NO_VERDICT
 
 
-def register(app: typer.Typer) -> None:
-    """Add the command."""
-    app.command("verify", cls=VerdictCommand, epilog=EXAMPLE)(reporting_command(verify))
+app = Commands()
 
 
+@app.reporting_command("verify", "kvraft verify history.jsonl --model register", cls=VerdictCommand)
 def verify(history: History, *, model: As, initial: Initial = None, as_json: bool) -> None:
     """Check a history: does one order of its operations explain every answer?
 
@@ -70,7 +67,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
     Exit status: 0 valid, 1 invalid, 2 unknown (out of time or memory, or something was not
     compared), 3 no verdict: bad input.
     """
-    with told_as_no_verdict():
+    with errors_as_no_verdict():
         state = None if initial is None else _initial_state(initial)
         events = chaos_module("history").load(STDIN if history == Path("-") else history)
         models = chaos_module("checkers.models")

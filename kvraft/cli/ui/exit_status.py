@@ -4,6 +4,7 @@
 """
 
 import os
+import re
 import shlex
 import signal
 import sys
@@ -44,6 +45,20 @@ def exit_status(run: Callable[[], Any]) -> int:
     return result if isinstance(result, int) else 0
 
 
+def tell(text: str) -> None:
+    """Print one line on stderr, such as a progress report or an error."""
+    try:
+        typer.echo("kvraft: " + printable(text), err=True)
+    except OSError:  # the exit status still shows an error
+        _print_no_more()
+
+
+def failure(text: str, status: int = 1) -> typer.Exit:
+    """Print an error on stderr, and return the exception that exits with `status`."""
+    tell(text)
+    return typer.Exit(status)
+
+
 def note(text: str) -> None:
     """Print a remark about a command that hardly does what was meant, but is allowed."""
     _tell(f"note: {text}", 0)
@@ -70,7 +85,7 @@ def noting() -> Iterator[None]:
 
 
 @contextmanager
-def telling(done: str) -> Iterator[None]:
+def printing_result(done: str) -> Iterator[None]:
     """Print the result of a change. If that fails, the change and its exit status remain.
 
     `done` describes the change in a few words, such as "the write was applied".
@@ -83,7 +98,7 @@ def telling(done: str) -> Iterator[None]:
         _print_no_more()
         _tell(f"{done}, but the output failed: {error.strerror}", 0)
     except KeyboardInterrupt as error:
-        raise typer.Exit(_tell(f"interrupted, but {done}", INTERRUPTED)) from error
+        raise failure(f"interrupted, but {done}", INTERRUPTED) from error
 
 
 @contextmanager
@@ -97,14 +112,14 @@ def asking(kv: "Client", question: str) -> Iterator[None]:
         if not kv.metrics().attempts:
             raise
         text = f"interrupted, outcome unknown: see kvraft {question}"
-        raise typer.Exit(_tell(text, INTERRUPTED)) from error
+        raise failure(text, INTERRUPTED) from error
 
 
-def interrupted(error: KeyboardInterrupt) -> int:
-    """Report a change that Ctrl-C interrupted before its answer, if there was one."""
+def interrupted(error: KeyboardInterrupt) -> typer.Exit:
+    """Report a mutation that Ctrl-C interrupted before its response arrived, if there was one."""
     if hasattr(error, "identity"):
         _tell(f"interrupted, outcome unknown: {_ask(error)}", INTERRUPTED)
-    return INTERRUPTED
+    return typer.Exit(INTERRUPTED)
 
 
 def _print_no_more() -> None:
@@ -164,23 +179,12 @@ def _quoted(key: bytes) -> str:
     return "$'" + "".join(f"\\x{each:02x}" for each in key) + "'"
 
 
-_PLAINER = {
-    "is not a valid float range": "is not a number without a unit",
-    "is not a valid integer range": "is not an integer without a unit",
-    "is not a valid float": "is not a number without a unit",
-    "is not a valid integer": "is not an integer without a unit",
-    "is not a valid int range": "is not an integer without a unit",
-    "is not a valid int": "is not an integer without a unit",
-}
-"""What typer says about a value, in plain words."""
-
-
 def _usage(error: Any) -> str:
     from kvraft.formats.pem import without_keys  # noqa: PLC0415 - loads ssl
 
     context, text = getattr(error, "ctx", None), without_keys(error.format_message())
-    for words, plainer in _PLAINER.items():
-        text = text.replace(words, plainer)
+    text = re.sub("a valid float( range)?", "a number without a unit", text)  # typer's wording
+    text = re.sub("a valid int(eger)?( range)?", "an integer without a unit", text)
     if context is None:
         return f"error: {text}"
     hint = f"see '{context.command_path} --help'"
@@ -205,8 +209,5 @@ def _usage_status(error: Any) -> int:
 
 
 def _tell(text: str, status: int) -> int:
-    try:
-        typer.echo("kvraft: " + printable(" ".join(text.split())), err=True)
-    except OSError:  # the exit status still shows the error
-        _print_no_more()
+    tell(" ".join(text.split()))
     return status

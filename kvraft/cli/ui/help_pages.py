@@ -5,11 +5,10 @@ typer's own pages need rich, and show types and ranges that error messages name 
 
 import difflib
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import PurePath
 from typing import Any
 
-import typer
 from typer.core import TyperCommand, TyperGroup
 
 from kvraft.cli.ui.exit_status import note
@@ -74,17 +73,6 @@ class Group(TyperGroup):
         rows = [(name, each.get_short_help_str(SENTENCE)) for name, each in found if each]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
-
-
-class Commands(typer.Typer):
-    """A group whose commands have these help pages."""
-
-    def __init__(self, **given: Any) -> None:
-        super().__init__(**{"cls": Group, "rich_markup_mode": None, **given})
-
-    def command(self, name: str | None = None, **given: Any) -> Callable[..., Any]:
-        """Add a command."""
-        return super().command(name, **{"cls": Page, **given})
 
 
 def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:

@@ -15,10 +15,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kvraft.cli.ui.exit_status import interrupted, note, noting
-from kvraft.cli.ui.help_pages import EVERYWHERE
-from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS as DEFAULT_ENDPOINTS  # noqa: PLC0414 - exported
-from kvraft.cli.ui.reachability import ENDPOINTS_VARIABLE as ENDPOINTS_VARIABLE  # noqa: PLC0414
-from kvraft.cli.ui.reachability import explain, look_for_nodes
+from kvraft.cli.ui.help_pages import EVERYWHERE, Group, Page
+from kvraft.cli.ui.reachability import (
+    DEFAULT_ENDPOINTS,
+    ENDPOINTS_VARIABLE,
+    NoEndpointReachable,
+    absence_of,
+)
 
 if TYPE_CHECKING:
     from kvraft_client import AsyncClient, Client
@@ -31,7 +34,7 @@ TLS_VARIABLES = {"ca": "KVRAFT_TLS_CA", "cert": "KVRAFT_TLS_CERT", "key": "KVRAF
 """By option: the variable that is read if the option is not given."""
 NODES_CA = "KVRAFT_CLIENT_TLS_CA"
 """A node's variable, which people also give to clients; it also stands in a node's container."""
-NEARLY = 0.9
+TYPO_SIMILARITY = 0.9
 """Similarity above which a name counts as misspelt."""
 
 INT64_MAX = (1 << 63) - 1
@@ -45,18 +48,21 @@ class Format(StrEnum):
     JSON = "json"
 
 
-def _output(panel: str | None = None) -> Any:
-    """Return the option `-o`; the other way to ask for JSON is `AsJson`."""
+def _shared(text: str, metavar: str, *names: str, **more: Any) -> Any:
+    """Return an option that only `kvraft --help` explains."""
     return typer.Option(
-        "--output",
-        "-o",
-        help="Output for people, or for programs.",
-        metavar="table|json",
-        case_sensitive=False,
-        rich_help_panel=panel,
+        *names, help=text, metavar=metavar, **{"rich_help_panel": EVERYWHERE, **more}
     )
 
 
+_output = functools.partial(
+    _shared,
+    "Output for people, or for programs.",
+    "table|json",
+    "--output",
+    "-o",
+    case_sensitive=False,
+)
 AsJson = Annotated[bool, typer.Option("--json", help="The same as -o json.", hidden=True)]
 
 
@@ -71,7 +77,7 @@ class Settings:
     cert: str | None = None
     key: str | None = None
     cluster: str | None = None
-    looks_first: bool | None = None
+    fails_fast: bool | None = None
     """Whether to fail at once if no node is running."""
 
     @property
@@ -99,32 +105,33 @@ class Settings:
 
     def client(self) -> "AbstractContextManager[Client]":
         """Create a client that is closed at the end of the block. NoEndpointReachable: see
-        `_look_around`.
+        `_require_listener`.
         """
-        self._look_around()
+        self._require_listener()
         # Not from the package itself, which would load all of it.
         from kvraft_client._sync.client import Client  # noqa: PLC0415
 
         # A command is a single mutation, and a session would need two more log entries.
-        return _closed_in_peace(Client(self._endpoints(), sessions=False, **self._reached()))
+        return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
 
     def async_client(self) -> "AsyncClient":
         """Create a client for many concurrent calls; close it after use."""
-        self._look_around()
+        self._require_listener()
         from kvraft_client import AsyncClient  # noqa: PLC0415
 
         return AsyncClient(self._endpoints(), **self._reached())
 
     def explain(self, error: BaseException) -> None:
         """Add a plain explanation to an error if no node is running."""
-        explain(error, self._endpoints())
+        if type(error).__name__ == "Unreachable" and (absence := absence_of(self._endpoints())):
+            error.args = (absence,)
 
-    def _look_around(self) -> None:
+    def _require_listener(self) -> None:
         """Raise NoEndpointReachable at once if no node is running, unless the user has set a time
         limit.
         """
-        if self.timeout is None and self.looks_first:
-            look_for_nodes(self._endpoints())
+        if self.timeout is None and self.fails_fast and (absence := absence_of(self._endpoints())):
+            raise NoEndpointReachable(absence)
 
     def _endpoints(self) -> str:
         return endpoints_of(self.endpoints)
@@ -150,7 +157,7 @@ class Settings:
 
 
 @contextmanager
-def _closed_in_peace(client: "Client") -> Iterator["Client"]:
+def _closing(client: "Client") -> Iterator["Client"]:
     """Close a client. Ctrl-C is ignored then, because the answer has arrived and must be
     printed.
     """
@@ -181,7 +188,7 @@ def endpoints_of(given: str | None) -> str:
     if text is not None:
         return text
     for name in os.environ:
-        if get_close_matches(name.upper(), [ENDPOINTS_VARIABLE], cutoff=NEARLY):
+        if get_close_matches(name.upper(), [ENDPOINTS_VARIABLE], cutoff=TYPO_SIMILARITY):
             raise typer.BadParameter(f"{name} is set: is it {ENDPOINTS_VARIABLE}?")
     return DEFAULT_ENDPOINTS
 
@@ -206,53 +213,40 @@ def _option_or_variable(given: str | None, option: str, variable: str, advice: s
     return None
 
 
-def _pem_file(name: str, text: str) -> Any:
-    return typer.Option(name, help=text, metavar="FILE", rich_help_panel=EVERYWHERE)
-
-
 def shared(
     *,
     endpoints: Annotated[
         str | None,
-        typer.Option(
-            help=f"Where the nodes are; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
-            metavar="HOST:PORT,...",
-            rich_help_panel=EVERYWHERE,
+        _shared(
+            f"Where the nodes are; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
+            "HOST:PORT,...",
         ),
     ] = None,
     cluster: Annotated[
         str | None,
-        typer.Option(
-            help=f"The name of the cluster: no other one is talked to; else ${CLUSTER_VARIABLE}.",
-            metavar="NAME",
-            rich_help_panel=EVERYWHERE,
+        _shared(
+            f"The name of the cluster: no other one is talked to; else ${CLUSTER_VARIABLE}.", "NAME"
         ),
     ] = None,
-    output: Annotated[Format | None, _output(EVERYWHERE)] = None,
+    output: Annotated[Format | None, _output()] = None,
     as_json: AsJson = False,
     timeout: Annotated[
         float | None,
-        typer.Option(
-            help="Time limit of a call in seconds, retries included; default 5.",
-            metavar="S",
-            min=0.001,
-            rich_help_panel=EVERYWHERE,
-        ),
+        _shared("Time limit of a call in seconds, retries included; default 5.", "S", min=0.001),
     ] = None,
     ca: Annotated[
         str | None,
-        _pem_file(
-            "--ca",
+        _shared(
             "PEM file with the CA of the servers' certificates; turns on TLS. Else $KVRAFT_TLS_CA.",
+            "FILE",
         ),
     ] = None,
     cert: Annotated[
-        str | None,
-        _pem_file("--cert", "PEM file of this client's certificate; else $KVRAFT_TLS_CERT."),
+        str | None, _shared("PEM file of this client's certificate; else $KVRAFT_TLS_CERT.", "FILE")
     ] = None,
     tls_key: Annotated[
         str | None,
-        _pem_file("--key", "PEM file of this client's private key; else $KVRAFT_TLS_KEY."),
+        _shared("PEM file of this client's private key; else $KVRAFT_TLS_KEY.", "FILE", "--key"),
     ] = None,
 ) -> Settings:
     """Collect the shared options."""
@@ -260,11 +254,13 @@ def shared(
     return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster)
 
 
+_Run = Callable[..., None]
+_Decorator = Callable[[_Run], _Run]
 _SHARED = list(inspect.signature(shared).parameters.values())
 _REPORTING = [
     inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=given)
     for name, default, given in (
-        ("output", None, Annotated[Format | None, _output()]),
+        ("output", None, Annotated[Format | None, _output(rich_help_panel=None)]),
         ("as_json", False, AsJson),
     )
 ]
@@ -272,21 +268,47 @@ _ACCESS = [each for each in _SHARED if each.name in ("cluster", "ca", "cert", "t
 _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotation=typer.Context)
 
 
-def client_command(run: Callable[..., None], *, asks_each: bool = False) -> Callable[..., None]:
-    """Add the shared options to a command, which gets them as its first parameter, `settings`.
+class Commands(typer.Typer):
+    """A set of commands: a group if it has a name, otherwise top-level commands."""
 
-    A parameter of the command with the same name replaces a shared one. With `asks_each`, the
-    command asks every endpoint by itself, so it also runs if no node does.
-    """
-    _, *own = inspect.signature(run).parameters.values()
-    own = [each.replace(kind=inspect.Parameter.KEYWORD_ONLY) for each in own]
+    def __init__(self, **given: Any) -> None:
+        super().__init__(**{"cls": Group, "rich_markup_mode": None, **given})
+
+    def local_command(self, name: str, example: str, cls: type[Page] = Page) -> _Decorator:
+        """Register a command that takes none of the shared options."""
+        return self.command(name, cls=cls, epilog=f"Example: {example}")
+
+    def client_command(
+        self, name: str, example: str, *, cls: type[Page] = Page, asks_each: bool = False
+    ) -> _Decorator:
+        """Register a command that receives the shared options as its first parameter, `settings`.
+
+        The command's own parameters replace shared ones of the same name. With `asks_each`, the
+        command queries every endpoint separately, so it also runs while all nodes are down.
+        """
+        register = self.local_command(name, example, cls)
+        return lambda run: register(_with_settings(run, asks_each=asks_each))
+
+    def reporting_command(
+        self, name: str, example: str, *, cls: type[Page] = Page, may_reach: bool = False
+    ) -> _Decorator:
+        """Register a command that needs no cluster, and receives `-o json` as `as_json`.
+
+        With `may_reach`, the command also receives the cluster name and TLS options as `settings`.
+        """
+        register = self.local_command(name, example, cls)
+        return lambda run: register(_with_output(run, may_reach=may_reach))
+
+
+def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
+    own = _own_parameters(run, "settings")
     names = {each.name for each in own}
     added = [each for each in _SHARED if each.name not in names]
 
     @functools.wraps(run)
     def command(*, context: typer.Context, **given: Any) -> None:
         behind = shared(**{each.name: given.pop(each.name) for each in added})
-        settings = replace(merged(context.obj, behind), looks_first=not asks_each)
+        settings = replace(merged(context.obj, behind), fails_fast=not asks_each)
         try:
             with noting():
                 run(settings, **given)
@@ -294,22 +316,14 @@ def client_command(run: Callable[..., None], *, asks_each: bool = False) -> Call
             settings.explain(error)
             error.add_note(settings.cluster_options)  # for the command that asks for the outcome
             if isinstance(error, KeyboardInterrupt):  # typer would replace it by another exception
-                raise typer.Exit(interrupted(error)) from error
+                raise interrupted(error) from error
             raise
 
     return _with_parameters(command, [_CONTEXT, *own, *added])
 
 
-def reporting_command(run: Callable[..., None], *, may_reach: bool = False) -> Callable[..., None]:
-    """Add `-o json` to a command that needs no cluster; it gets `as_json`.
-
-    With `may_reach`, the command can be given one, and gets the options for that as `settings`.
-    """
-    own = [
-        each.replace(kind=inspect.Parameter.KEYWORD_ONLY)
-        for each in inspect.signature(run).parameters.values()
-        if each.name not in ("as_json", "settings")
-    ]
+def _with_output(run: _Run, *, may_reach: bool) -> _Run:
+    own = _own_parameters(run, "as_json", "settings")
     access = _ACCESS if may_reach else []
 
     @functools.wraps(run)
@@ -322,9 +336,12 @@ def reporting_command(run: Callable[..., None], *, may_reach: bool = False) -> C
     return _with_parameters(command, [_CONTEXT, *own, *access, *_REPORTING])
 
 
-def _with_parameters(
-    command: Callable[..., None], parameters: list[inspect.Parameter]
-) -> Callable[..., None]:
+def _own_parameters(run: _Run, *excluded: str) -> list[inspect.Parameter]:
+    found = inspect.signature(run).parameters.values()
+    return [each.replace(kind=each.KEYWORD_ONLY) for each in found if each.name not in excluded]
+
+
+def _with_parameters(command: _Run, parameters: list[inspect.Parameter]) -> _Run:
     """Set the parameters that typer converts to options."""
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     command.__annotations__ = {each.name: each.annotation for each in parameters}
@@ -333,12 +350,10 @@ def _with_parameters(
 
 def merged(before: Settings | None, behind: Settings) -> Settings:
     """Combine options; those after the command take precedence."""
-    if before is None:
-        return behind
     given = {
         name: value for name in Settings.__slots__ if (value := getattr(behind, name)) is not None
     }
-    return replace(before, **given)
+    return replace(before or Settings(), **given)
 
 
 def _print_version(wanted: bool) -> None:  # noqa: FBT001 - typer's signature
@@ -349,21 +364,15 @@ def _print_version(wanted: bool) -> None:  # noqa: FBT001 - typer's signature
         raise typer.Exit
 
 
-_VERSION = inspect.Parameter(
-    "_version",
-    inspect.Parameter.KEYWORD_ONLY,
-    default=False,
-    annotation=Annotated[
-        bool,
-        typer.Option("--version", help="Show the version.", is_eager=True, callback=_print_version),
-    ],
-)
-_BEFORE = [_CONTEXT, _VERSION, *_SHARED]
+Version = Annotated[
+    bool,
+    typer.Option("--version", help="Show the version.", is_eager=True, callback=_print_version),
+]
 
 
-def root_options(*, context: typer.Context, _version: bool, **given: Any) -> None:
+def root_options(*, context: typer.Context, _version: Version = False, **given: Any) -> None:
     """Store the options given before the command."""
     context.obj = shared(**given)
 
 
-_with_parameters(root_options, _BEFORE)
+_with_parameters(root_options, [*_own_parameters(root_options, "given"), *_SHARED])

@@ -4,19 +4,22 @@ import base64
 import json
 import shutil
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import typer
 
-from kvraft.cli.ui.exit_status import note, telling
+from kvraft.cli.ui.exit_status import note, printing_result
 from kvraft.cli.ui.options import Settings
 from kvraft.cli.ui.table import lines_of
-from kvraft.formats.printable import printable as printable  # noqa: PLC0414 - others take it from here
-from kvraft_client.values import Entry, LeaseDescription, NodeStatus
+from kvraft.formats.printable import printable
+from kvraft_client.values import Entry, NodeStatus
 
 if TYPE_CHECKING:
+    from rich.console import Console
+
     from kvraft_client import Client
 
 WIDE = 100
@@ -59,9 +62,49 @@ def table_of(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Any:
     return table
 
 
+def print_records(
+    settings: Settings, name: str, columns: Sequence[str], rows: Iterable[Sequence[Any]]
+) -> None:
+    """Print rows as a table, or as a JSON list called `name` with one object per row."""
+    if settings.as_json:
+        print_json({name: [dict(zip(columns, row, strict=True)) for row in rows]})
+    else:
+        print_table(columns, rows)
+
+
+def console(*, to_stderr: bool = True) -> "Console":
+    """Return a rich console that prints text literally, without markup or wrapping."""
+    from rich.console import Console  # noqa: PLC0415
+
+    file = sys.stderr if to_stderr else sys.stdout
+    return Console(file=file, highlight=False, soft_wrap=True, markup=False, emoji=False)
+
+
+def spinner(text: str) -> AbstractContextManager[object]:
+    """Show a spinner during the block, if stderr is a terminal."""
+    if not sys.stderr.isatty():
+        return nullcontext()
+    from rich.text import Text  # noqa: PLC0415 - a plain string would be read as markup
+
+    return console().status(Text(text))
+
+
+@contextmanager
+def progress_bar(total: int, completed: int = 0) -> Iterator[Callable[[int, str], None]]:
+    """Show a progress bar on a terminal; yield a function that advances and labels it."""
+    if not sys.stderr.isatty():
+        yield lambda _steps, _label: None
+        return
+    from rich.progress import Progress  # noqa: PLC0415
+
+    with Progress(console=console(), transient=True) as bars:
+        task = bars.add_task("", total=total, completed=completed)
+        yield lambda steps, label: bars.update(task, advance=steps, description=label)
+
+
 def print_done(settings: Settings, done: str, answer: dict[str, Any]) -> None:
     """Print the result of a change in a few words, or as JSON."""
-    with telling(done):
+    with printing_result(done):
         if settings.as_json:
             print_json(answer)
         else:
@@ -139,16 +182,6 @@ def _cell(entry: Entry) -> str:
     size = len(entry.value)
     more = f"\n... ({size} bytes)" if size > CELL_BYTES else ""
     return "(omitted)" if entry.value_omitted else printable(entry.value[:CELL_BYTES]) + more
-
-
-def lease_json(lease: LeaseDescription) -> dict[str, Any]:
-    """Return a lease with its keys as JSON."""
-    return {
-        "lease_id": lease.lease_id,
-        "ttl_ms": lease.ttl_ms,
-        "remaining_ms": lease.remaining_ms,
-        "keys": [bytes_json("key", key) for key in lease.keys],
-    }
 
 
 def tell_if_old(kv: "Client") -> None:

@@ -7,9 +7,8 @@ import threading
 from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
-from typing import Any
 
-LOOK_S = 0.3
+PROBE_TIMEOUT_S = 0.3
 """Longest check whether a node listens: a machine refuses a connection within a round trip."""
 _BETWEEN = re.compile(r"[,\s]+")
 _PLAIN = re.compile(r"([\w.-]+|\[[\w:.%]+\]):(?P<port>[0-9]{1,5})", re.ASCII)
@@ -23,8 +22,8 @@ SETTINGS = "etc/kvraft.toml"
 
 
 class _Absence(Enum):
-    OF_HOST = auto()
-    OF_NODE = auto()
+    UNKNOWN_HOST = auto()
+    REFUSED = auto()
 
 
 class NoEndpointReachable(Exception):  # noqa: N818 - it says what was found
@@ -66,28 +65,28 @@ def _has_node() -> bool:
     return (SYSTEM / SETTINGS).exists()
 
 
-def look_for_nodes(endpoints: str) -> None:
-    """Raise NoEndpointReachable if every endpoint refuses connections; a timeout is no proof."""
+def absence_of(endpoints: str) -> str | None:
+    """Return an error message if every endpoint is certainly down; a timeout proves nothing."""
     found: list[_Absence | None] = []
     addresses = [each for each in _BETWEEN.split(endpoints) if each]
     if not addresses or not all(map(_is_plain, addresses)):
-        return  # the client reports what is wrong with the endpoints
+        return None  # the client reports what is wrong with the endpoints
 
-    def look_at_each() -> None:
+    def probe_each() -> None:
         for address in addresses:
             found.append(_absence_at(address))
             if found[-1] is None:
                 return
 
     # A name server may be slow, and nobody waits for this thread.
-    look = threading.Thread(target=look_at_each, daemon=True)
-    look.start()
-    look.join(LOOK_S)
+    probe = threading.Thread(target=probe_each, daemon=True)
+    probe.start()
+    probe.join(PROBE_TIMEOUT_S)
     if len(found) < len(addresses) or None in found:
-        return
-    if set(found) == {_Absence.OF_HOST}:
-        raise NoEndpointReachable(f"there is no such host: {endpoints}")
-    raise NoEndpointReachable(f"nothing listens at {endpoints}; {advice(endpoints)}")
+        return None
+    if set(found) == {_Absence.UNKNOWN_HOST}:
+        return f"there is no such host: {endpoints}"
+    return f"nothing listens at {endpoints}; {advice(endpoints)}"
 
 
 def _is_plain(address: str) -> bool:
@@ -100,20 +99,11 @@ def _absence_at(address: str) -> _Absence | None:
     """Return what is certainly missing there; None: somebody answers, or is just slow."""
     host, _, port = address.rpartition(":")
     try:
-        socket.create_connection((host.strip("[]"), int(port)), LOOK_S).close()
+        socket.create_connection((host.strip("[]"), int(port)), PROBE_TIMEOUT_S).close()
     except ConnectionRefusedError:
-        return _Absence.OF_NODE
+        return _Absence.REFUSED
     except socket.gaierror as error:
-        return _Absence.OF_HOST if error.errno == socket.EAI_NONAME else None
+        return _Absence.UNKNOWN_HOST if error.errno == socket.EAI_NONAME else None
     except OSError:
         return None
     return None
-
-
-def explain(error: Any, endpoints: str) -> None:
-    """Add a plain explanation to an error if the endpoints cannot be reached."""
-    if type(error).__name__ == "Unreachable":
-        try:
-            look_for_nodes(endpoints)
-        except NoEndpointReachable as found:
-            error.args = found.args

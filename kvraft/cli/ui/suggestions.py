@@ -56,7 +56,7 @@ NO_MEMBER_COMMANDS = {
     "there is 'kvraft member replace'",
 }
 """What etcd has below `member`, and why it is not needed here."""
-OF_ONE_MACHINE = "kvraft cluster "
+LOCAL_CLUSTER_COMMAND = "kvraft cluster "
 """Begins commands that are for newcomers: one would make a second store beside an operator's."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}
 
@@ -67,7 +67,7 @@ def meaning(name: str, known: Collection[str]) -> str | None:
     What begins with `kvraft` is a whole command.
     """
     for here in _BY_NAME.get(name, ()):
-        if here.startswith(OF_ONE_MACHINE) and is_operated():
+        if here.startswith(LOCAL_CLUSTER_COMMAND) and is_operated():
             continue
         if here.partition(" ")[0] in ("kvraft", *known):
             return here

@@ -125,7 +125,7 @@ def test_a_missing_extra_is_named(monkeypatch):
     monkeypatch.setitem(sys.modules, "toxiproxy.api", None)
 
     told = only_line(kvraft("chaos", "run", "--list"))
-    assert told == "chaos needs toxiproxy.api: pip install 'kvraft[chaos]'"
+    assert told == "this command needs toxiproxy.api: pip install 'kvraft[chaos]'"
 
 
 def test_other_commands_keep_their_exit_statuses():

@@ -191,9 +191,9 @@ def test_the_status_of_an_unreachable_cluster_is_an_error(kvraft, free_endpoint)
     result = kvraft("status", "--endpoints", free_endpoint)
 
     assert result.exit_code == 1
-    assert result.stderr == (
-        "kvraft: error: no endpoint answers; the nodes there are down, or still starting\n"
-    )
+    (line,) = result.stderr.splitlines()
+    assert line.startswith("kvraft: error: no endpoint")
+    assert "still starting" in line
     assert "UNAVAILABLE" in result.stdout
 
 

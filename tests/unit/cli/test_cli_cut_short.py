@@ -13,7 +13,7 @@ import pytest
 from fake_node import deny
 from waiting import until
 
-from kvraft.cli.ui.exit_status import telling
+from kvraft.cli.ui.exit_status import printing_result
 from kvraft_client import Client
 
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="lost")
@@ -129,7 +129,7 @@ def test_a_status_says_what_was_done_wherever_the_output_goes(node, where, words
 
 
 def test_ctrl_c_after_the_answer_does_not_hide_it(capsys):
-    with pytest.raises(Exception, match="130"), telling("the write was applied"):
+    with pytest.raises(Exception, match="130"), printing_result("the write was applied"):
         raise KeyboardInterrupt
     assert capsys.readouterr().err == "kvraft: interrupted, but the write was applied\n"
 

@@ -68,7 +68,7 @@ def test_a_missing_extra_is_named(monkeypatch):
 
     assert result.exit_code == 1
     assert result.stderr == (
-        "kvraft: error: drills need toxiproxy.api: pip install 'kvraft[chaos]'\n"
+        "kvraft: error: this command needs toxiproxy.api: pip install 'kvraft[chaos]'\n"
     )
 
 

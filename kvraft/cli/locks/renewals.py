@@ -8,7 +8,6 @@ client's renewals remain as a fallback, for example for very slow links.
 
 import threading
 from dataclasses import replace
-from types import TracebackType
 from typing import Self
 
 from kvraft.v1 import lease_pb2
@@ -49,12 +48,7 @@ class FrequentRenewals:
         self._scheduler.start()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         self._stopping.set()
         self._scheduler.join()
         with self._lock:

@@ -20,18 +20,14 @@ from kvraft.cli.ui.arguments import (
     Start,
     one_prefix,
 )
-from kvraft.cli.ui.options import Settings, client_command
-from kvraft.cli.ui.output import entry_json, print_entries, print_json, printable, tell_if_old
+from kvraft.cli.ui.options import Commands, Settings
+from kvraft.cli.ui.output import entry_json, print_entries, print_json, tell_if_old
+from kvraft.formats.printable import printable
+
+app = Commands()
 
 
-def register(app: typer.Typer) -> None:
-    """Add the reads."""
-    app.command("get", epilog="Example: kvraft get seat/14C -o json")(client_command(get))
-    app.command("list", epilog="Example: kvraft list --prefix seat/ --limit 20")(
-        client_command(list_entries)
-    )
-
-
+@app.client_command("get", "kvraft get seat/14C -o json")
 def get(
     settings: Settings,
     key: Key,
@@ -67,6 +63,7 @@ def get(
         raise typer.Exit(2)
 
 
+@app.client_command("list", "kvraft list --prefix seat/ --limit 20")
 def list_entries(
     settings: Settings,
     first: PrefixFirst = None,

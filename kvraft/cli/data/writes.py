@@ -8,10 +8,10 @@ import typer
 
 from kvraft.cli.data.conditional import (
     condition_of,
+    naming_option,
     note_if_earlier,
     print_unmet,
-    told_as,
-    told_if_false,
+    reporting_false_condition,
     unmet_json,
 )
 from kvraft.cli.data.replies import update_json
@@ -35,9 +35,9 @@ from kvraft.cli.ui.arguments import (
     one_target,
     value_of,
 )
-from kvraft.cli.ui.exit_status import telling
+from kvraft.cli.ui.exit_status import printing_result
 from kvraft.cli.ui.help_pages import Page
-from kvraft.cli.ui.options import INT64_MAX, Settings, client_command
+from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
 from kvraft.cli.ui.output import (
     count_of_keys,
     entry_json,
@@ -46,12 +46,9 @@ from kvraft.cli.ui.output import (
     print_json,
     print_written,
 )
-from kvraft_client.actions import Action
 from kvraft_client.conditions import Condition
-from kvraft_client.named_values import Values
 from kvraft_client.values import CasResult
 
-UPDATE_EXAMPLE = "Example: kvraft update item/456 'value -= 75' --if 'value > 500'"
 Set = Annotated[
     list[str],
     typer.Option(
@@ -103,18 +100,10 @@ class DeletePage(Page):
         return super().parse_args(ctx, words + args[end:])
 
 
-def register(app: typer.Typer) -> None:
-    """Add the writes."""
-    app.command("put", epilog="Example: kvraft put workers/7 up --ttl 10")(client_command(put))
-    app.command("delete", cls=DeletePage, epilog="Example: kvraft delete --prefix workers/")(
-        client_command(delete)
-    )
-    app.command("update", epilog=UPDATE_EXAMPLE)(client_command(update))
-    app.command("cas", epilog="Example: kvraft cas seat/14C alice --expect-value free")(
-        client_command(cas)
-    )
+app = Commands()
 
 
+@app.client_command("put", "kvraft put workers/7 up --ttl 10")
 def put(
     settings: Settings,
     key: Key,
@@ -132,7 +121,7 @@ def put(
     """Write a key. Detaches it from its lease, unless you give --ttl, --lease or --keep-lease."""
     with named_values(text, number) as values:
         when = condition_of(condition, key, values)
-    with settings.client() as kv, told_if_false(settings, when, key):
+    with settings.client() as kv, reporting_false_condition(settings, when, key):
         entry = kv.put(
             key,
             value_of(value),
@@ -143,7 +132,7 @@ def put(
             fence=fences_in(fence),
             idempotency_key=idempotency_key,
         )
-    with telling("the write was applied"):
+    with printing_result("the write was applied"):
         if settings.as_json:
             print_json(entry_json(entry))
         else:
@@ -151,6 +140,7 @@ def put(
     note_if_earlier(entry)
 
 
+@app.client_command("delete", "kvraft delete --prefix workers/", cls=DeletePage)
 def delete(
     settings: Settings,
     key: OneKey = None,
@@ -175,7 +165,7 @@ def delete(
     named = None if prefix else key
     with named_values(text, number) as values:
         when = condition_of(condition, named, values)
-    with settings.client() as kv, told_if_false(settings, when, named):
+    with settings.client() as kv, reporting_false_condition(settings, when, named):
         remove: Callable[..., int]  # for a single key, the result says whether it existed
         if key is None:
             remove = partial(kv.delete_range, start, end)
@@ -187,6 +177,7 @@ def delete(
         note_of_one_key(named, "delete")
 
 
+@app.client_command("update", "kvraft update item/456 'value -= 75' --if 'value > 500'")
 def update(
     settings: Settings,
     key: Key,
@@ -206,13 +197,16 @@ def update(
 
     Exit status 2 if the condition is false; prints the false clause and the current entry.
     """
+    from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
+
     if not (actions or more or detach):
         raise typer.BadParameter("give an ACTION, such as 'value += 3'")
     name = "each ACTION is one word, so quote it" if len(actions) > 1 else "ACTION"
     with named_values(text, number) as values:
         when = condition_of(condition, key, values)
-        steps = actions_of([*actions, *more], name if actions else "--set", values)
-    with settings.client() as kv, told_if_false(settings, when, key):
+        with naming_option(name if actions else "--set"):
+            steps = [parse_action(each, values=values, strict=True) for each in (*actions, *more)]
+    with settings.client() as kv, reporting_false_condition(settings, when, key):
         result = kv.update(
             key,
             *steps,
@@ -223,7 +217,7 @@ def update(
             fence=fences_in(fence),
             idempotency_key=idempotency_key,
         )
-    with telling("the update was applied"):
+    with printing_result("the update was applied"):
         if settings.as_json:
             print_json(update_json(result))
         elif result.entry is None:
@@ -235,14 +229,7 @@ def update(
     note_if_earlier(result)
 
 
-def actions_of(texts: list[str], option: str, values: Values) -> list[Action]:
-    """Parse actions; errors name the option that contains them."""
-    from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
-
-    with told_as(option):
-        return [parse_action(text, values=values, strict=True) for text in texts]
-
-
+@app.client_command("cas", "kvraft cas seat/14C alice --expect-value free")
 def cas(
     settings: Settings,
     key: Key,
@@ -287,7 +274,7 @@ def cas(
             fence=fences_in(fence),
             idempotency_key=idempotency_key,
         )
-    with telling("the write was applied" if result.swapped else "the condition was false"):
+    with printing_result("the write was applied" if result.swapped else "the condition was false"):
         _show_swap(settings, result, when, key)
     note_if_earlier(result)
     if not result.swapped:
@@ -302,15 +289,12 @@ def _show_swap(settings: Settings, result: CasResult, when: Condition | None, ke
         print_json(shown)
     elif result.unmet is not None:
         print_unmet(result.unmet, when, key)
-    else:
-        _print_swap(result)
-
-
-def _print_swap(result: CasResult) -> None:
-    now = "it is now:" if result.entry is not None else "it is absent"
-    typer.echo("swapped" if result.swapped else f"not swapped; {now}", err=not result.swapped)
-    if result.entry is not None:
-        if result.swapped:
+    elif result.swapped:
+        typer.echo("swapped")
+        if result.entry is not None:
             print_written(result.entry)
-        else:
-            print_entries([result.entry])
+    elif result.entry is None:
+        typer.echo("not swapped; it is absent", err=True)
+    else:
+        typer.echo("not swapped; it is now:", err=True)
+        print_entries([result.entry])
