@@ -17,7 +17,7 @@ def world(monkeypatch, tmp_path):
     monkeypatch.setattr(readiness.time, "monotonic", lambda: found["now"])
     monkeypatch.setattr(readiness, "_processor_s", lambda _pid: found["busy"])
     node = describe(tmp_path, 3, None).nodes[0]
-    wait = readiness.Patience(30.0)
+    wait = readiness.ProgressTimeout(30.0)
 
     def later(answer=SILENT, **moved):
         found.update({name: found[name] + by for name, by in moved.items()})
