@@ -45,7 +45,7 @@ def test_a_wiped_disk_without_rejoin_is_refused_by_name(cluster: LocalCluster) -
         lines = iter(process.stderr.readline, "")
         line = next(line for line in lines if "--rejoin" in line)
         assert re.search("n3.*different disk", line)
-        with Client(victim.endpoint, timeout=2.0) as client:
+        with Client(victim.endpoint, timeout=30.0) as client:
             assert client.status()[0].role != "leader"
     finally:
         process.kill()

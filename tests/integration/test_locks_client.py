@@ -319,9 +319,9 @@ def test_a_blocked_event_loop_keeps_its_lock(module_cluster: LocalCluster) -> No
     endpoints = module_cluster.endpoints
 
     async def main() -> None:
-        async with AsyncClient(endpoints) as kv, kv.lock("late", ttl=1.0) as lock:
+        async with AsyncClient(endpoints) as kv, kv.lock("late", ttl=2.0) as lock:
             with rival(endpoints, "late") as has_it:
-                time.sleep(3.0)  # noqa: ASYNC251 - what is tested
+                time.sleep(5.0)  # noqa: ASYNC251 - what is tested
                 assert not has_it.is_set()
                 await kv.put("late/k", "v", fence=lock)
                 await lock.release()

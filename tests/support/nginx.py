@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from kvraft_chaos.machine import free_ports
+
 MANUAL = Path(__file__).resolve().parents[2] / "docs/http.md"
 BINARY = shutil.which("nginx", path="/usr/sbin:/usr/local/sbin:/usr/bin:/usr/local/bin")
 FRAME = """
@@ -45,17 +47,12 @@ class Fronts(NamedTuple):
     """Below /kvraft/."""
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as trial:
-        return trial.getsockname()[1]
-
-
 @contextmanager
 def in_front_of(addresses: Sequence[str], folder: Path) -> Iterator[Fronts]:
     """Run nginx as the manual shows it, before these three."""
     assert BINARY is not None
     (shown,) = re.findall(r"^```nginx\n(.*?)^```", MANUAL.read_text(), re.MULTILINE | re.DOTALL)
-    ports = [free_port(), free_port()]
+    ports = free_ports(2)
     changes = {f"10.0.0.{number}:4381": each for number, each in enumerate(addresses, 1)}
     for old, new in {**changes, "listen 80;": f"listen 127.0.0.1:{ports[0]};"}.items():
         assert shown.count(old) == 1

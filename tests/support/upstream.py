@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from queue import SimpleQueue
 
+from kvraft_chaos.machine import free_ports
 from kvraft_chaos.proxies import ProxySpec
 
 TIMEOUT_S = 10.0
@@ -17,7 +18,7 @@ class Upstream:
     def __init__(self, *, echo: bool) -> None:
         self.accepted: SimpleQueue[socket.socket] = SimpleQueue()
         self._echo = echo
-        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener = socket.create_server(("127.0.0.1", *free_ports(1)))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self._open: list[socket.socket] = []
         self._threads = [threading.Thread(target=self._accept, daemon=True)]
@@ -100,5 +101,6 @@ def echo(sock: socket.socket, data: bytes) -> bytes:
 def proxied(proxies, upstream):
     """A new proxy of the upstream: its name, and the address it listens on."""
     name = f"p{next(numbers)}"
-    spec = ProxySpec(name, "127.0.0.1:0", upstream.address)
+    (port,) = free_ports(1)  # not ephemeral: a disabled proxy must get its port back
+    spec = ProxySpec(name, f"127.0.0.1:{port}", upstream.address)
     return name, proxies.populate([spec])[name]

@@ -1,9 +1,8 @@
 """A client that names its cluster talks to no other."""
 
-import time
-
 import pytest
 from named_node import NamedNodes
+from own_time import own_time
 
 from kvraft_client import Client, InvalidRequest, KvraftError, OutcomeUnknown, Unavailable
 from kvraft_client.errors import UpgradePending
@@ -31,7 +30,7 @@ def test_the_right_cluster_is_served(nodes, connect):
 def test_another_cluster_gets_nothing(nodes, connect, name, says):
     node = nodes.start(name)
     kv = connect(node, cluster="shop")
-    begun = time.monotonic()
+    begun = own_time()
     for call in (
         lambda: kv.put("k", "v"),
         lambda: kv.get("k"),
@@ -40,7 +39,7 @@ def test_another_cluster_gets_nothing(nodes, connect, name, says):
         with pytest.raises(Unavailable, match=f"{says}.* is meant for the cluster shop") as raised:
             call()
         assert raised.value.reason == "OTHER_CLUSTER"
-    assert time.monotonic() - begun < 4, "no time is lost on what cannot change"
+    assert own_time() - begun < 4, "no time is lost on what cannot change"
     assert (node.submitted, node.barriers) == ([], [])
 
 

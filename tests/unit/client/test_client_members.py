@@ -35,6 +35,7 @@ def test_members_have_all_fields(node, connect):
 def test_an_old_list_must_be_asked_for(node, connect):
     node.cut_off()
     kv = connect(node)
+    kv.status()  # connects, so that the short timeout covers only the call
 
     with pytest.raises(NoQuorum):
         kv.members(timeout=0.5)

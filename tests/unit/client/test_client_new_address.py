@@ -10,6 +10,7 @@ SCRIPT = """
 import asyncio, sys, time
 from pathlib import Path
 from fake_node import FakeNode
+from kvraft_chaos.machine import free_ports
 from kvraft_client import AsyncClient, Client, KvraftError
 
 usual = Path("/etc/hosts").read_text()
@@ -25,7 +26,7 @@ async def tried(call):
 
 async def main():
     leads_to("127.0.0.2")
-    node = FakeNode(host="127.0.0.2")
+    node = FakeNode(host="127.0.0.2", port=free_ports(1)[0])
     where = f"kvraft-node:{node.port}"
     with Client(where) as kv, Client(where) as idle:
         async with AsyncClient(where) as other, AsyncClient(where) as quiet:
