@@ -333,6 +333,7 @@ def test_a_lease_is_revoked_once_though_the_answer_is_lost(console, kv):
     console.click("Close", "dialog")
     console.shows("It has ended")
     console.click("Close", ".panel")
+    console.open("leases")  # a poll that is still in flight would report another 404 later
     expect_complaint(console, "404")
 
 
