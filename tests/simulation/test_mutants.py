@@ -34,31 +34,30 @@ def test_the_schedule_of_a_mutant_detects_it(name):
     assert mutant.finding in found_by_schedule(mutant)
 
 
+@pytest.fixture
 def product():
-    """Everything that a patch could replace, by identity."""
+    """Everything that a patch could replace, as (namespace, name, value)."""
     ours = ("kvraft.", "kvraft_client.")
     modules = [module for name, module in sys.modules.items() if name.startswith(ours)]
     owners = {id(each): each for module in modules for each in (module, *vars(module).values())}
-    classes = [each for each in owners.values() if isinstance(each, type | ModuleType)]
-    return {
-        f"{each!r}.{name}": id(value)  # two classes may have one name
-        for each in classes
-        for name, value in vars(each).items()
+    namespaces = [vars(each) for each in owners.values() if isinstance(each, type | ModuleType)]
+    return [
+        (namespace, name, value)
+        for namespace in namespaces
+        for name, value in namespace.items()
         if callable(value) or isinstance(value, staticmethod | property | cached_property)
-    }
+    ]
 
 
-def changed(before):
-    after = product()
-    return [name for name, value in before.items() if after.get(name) != value]
+def changed(product):
+    return [name for namespace, name, value in product if namespace.get(name) is not value]
 
 
 @pytest.mark.parametrize("name", [name for name, each in MUTANTS.items() if not each.off])
-def test_a_patch_changes_the_code_and_is_undone(name):
-    before = product()
+def test_a_patch_changes_the_code_and_is_undone(product, name):
     with MUTANTS[name].apply():
-        assert changed(before)
-    assert changed(before) == []
+        assert changed(product)
+    assert changed(product) == []
 
 
 class Owner:
