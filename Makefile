@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke quick frameworks versions lint coverage chaos calls bench simulate protos clean
+.PHONY: help up down test smoke slow quick frameworks versions lint coverage chaos calls bench simulate protos clean
 
 BIN := .venv/bin
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
@@ -22,12 +22,17 @@ test: ## run the linters, the test suite, the simulator and the chaos smoke test
 	@# Side by side, as types take one processor and the faults of chaos mostly wait.
 	@$(MAKE) --no-print-directory -j 2 lint smoke
 	@echo "== unit, property, integration and simulation tests"
-	@$(BIN)/pytest -q -n 4 --dist worksteal --ignore tests/frameworks tests
+	@$(BIN)/pytest -q -n 4 --dist worksteal -m "not slow" --ignore tests/frameworks tests
+
+slow: ## run the expensive tests of tools, examples and performance, which `make test` leaves out
+	@scripts/bootstrap.sh dev
+	@$(BIN)/pytest -q -n 2 --dist worksteal -m slow --ignore tests/frameworks tests
+	@$(BIN)/pytest -q -m slow chaos
 
 smoke: ## run the chaos smoke tests
 	@scripts/bootstrap.sh dev
 	@echo "== chaos: the smoke part"
-	@$(BIN)/pytest -q -n 2 -m smoke chaos
+	@$(BIN)/pytest -q -n 2 --dist worksteal -m smoke chaos
 
 lint: ## run ruff, mypy and the import contracts
 	@scripts/bootstrap.sh dev

@@ -14,6 +14,8 @@ from waiting import until
 from kvraft.cli.testing.bench import WARM_S
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 WORKLOADS = ["cas", "put", "read", "update", "lock"]
 
 

@@ -18,6 +18,8 @@ from benchmarks.report import Row, spread
 from kvraft.cli.admin import local_cluster
 from kvraft_client import KvraftError
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 FIGURES = {
     "startup": {"three fresh nodes to the first write"},

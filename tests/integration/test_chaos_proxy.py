@@ -17,6 +17,8 @@ from kvraft_chaos.machine import free_ports, wait_until
 from kvraft_chaos.proxies import embedded_server
 from kvraft_client import Client, KvraftError
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 60.0
 
 

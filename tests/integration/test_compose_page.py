@@ -14,7 +14,7 @@ PAGE = (ROOT / "docs/compose.md").read_text()
 MANUAL = (ROOT / "docs/tls.md").read_text()
 LIMIT_S = 60.0
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def shown(language, text=PAGE):
@@ -61,7 +61,6 @@ def docker(project):
     made.close()
 
 
-@pytest.mark.slow
 def test_the_page(docker):
     def typed(text):
         return docker.type(text.replace("/path/to/kvraft", str(ROOT)))

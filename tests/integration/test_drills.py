@@ -30,6 +30,8 @@ from kvraft_chaos.drills.run import DRILLS, run
 from kvraft_chaos.proxies import embedded_server
 from kvraft_client import OutcomeUnknown, Unavailable
 
+pytestmark = pytest.mark.slow
+
 KVRAFT = (sys.executable, "-m", "kvraft", "drill")
 PAGE = Path(__file__).resolve().parents[2] / "docs/drills.md"
 DRILL_SECONDS = 60

@@ -5,7 +5,6 @@ import os
 import random
 import signal
 
-import pytest
 from processes import kill, start
 
 from kvraft.cli.admin import local_cluster
@@ -74,7 +73,6 @@ async def until(condition, limit_s: float = 30.0) -> None:
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.slow
 def test_every_acknowledged_write_survives_kills_of_single_nodes(cluster: LocalCluster) -> None:
     rng = random.Random(11)
 
@@ -89,7 +87,6 @@ def test_every_acknowledged_write_survives_kills_of_single_nodes(cluster: LocalC
     assert asyncio.run(missing(cluster.endpoints, acknowledged)) == []
 
 
-@pytest.mark.slow
 def test_every_acknowledged_write_survives_kills_of_all(cluster: LocalCluster) -> None:
     rng = random.Random(12)
 
@@ -105,7 +102,6 @@ def test_every_acknowledged_write_survives_kills_of_all(cluster: LocalCluster) -
     assert asyncio.run(missing(cluster.endpoints, acknowledged)) == []
 
 
-@pytest.mark.slow
 def test_every_acknowledged_write_survives_kills_of_a_store_of_one_node(tmp_path) -> None:
     rng = random.Random(13)
     single = local_cluster.describe(tmp_path / ".kvraft", 1, free_base_port(1, PORT_STEP))

@@ -22,6 +22,8 @@ from waiting import until
 from kvraft.config import load, misspelt
 from kvraft_chaos.machine import free_ports
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 MANIFEST = "deploy/kubernetes.yaml"
 OBJECTS = list(yaml.safe_load_all((ROOT / MANIFEST).read_text()))

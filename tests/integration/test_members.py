@@ -13,7 +13,7 @@ from waiting import until
 
 from kvraft_client import Client, InvalidRequest, KvraftError
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.fixture

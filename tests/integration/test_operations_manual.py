@@ -26,7 +26,7 @@ from kvraft.storage.segment import FORMAT, MARK
 from kvraft_chaos.machine import free_ports
 from kvraft_client import Client
 
-pytestmark = pytest.mark.timeout(300)  # clusters and commands, on a machine that others use too
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = "operations", "nodes", "members", "tls", "recovery", "monitoring", "troubleshooting"
@@ -526,7 +526,6 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
     assert (found.returncode, found.stdout + found.stderr) == (0, "")
 
 
-@pytest.mark.slow
 def test_the_installation(site, monkeypatch):
     (site.folder / "bin").mkdir()
     command = INSTALL

@@ -55,6 +55,7 @@ EXAMPLES = re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, flags=re.MULTILIN
 
 
 @pytest.mark.parametrize(("name", "code"), EXAMPLES, ids=[name for name, _ in EXAMPLES])
+@pytest.mark.slow
 def test_the_examples_of_the_page_pass(run, name, code):
     status, said = run(code)
 
@@ -117,6 +118,7 @@ def test_faults(kvraft_cluster):
 """
 
 
+@pytest.mark.slow
 def test_each_documented_method_has_its_effect(run):
     status, said = run(FAULTS)
 

@@ -26,6 +26,8 @@ from kvraft.frontends.http.metrics import METRICS, PREFIX
 from kvraft_chaos.machine import free_base_port, free_ports
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 MANUAL = (ROOT / "docs/monitoring.md").read_text()
 LIMIT_S = 60.0

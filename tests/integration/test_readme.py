@@ -54,6 +54,7 @@ def test_the_python_examples_run(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.slow
 def test_the_examples_of_released_versions_still_run(release, cluster, tmp_path):
     """Programs written by them keep working."""
     readme = text_of(release, "README.md")

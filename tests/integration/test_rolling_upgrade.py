@@ -13,8 +13,6 @@ from kvraft_client import Client, NotApplied, UpgradePending, actions
 SWITCHED_WITHIN_S = 30.0
 """After the last node has started. It takes two seconds; a busy machine may take longer."""
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def first_release(tmp_path_factory):

@@ -54,6 +54,7 @@ def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
 
 
 @pytest.mark.usefixtures("_whole_runs")
+@pytest.mark.slow
 def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypatch):
     monkeypatch.setattr("kvraft_chaos.simulation.runs.CHUNK", 1)
     alone = [(run.seed, run.trace) for run in map(played, range(3, 5))]

@@ -93,6 +93,7 @@ def test_a_mutant_that_no_seed_detects_is_detected_by_its_schedule(capsys):
     assert "the_leader_changes_between_request_and_commit" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_failure_is_kept_and_can_be_repeated(tmp_path, capsys):
     asked = ["--seeds", "1-3", "--mutant", "hold_acks_for_disk", "--json", "--keep", str(tmp_path)]
     assert main(asked) == 1
@@ -128,6 +129,7 @@ def few_mutants():
 
 
 @pytest.mark.usefixtures("few_mutants")
+@pytest.mark.slow
 def test_all_mutants_are_tried(capsys):
     assert main(["--mutants", "--seeds", "1-2"]) == 0
     out = capsys.readouterr().out
@@ -144,6 +146,7 @@ def test_all_mutants_are_tried(capsys):
 
 
 @pytest.mark.usefixtures("few_mutants")
+@pytest.mark.slow
 def test_an_undetected_mutant_is_reported(capsys):
     for name in FEW[1:]:
         del MUTANTS[name]

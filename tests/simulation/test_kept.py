@@ -15,26 +15,26 @@ def failure(request):
     return failure_file.load(request.param)
 
 
+def violations(failure, mutant):
+    return run_seed(
+        failure.seed, size=failure.size, workload=failure.workload, plan=failure.plan, mutant=mutant
+    ).violations
+
+
 def test_there_are_kept_failures():
     assert KEPT
 
 
 @pytest.mark.usefixtures("_whole_runs")
-def test_a_kept_failure_occurs_with_its_bug_only(failure):
-    """A file whose plan no longer meets the bug shows nothing: record it again, or remove it."""
-    with_bug, without = (
-        run_seed(
-            failure.seed,
-            size=failure.size,
-            workload=failure.workload,
-            plan=failure.plan,
-            mutant=mutant,
-        )
-        for mutant in (failure.mutant, None)
-    )
+def test_a_kept_failure_does_not_recur(failure):
+    assert violations(failure, mutant=None) == []
 
-    assert failure.kinds[0] in {violation.kind for violation in with_bug.violations}
-    assert without.violations == []
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_whole_runs")
+def test_a_kept_failure_occurs_with_its_bug(failure):
+    """A file whose plan no longer meets the bug shows nothing: record it again, or remove it."""
+    assert failure.kinds[0] in {each.kind for each in violations(failure, failure.mutant)}
 
 
 def test_a_kept_failure_explains_its_bug(failure):

@@ -94,6 +94,7 @@ def test_the_checker_of_a_workload_detects_a_mutant(played, workload, mutant, fi
     pytest.fail(f"{mutant} was only found by {found}")
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_history(seen):
     runs = [run_seed(SEED, workload="lock", plan=PLAN) for _ in range(2)]
     one, other = (clients.recorder.events for clients in seen)
@@ -101,6 +102,7 @@ def test_a_seed_gives_the_same_history(seen):
     assert one == other
 
 
+@pytest.mark.slow
 def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen):
     dies = [Fault(at, "client_crash", ("c1", "A"), 0.5) for at in (2.7, 4.7, 6.7)]
     run = run_seed(3, workload="lock", plan=dies)
@@ -116,6 +118,7 @@ def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen
     assert run.violations == []
 
 
+@pytest.mark.slow
 def test_a_failure_remembers_its_workload(played, monkeypatch, tmp_path, capsys):
     monkeypatch.setattr(failure_file, "run_seed", played)
     run = played(1, workload="fenced-counter", mutant="fence_not_checked", plan=[])
@@ -127,6 +130,7 @@ def test_a_failure_remembers_its_workload(played, monkeypatch, tmp_path, capsys)
     assert json.loads(capsys.readouterr().out)["exact"] is True
 
 
+@pytest.mark.slow
 def test_the_command_line_runs_a_workload(played, monkeypatch, capsys):
     monkeypatch.setattr("kvraft_chaos.simulation.runs.run_seed", played)
     asked = ["--workload", "fenced-counter", "--mutant", "fence_not_checked", "--seeds", "1"]

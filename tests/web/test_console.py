@@ -19,9 +19,10 @@ from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 
 BINARY = browser.find()
-pytestmark = pytest.mark.skipif(
-    BINARY is None, reason="no browser found (Debian: apt install chromium)"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(BINARY is None, reason="no browser found (Debian: apt install chromium)"),
+]
 MANY = 10_000
 BROWSE_S = 3.0
 """For a page of names, on a busy machine; alone it takes a tenth of a second."""
@@ -833,7 +834,6 @@ def test_every_view_fits_on_a_phone(console, kv, scheme):
         console.click("Cancel", "dialog")
 
 
-@pytest.mark.slow
 def test_many_keys_browse_quickly(console, kv):
     def fill(first):
         with kv.transaction() as txn:

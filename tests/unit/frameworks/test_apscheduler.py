@@ -96,6 +96,7 @@ def test_the_processes_run_what_one_with_a_persistent_job_store_runs(seed):
     assert found is None
 
 
+@pytest.mark.slow
 def test_the_comparison_finds_a_dispatcher_that_ignores_running_instances(monkeypatch):
     monkeypatch.setattr(Dispatcher, "_running", lambda *_given: [])
     assert any(difference(seed)[1] for seed in range(20))
