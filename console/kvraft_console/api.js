@@ -1,22 +1,28 @@
-// The node's HTTP API: requests, keys, the stream of changes, and whether the node answers.
+// Client for the node's HTTP API: requests, key operations, the watch stream, and the connection state.
 
 import { bytesOf, decode, fromBase64, hex, toBase64 } from "./text.js";
 
-// -- Where the node is: a proxy may have put it below a path of its own
+// -- The API's base path, which has a prefix if a proxy serves the console under a subpath
 
 const ROOT = new URL("..", import.meta.url).pathname.slice(0, -1);
 
-// -- One attempt
+// -- Sending a single HTTP request
 
-/** For an answer. */
+/** Timeout of one HTTP request. */
 const LIMIT_MS = 10_000;
-/** A browser opens six connections to a host, for all windows: one that waits for so long asks for room. */
+/**
+ * A browser opens at most six connections per host, across all windows. A request that has waited this long asks
+ * the other windows to close their watch streams.
+ */
 const QUEUED_MS = 1000;
 const CROWD = "kvraft-connections";
 const asking = new BroadcastChannel(CROWD);
 const hearing = new BroadcastChannel(CROWD);
 
-/** A controller that aborts with each of `signals` too, until `release`. (Many browsers lack `AbortSignal.any`.) */
+/**
+ * Return a controller that also aborts when any of `signals` aborts, until `release` is called. Many browsers lack
+ * `AbortSignal.any`.
+ */
 function following(signals) {
   const controller = new AbortController();
   const end = () => controller.abort();
@@ -28,7 +34,7 @@ function following(signals) {
   return controller;
 }
 
-/** Fetch a whole answer within the time for one: the response, and its text. */
+/** Send one request with a timeout, and return the response and its body text. */
 async function attempt(path, options, signal) {
   const limit = following(signal ? [signal] : []);
   const timer = setTimeout(() => limit.abort(), LIMIT_MS);
@@ -44,13 +50,13 @@ async function attempt(path, options, signal) {
   }
 }
 
-// -- Whether the node answers; while it does not, it is asked every second
+// -- Connection state: an unresponsive node is polled every second
 
 const RETRY_MS = 1000;
 
 /**
- * Fires `change` when the node falls silent or is back, and when what it shows becomes old or new again.
- * `old`: null, or `{ since }`, the time up to which it has all changes; undefined: it does not know.
+ * Fires `change` when the node stops or resumes responding, and when the displayed data becomes stale or current.
+ * `old` is null for current data, and otherwise `{ since }`: the time at which the data was last current, if known.
  */
 export const connection = new EventTarget();
 connection.lostAt = null;
@@ -61,7 +67,7 @@ function turn(news) {
   connection.dispatchEvent(new Event("change"));
 }
 
-/** A majority can be reached, so what is shown is new, or will be in seconds. */
+/** Clear the stale-data flag, because the node can reach a quorum again. */
 export const hasMajority = () => connection.old && turn({ old: null });
 
 const answered = () => connection.lostAt !== null && turn({ lostAt: null });
@@ -79,11 +85,11 @@ async function retry() {
   }
 }
 
-// -- The access token: kept by the tab, sent with each request
+// -- The access token, which is stored per browser tab and sent with every request
 
 const TOKEN_PLACE = "kvraft-token";
 
-/** The token, or "". */
+/** Return the access token, or "" if none is set. */
 export const token = () => sessionStorage.getItem(TOKEN_PLACE) ?? "";
 
 export function setToken(text) {
@@ -91,7 +97,7 @@ export function setToken(text) {
   else sessionStorage.removeItem(TOKEN_PLACE);
 }
 
-/** The cluster that this page shows. One that is set up anew refuses what was meant for it. */
+/** ID of the displayed cluster. Requests carry this ID, so that a recreated cluster rejects them. */
 let cluster = null;
 
 const ownHeaders = () => ({
@@ -99,9 +105,9 @@ const ownHeaders = () => ({
   ...(cluster && { "Kvraft-Cluster-Id": cluster }),
 });
 
-// -- Requests, and what their errors mean
+// -- Requests, retries and errors
 
-/** A change is repeated for so long: a new leader takes a second or two. */
+/** How long a mutation is retried. The period covers a leader election, which takes a second or two. */
 const SETTLE_MS = 20_000;
 const PAUSE_MS = 300;
 const PASSING = new Set([
@@ -113,10 +119,13 @@ const PASSING = new Set([
   "OVERLOAD",
   "DEADLINE",
 ]);
-/** Statuses of answers by the store: it gives the first one again, so no earlier attempt was applied. */
+/**
+ * HTTP statuses that come from the state machine. A retry returns the stored first result, so these statuses prove
+ * that no earlier attempt was applied.
+ */
 const DECIDED = new Set([404, 409, 412]);
 
-/** An answer that is an error, or no answer. `outcome`: whether a change was applied. */
+/** An error response or a missing response. `outcome` says whether a mutation may have been applied. */
 export class Problem extends Error {
   constructor({ status = 0, title, detail, reason, outcome, ...more }) {
     super(detail || title || `status ${status}`);
@@ -124,7 +133,7 @@ export class Problem extends Error {
   }
 }
 
-/** Ask, and return the JSON of the answer, if it has any; a Problem if it is no success. */
+/** Send a request and return its JSON body, if any. Throws a Problem if the request fails. */
 export async function ask(path, { signal, headers, ...options } = {}) {
   let answer;
   try {
@@ -132,7 +141,7 @@ export async function ask(path, { signal, headers, ...options } = {}) {
   } catch (error) {
     if (signal?.aborted) throw error;
     silent();
-    throw new Problem({ title: "the node does not answer", reason: "SILENT", outcome: "UNKNOWN" });
+    throw new Problem({ title: "the node does not respond", reason: "SILENT", outcome: "UNKNOWN" });
   }
   answered();
   return contentOf(answer);
@@ -145,8 +154,8 @@ function contentOf({ response, text }) {
   const isOwn = content?.header || content?.revision || Array.isArray(content);
   if (response.ok && (isOwn || headers.has("Kvraft-Revision"))) return content;
   if (!response.ok && content?.outcome) throw problemOf(content);
-  // Not of the node: a proxy has lost its answer, or asks for a password. Nobody knows what was applied.
-  const detail = `something between this page and the node answers ${status} ${statusText}`.trim();
+  // This response comes from a proxy, such as a gateway error or a login page, so the outcome is unknown.
+  const detail = `a proxy in front of the node returned ${status} ${statusText}`.trim();
   const reason = status >= 500 ? "GATEWAY" : "FOREIGN";
   throw new Problem({ status, detail, reason, outcome: "UNKNOWN" });
 }
@@ -159,20 +168,20 @@ function parsed(text) {
   }
 }
 
-const ANEW = "this cluster was set up anew. Reload this page to see it";
+const ANEW = "the cluster was recreated. Reload this page to see the new cluster";
 
 const problemOf = (content) =>
   new Problem(content.reason === "OTHER_CLUSTER" ? { ...content, detail: ANEW } : content);
 
-/** A unary rpc, such as `ClusterService/Status`, in protobuf's JSON. */
+/** Call a unary RPC, such as `ClusterService/Status`, using the protobuf JSON encoding. */
 export async function call(method, request = {}, signal = undefined) {
   const headers = { "Content-Type": "application/json" };
   return ask(`/kvraft.v1.${method}`, { method: "POST", headers, body: JSON.stringify(request), signal });
 }
 
 /**
- * Read by `send(isOwn)`: what is stored or, if no majority can be reached, what this node has. Its age is in
- * `ageOf(answer)`, in milliseconds.
+ * Read linearizably with `send(false)`. Without a quorum, fall back to the node's local state with `send(true)`.
+ * `ageOf(answer)` returns the staleness of a local read in milliseconds.
  */
 export async function readable(send, ageOf) {
   try {
@@ -188,13 +197,13 @@ export async function readable(send, ageOf) {
   }
 }
 
-/** A name for a change, so that however often it is sent it is applied once. */
+/** Return a random idempotency key, which makes the store apply a retried mutation only once. */
 const identity = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => hex(byte)).join("");
 
 /**
- * Send a change, which has an identity, until its outcome is certain or time is up. `waiting` hears why it
- * takes longer.
+ * Retry an idempotent mutation until its outcome is known or the retry period has passed. `waiting` is called with
+ * the error before each retry.
  */
 async function settle(send, waiting) {
   const deadline = Date.now() + SETTLE_MS;
@@ -216,34 +225,36 @@ async function settle(send, waiting) {
   }
 }
 
-/** A change by rpc, such as `LeaseService/Revoke`. */
+/** Call a mutating RPC, such as `LeaseService/Revoke`, with an idempotency key and retries. */
 export function mutate(method, request, waiting) {
   const named = { ...request, identity: { idempotencyKey: toBase64(bytesOf(identity())) } };
   return settle(() => call(method, named), waiting);
 }
 
-/** A change of one key. */
+/** Send a REST mutation of one key, with retries. `name` is the idempotency key. */
 const change = (path, { name, headers, waiting, ...options }) =>
   settle(
     () => ask(path, { ...options, headers: { ...headers, "Idempotency-Key": name } }),
     waiting,
   );
 
-/** What became of a change that failed, in a sentence. */
+/** Return a sentence that describes the outcome of a failed mutation. */
 export function outcomeOf(problem, done) {
   const known =
     problem.outcome === "UNKNOWN" ? `It is unknown whether it was ${done}` : `Not ${done}`;
   return `${known}: ${problem.message}.`;
 }
 
-// -- Keys; an entry is the same from every source: `{ value, revision, created, version, lease }`
+// -- Keys. Entries from all APIs are converted to `{ value, revision, created, version, lease }`
 
-/** A write with an unknown outcome: the same one sent again is applied once. */
+/** The last write with an unknown outcome. Repeating that write reuses its idempotency key. */
 let unsettled = null;
 
 const OWN = { consistency: "CONSISTENCY_SERIALIZABLE" };
 
-/** Read a key, now or at a revision: its entry, or null if it is absent, and the store's revision. */
+/**
+ * Read a key, optionally at a past revision. Returns the store's revision and the entry, which is null if absent.
+ */
 export async function read(key, signal, revision) {
   const request = { key: toBase64(decode(key)), revision };
   const { header, entry } = await readable(
@@ -261,7 +272,7 @@ const ofRpc = ({ value, modRevision, createRevision, version, leaseId }) => ({
   lease: leaseId,
 });
 
-/** The entry after a change that the stream tells of; null after a delete. */
+/** Return the key's entry after a watch event, or null after a delete. */
 export const afterEvent = ({ type, entry }) => (type === "put" ? ofJson(entry) : null);
 
 export const ofJson = (entry) => ({
@@ -272,15 +283,20 @@ export const ofJson = (entry) => ({
   lease: entry.lease_id,
 });
 
-/** The bytes of a member that is text, or base64 where it is none. */
+/** Return the bytes of a JSON field, which is either text (`name`) or base64 (`name_base64`). */
 export const dataOf = (object, name) =>
   object[name] === undefined ? fromBase64(object[`${name}_base64`]) : bytesOf(object[name]);
 
-/** What a change expects: the revision of `entry`, or that there is none. */
+/**
+ * Return the precondition header: the key must still have the revision of `entry`, or be absent if `entry` is null.
+ */
 const condition = (entry) =>
   entry ? { "If-Match": `"${entry.revision}"` } : { "If-None-Match": "*" };
 
-/** Write a key that is still as `entry` says (null: absent), or has this value already. It keeps its lease. */
+/**
+ * Write a key if it still matches `entry` (null means absent), keeping its lease. The call also succeeds if the key
+ * already has this value.
+ */
 export async function write(key, entry, value, waiting) {
   const isSame =
     unsettled?.key === key && unsettled.entry === entry && equal(unsettled.value, value);
@@ -293,7 +309,7 @@ export async function write(key, entry, value, waiting) {
   } catch (problem) {
     const isUnknown = problem.outcome === "UNKNOWN";
     if (isUnknown) unsettled = attempt;
-    // The answer to an attempt may be lost, and an hour later the store has forgotten it.
+    // An earlier attempt may have succeeded although its response was lost and its stored result has expired.
     const stored = (isUnknown || problem.status === 412) && (await read(key).catch(() => null));
     if (!stored?.entry || !equal(stored.entry.value, value)) throw problem;
   }
@@ -302,23 +318,22 @@ export async function write(key, entry, value, waiting) {
 const equal = (one, other) =>
   one.length === other.length && one.every((byte, index) => byte === other[index]);
 
-/** Delete a key that is still as `entry` says. */
+/** Delete a key if it still matches `entry`. */
 export const remove = (key, entry) =>
   change(`/v1/kv?key=${key}`, { method: "DELETE", headers: condition(entry), name: identity() });
 
-// -- The stream of changes, of which each window has one
+// -- The watch stream. Each window has at most one
 
-/** The node sends a mark every 10 s. */
+/** A stream that is silent for this long is reconnected. The node sends a progress notification every 10 s. */
 const QUIET_MS = 25_000;
 const AGAIN_MS = 1000;
 let current = new AbortController();
 
 /**
- * Follow `query` (`prefix=...` or `key=...`, percent-encoded) from after a revision until `signal` aborts.
- * `changed` gets the changes in the order of the store, and `state` hears "live", "waiting" or a Problem
- * that ends it: the changes are no longer kept (COMPACTED), or the cluster was begun anew (FUTURE). The
- * stream closes while the page is hidden or another request needs its connection, and then goes on without
- * a gap.
+ * Watch `query` (`prefix=...` or `key=...`, percent-encoded) after revision `after` until `signal` aborts.
+ * `changed` receives the events in revision order. `state` receives "live", "waiting", or a Problem that closes the
+ * watch: the history was compacted (COMPACTED), or the cluster was recreated (FUTURE). The stream pauses while the
+ * page is hidden or another request needs its connection, and resumes without a gap.
  */
 export async function follow(query, after, { signal, changed, state }) {
   current.abort();
@@ -343,7 +358,7 @@ export async function follow(query, after, { signal, changed, state }) {
   mine.release();
 }
 
-/** Returns whether the stream was closed for the sake of another request. */
+/** Read one watch stream. Returns true if the stream was closed to free its connection for another request. */
 async function receive(path, position, ended, changed, state) {
   const stream = following([ended]);
   let hasGivenWay = false;
@@ -361,15 +376,15 @@ async function receive(path, position, ended, changed, state) {
   try {
     heard();
     const headers = { ...ownHeaders(), "Last-Event-ID": position.after };
-    // a browser that may keep answers asks for an address only once at a time
+    // With caching enabled, a browser would serialize concurrent requests for the same URL.
     const response = await fetch(ROOT + path, { headers, signal: stream.signal, cache: "no-store" });
     answered();
     if (!response.ok) contentOf({ response, text: await response.text() });
-    hearing.addEventListener("message", giveWay); // not before: a stream that waits keeps its turn
+    hearing.addEventListener("message", giveWay); // only now, so that a queued stream is not cancelled
     state("live");
     for await (const { event, id, data } of events(response.body, heard)) {
       if (event === "end") throw problemOf(JSON.parse(data));
-      if (data) queueMicrotask(() => changed(JSON.parse(data))); // its errors are not the stream's
+      if (data) queueMicrotask(() => changed(JSON.parse(data))); // callback errors must not close the stream
       if (id) position.after = id;
     }
   } catch (error) {
@@ -383,7 +398,7 @@ async function receive(path, position, ended, changed, state) {
   return hasGivenWay;
 }
 
-/** Server-sent events: blocks of `name: value` lines. */
+/** Parse a stream of server-sent events, each of which is a block of `name: value` lines. */
 async function* events(body, heard) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let parts = [];

@@ -1,4 +1,4 @@
-// Changes as they happen, by prefix; the last ones before are there at once.
+// The Changes view: a live list of key changes under a prefix, starting with the most recent history.
 
 import { Problem, call, dataOf, follow, ofJson } from "./api.js";
 import { h, name, show } from "./dom.js";
@@ -8,12 +8,12 @@ import { filter, linkToKey, refresh } from "./view.js";
 
 const KEPT = 200;
 const BEFORE = 200;
-/** Thousands of changes a second are drawn together. */
+/** Minimum interval between redraws, because thousands of changes can arrive per second. */
 const DRAW_MS = 100;
 const CAUSES = {
   expired: "its lease expired",
   revoked: "its lease was revoked",
-  fenced: "with a fence",
+  fenced: "with a fencing token",
 };
 
 export function changes(view, given, signal) {
@@ -88,7 +88,7 @@ function draw(prefix, { rows, held, isPaused, isLive }, pause) {
       h(
         "button",
         { type: "button", "aria-pressed": String(isPaused), onclick: pause },
-        isPaused ? "Go on" : "Pause",
+        isPaused ? "Resume" : "Pause",
       ),
     ),
     filter("changes", prefix),
@@ -102,17 +102,17 @@ function draw(prefix, { rows, held, isPaused, isLive }, pause) {
           ]),
         )
       : isLive &&
-        h("p.empty", { key: "none" }, "No change yet. New ones appear here by themselves."),
+        h("p.empty", { key: "none" }, "No changes yet. New changes appear here automatically."),
   ];
 }
 
-/** The store tells no times: those before the page was opened have none. */
+/** Return whether this row is the newest change from before the page was opened. Such rows have no timestamp. */
 const isFirstOld = (rows, index) =>
   rows[index].entry && !rows[index].at && (index === 0 || rows[index - 1].at);
 
 function line({ id, at, type, cause, entry, previous }) {
   if (!entry)
-    return h("li.gap", { key: id }, "Changes are missing here: the store no longer keeps them");
+    return h("li.gap", { key: id }, "Some changes are missing here because the history was compacted");
   const before = previous && preview(ofJson(previous).value);
   const after = type === "put" && preview(ofJson(entry).value);
   return h(

@@ -1,4 +1,4 @@
-// Cluster: whether it can decide, who leads, and what is wrong with each node.
+// The Cluster view: quorum, leader, and the warnings of each node.
 
 import { ask, call } from "./api.js";
 import { h, show, table } from "./dom.js";
@@ -26,9 +26,9 @@ function draw({ status, members, slow }) {
   const said = [
     ...problemsOf(status),
     ...evenVoters(status),
-    ...upgradeWaitsFor.map((why) => `The upgrade waits: ${why}`),
+    ...upgradeWaitsFor.map((why) => `The format upgrade is pending: ${why}`),
   ];
-  const note = "Only the leader knows how far the others are behind.";
+  const note = "Only the leader reports the lag of the other nodes.";
   return [
     withoutVote(status) ?? headline(status, members),
     h(
@@ -36,7 +36,7 @@ function draw({ status, members, slow }) {
       { key: "nodes" },
       h("h2", null, "Nodes"),
       table(
-        ["Node", "Role", "Contact", "Behind", "Format", "Address"],
+        ["Node", "Role", "Contact", "Lag", "Format", "Address"],
         members.map((member) => row(member, status.quorumReachable)),
       ),
       leader && leader !== status.header.node && h("p.note", null, note),
@@ -57,7 +57,7 @@ function draw({ status, members, slow }) {
   ];
 }
 
-/** What is wrong with each node, as it says itself. */
+/** Return the warnings that the nodes report, each prefixed with the node's name. */
 const problemsOf = ({ header, problems = [], peers = [] }) =>
   [{ name: header.node, problems }, ...peers].flatMap(({ name, problems: each = [] }) =>
     each.map((text) => `${name}: ${text}`),
@@ -65,41 +65,41 @@ const problemsOf = ({ header, problems = [], peers = [] }) =>
 
 const evenVoters = ({ voters: { length } = [] }) =>
   length && length % 2 === 0
-    ? [`${length} voters survive no more failures than ${length - 1}: add or remove a member`]
+    ? [`${length} voters tolerate no more failures than ${length - 1}: add or remove a member`]
     : [];
 
-/** The headline of a node that has no vote, and so cannot tell how the majority is. */
+/** Return the headline for a non-voting node, which cannot judge the quorum. Returns null for a voter. */
 function withoutVote({ header: { node }, role, voters = [], learners = [] }) {
   if (learners.includes(node)) {
-    const text = "It has no vote until the leader gives it one; the leader says what it waits for.";
+    const text = "This node does not vote yet. The leader's console shows what delays its promotion.";
     return verdict("warn", `${node} is a learner`, text);
   }
   if (voters.length ? voters.includes(node) : role !== "ROLE_REJOINING") return null;
-  return verdict("warn", "No member yet", `${node} waits for “kvraft member add”.`);
+  return verdict("warn", "Not a member yet", `Add ${node} with “kvraft member add”.`);
 }
 
-/** The state in one sentence, and what it means for clients. */
+/** Return a headline that summarizes the cluster's health and its effect on clients. */
 function headline(status, members) {
   const { learners = [] } = status;
   const self = status.header.node;
   const voters = members.filter((member) => !learners.includes(member.name));
   const down = voters.filter((member) => !member.isUp).map((member) => member.name);
   const isLeader = status.leader === self;
-  const leads = isLeader ? `${self}, this node, leads` : `${status.leader ?? "No node"} leads`;
+  const leads = isLeader ? `${self} (this node) is the leader` : `${status.leader ?? "No node"} is the leader`;
   if (!status.quorumReachable) {
-    const text = `${self} reaches too few nodes to read or write. Others may still serve.`;
-    return verdict("bad", "No majority", text);
+    const text = `${self} reaches too few voters to serve reads or writes. Other nodes may still be available.`;
+    return verdict("bad", "No quorum", text);
   }
   if (down.length) {
     const spare = Math.ceil(voters.length / 2) - 1 - down.length;
-    const more = spare > 0 ? `It can lose ${spare} more.` : "It cannot lose another node.";
-    const title = `${down.join(" and ")} ${down.length > 1 ? "do" : "does"} not answer`;
-    return verdict("warn", title, `${leads}. The cluster serves. ${more}`);
+    const more = spare > 0 ? `It can tolerate ${count(spare, "more failure")}.` : "It cannot lose another node.";
+    const title = `${down.join(" and ")} ${down.length > 1 ? "do" : "does"} not respond`;
+    return verdict("warn", title, `${leads}. The cluster is available. ${more}`);
   }
   if (learners.length) {
     const who = `${learners.join(" and ")} ${learners.length > 1 ? "are learners" : "is a learner"}`;
     const all = voters.length > 1 ? `, and all ${voters.length} voters are in contact` : "";
-    return verdict("warn", "Serving, while members change", `${leads}${all}. ${who}.`);
+    return verdict("warn", "Serving, membership change in progress", `${leads}${all}. ${who}.`);
   }
   const text = `${leads}, and all ${members.length} nodes are in contact.`;
   const isWrong =
@@ -176,7 +176,7 @@ function tile(label, value, more, parts) {
   );
 }
 
-/** Where the time of a request went, without what took none. */
+/** Format a slow request's latency breakdown, omitting parts below one millisecond. */
 const partsOf = (parts) =>
   Object.entries(parts)
     .filter(([, seconds]) => seconds >= 0.001)
@@ -189,7 +189,7 @@ const slowRequests = (slow) =>
     { key: "slow" },
     h("h2", null, "Slow requests to this node"),
     table(
-      ["At", "Took", "Request", "Where the time went"],
+      ["At", "Duration", "Request", "Breakdown"],
       slow.slice(0, SLOW_SHOWN).map(({ at, seconds, method, parts }, index) => ({
         key: `${at} ${index}`,
         cells: [
@@ -202,11 +202,11 @@ const slowRequests = (slow) =>
     ),
   );
 
-// -- The members as one node sees them, and what is wrong with each
+// -- The member list as the serving node sees it, with each member's problems
 
-/** Each node tells the others every second how it is. */
+/** A peer that is silent for this long counts as down. Nodes send their peers a status report every second. */
 const SILENT_MS = 3000;
-/** Under load a healthy node is always some entries behind. */
+/** Lag in log entries above which a member is flagged. Under load, even a healthy follower lags slightly. */
 const BEHIND = 1000;
 
 function membersOf(status, known) {
@@ -215,7 +215,7 @@ function membersOf(status, known) {
   const rows = new Map(known.map((each) => [each.name, each]));
   const newest = Math.max(0, ...known.map((each) => each.commandVersion));
   const { voters = [], learners = [] } = status;
-  // These go by the log, which is ahead of the table.
+  // Prefer the voters and learners from the Raft log, which are more current than the applied member table.
   const names = voters.length ? [...voters, ...learners] : [...peers.keys(), ...rows.keys()];
   return [...new Set([self, ...names])].sort().map((name) => {
     const entry = rows.get(name) ?? {};
@@ -224,15 +224,15 @@ function membersOf(status, known) {
     const isLearner = learners.includes(name);
     if (isLearner) member.role = "learner";
     const wrong = [
-      isLearner && (entry.waitsFor ? `waits for ${entry.waitsFor}` : "has no vote yet"),
+      isLearner && (entry.waitsFor ? `waits for ${entry.waitsFor}` : "does not vote yet"),
       !member.isUp &&
-        (member.age ? `has not answered for ${duration(member.age)}` : "does not answer"),
+        (member.age ? `has not responded for ${duration(member.age)}` : "does not respond"),
       member.lag > BEHIND && `is ${count(member.lag, "entry", "entries")} behind`,
       member.role === "rejoining" &&
-        (names.length ? "is copying the data, and has no vote yet" : "waits to be added"),
-      // The table knows a learner's disk and version only once it has come.
+        (names.length ? "is catching up and does not vote yet" : "waits to be added"),
+      // The member table has a learner's disk ID and version only after the learner has connected.
       !isLearner && entry.name && !entry.diskId && "has never joined",
-      !isLearner && member.format < newest && "runs an older version than others",
+      !isLearner && member.format < newest && "runs an older version than other members",
     ];
     member.wrong = wrong.filter(Boolean);
     return member;
@@ -246,7 +246,10 @@ const own = (status) => ({
   lag: status.quorumReachable ? status.commitIndex - number(status.appliedIndex) : undefined,
 });
 
-/** Nodes of version 0.2 do not tell followers how they are, and only a leader knows how far others have come. */
+/**
+ * Describe a peer. Only the leader knows a peer's lag, and nodes of version 0.2 send no status reports to
+ * followers.
+ */
 function other(status, { name, connected, contactAgeMs, matchIndex }) {
   const age = contactAgeMs && number(contactAgeMs);
   const isUp = Boolean(connected) && !(age > SILENT_MS);

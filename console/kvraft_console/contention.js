@@ -14,7 +14,7 @@ export function contention(view, _given, signal) {
     show(
       view,
       h("h1", null, "Contention"),
-      h("p.soft", null, `As ${header.node} has seen it since it started.`),
+      h("p.soft", null, `Statistics collected by ${header.node} since it started.`),
       h(
         "section",
         null,
@@ -26,21 +26,21 @@ export function contention(view, _given, signal) {
       h(
         "section",
         null,
-        h("h2", null, "Locks that are waited for"),
+        h("h2", null, "Contended locks"),
         locks.length
           ? table(
               [
                 "Lock",
                 "Grants",
                 "Waits",
-                "Usual wait",
-                "Usual hold",
+                "Median wait",
+                "Median hold",
                 "Waiting now",
-                "Who waits for whom",
+                "Wait chain",
               ],
               locks.map(lock),
             )
-          : none("Nobody has waited for a lock."),
+          : none("No client has waited for a lock."),
       ),
     ),
   );
@@ -66,7 +66,7 @@ function lock(row) {
   const late =
     number(row.overheld) > 0 && h("p.wrong", null, `held too long ${count(row.overheld, "time")}`);
   const left =
-    number(row.abandoned) > 0 && h("span.soft", null, `, ${count(row.abandoned)} given up`);
+    number(row.abandoned) > 0 && h("span.soft", null, `, ${count(row.abandoned)} abandoned`);
   return {
     key: row.name,
     cells: [
@@ -83,13 +83,13 @@ function lock(row) {
 
 const chain = (owners) => owners.map((owner, index) => [index > 0 && " → ", name(bytesOf(owner))]);
 
-/** The count may be too high by `error`. */
+/** Format an approximate count, which may be too high by up to `error`. */
 const counted = (value, error) => [
   count(value),
   number(error) > 0 && h("span.soft", null, ` ± ${count(error)}`),
 ];
 
-/** The bucket with the median. */
+/** Describe the histogram bucket that contains the median. */
 function usual({ bounds = [], counts = [] }) {
   const total = counts.reduce((sum, each) => sum + number(each), 0);
   let seen = 0;

@@ -1,4 +1,4 @@
-// Elements, made from data: text only ever becomes text.
+// DOM helpers. Data is inserted only as text nodes, never as HTML.
 
 import { visible } from "./text.js";
 
@@ -20,10 +20,10 @@ export function h(name, given, ...children) {
   return element;
 }
 
-/** Text runs in its own direction. To find that in a long one takes a browser seconds. */
+/** Return the `dir` attribute for a text. Long texts get "ltr", because detecting their direction takes seconds. */
 export const directionOf = (text) => (text.length < 100_000 ? "auto" : "ltr");
 
-/** A field for a value, which begins with `text`. */
+/** Create a text area for editing a value, initially containing `text`. */
 export function valueField(text, rows) {
   const turn = () => {
     field.dir = directionOf(field.value);
@@ -34,7 +34,7 @@ export function valueField(text, rows) {
   return field;
 }
 
-/** A key, a lock's name or an owner: every character can be seen. */
+/** Render a key, lock name or owner, with invisible characters shown as escapes. */
 export function name(bytes) {
   const parts = visible(bytes);
   return h(
@@ -45,8 +45,9 @@ export function name(bytes) {
 }
 
 /**
- * Give `parent` these children. What is there already stays, with its focus, text and selection. An element
- * that its maker keeps for later must be one of `children` itself: to put it into a new one would move it.
+ * Update `parent` to have these children. Matching elements are kept, with their focus, text and selection. An
+ * element that the caller reuses must be passed directly in `children`, because wrapping it in a new element would
+ * move it.
  */
 export function show(parent, ...children) {
   const wanted = flat(children).map((each) => (each instanceof Node ? each : new Text(each)));
@@ -95,8 +96,8 @@ function update(old, fresh) {
 // -- Tables and dialogs
 
 /**
- * A table; on a narrow screen each row is a card, whose cells repeat the titles of their columns.
- * `rows`: `{ key, cells, chosen }`; the first cell names the row.
+ * Create a table. On a narrow screen, each row becomes a card that repeats the column titles. Each row is `{ key,
+ * cells, chosen }`, and its first cell is the row header.
  */
 export function table(titles, rows) {
   const row = ({ key, cells: [first, ...others], chosen }) =>
@@ -129,8 +130,8 @@ export function table(titles, rows) {
 }
 
 /**
- * Show a dialog with these buttons (`{ value: text }`), and return the chosen value; "": cancelled. Enter does
- * not choose `delete`.
+ * Show a dialog with the given buttons (`{ value: text }`). Returns the chosen value, or "" if the user cancels.
+ * The Enter key never triggers a `delete` button.
  */
 export function choose(title, content, buttons) {
   const [first] = Object.keys(buttons);

@@ -1,4 +1,4 @@
-// One key: its value, its lease, and what can be done with it. Follows changes by others.
+// The panel for one key: its value, lease and actions. The panel updates when another client changes the key.
 
 import { afterEvent, follow, outcomeOf, read, remove, write } from "./api.js";
 import { choose, directionOf, h, name, show, valueField } from "./dom.js";
@@ -9,7 +9,7 @@ import { linkTo, linkToLease, refresh } from "./view.js";
 const LEASE_MS = 2000;
 const NOT_DELETED = "Not deleted: somebody has changed it. This is the new value.";
 
-/** Draw the key into `panel` until `signal` aborts; `listed` is called when it comes or goes. */
+/** Render the key in `panel` until `signal` aborts. `listed` is called when the key is created or deleted. */
 export function openEntry(panel, key, signal, listed) {
   const state = { entry: undefined, past: null, lease: null, said: null, editing: draftOf(key) };
   const redraw = () => !signal.aborted && show(panel, draw(key, state, actions, values));
@@ -52,7 +52,7 @@ export function openEntry(panel, key, signal, listed) {
     if (state.entry === undefined) {
       const { at, entry } = await read(key, signal);
       state.entry = entry;
-      // a stream that has ended for good: begin again from what is stored
+      // If the watch closes permanently, read the key again.
       const heard = (news) => typeof news !== "string" && (state.entry = undefined);
       follow(`key=${key}`, at, { signal, changed, state: heard });
     }
@@ -62,7 +62,7 @@ export function openEntry(panel, key, signal, listed) {
   refresh(signal, LEASE_MS, load, (lease) => tell({ lease }));
 }
 
-/** The version before this one, or why there is none. */
+/** Return the key's previous version, or a message that explains why it is unavailable. */
 async function before(key, { revision }, signal) {
   try {
     const { entry } = await read(key, signal, revision - 1);
@@ -74,9 +74,9 @@ async function before(key, { revision }, signal) {
   }
 }
 
-/** Ask, and delete. Returns whether it is gone, and what to say. */
+/** Delete the key after confirmation. Returns whether the key is gone, and an error message if it is not. */
 async function askAndRemove(key, entry) {
-  const text = "It is deleted only if nobody has changed it since.";
+  const text = "The key is deleted only if it has not changed in the meantime.";
   const title = ["Delete ", name(decode(key)), "?"];
   if (!(await choose(title, h("p", null, text), { delete: "Delete" }))) return {};
   try {
@@ -110,7 +110,7 @@ function draw(key, { entry, past, lease, editing, said }, actions, values) {
       h("p.note", { key: "past" }, `An earlier version, replaced in revision ${count(until)}.`),
     facts(past ?? entry, lease?.remainingMs),
     past
-      ? row(button("Back to now", actions.present), earlier, values.forms(value))
+      ? row(button("Current version", actions.present), earlier, values.forms(value))
       : row(
           canEdit
             ? button("Edit", actions.edit, "button.primary")
@@ -123,7 +123,7 @@ function draw(key, { entry, past, lease, editing, said }, actions, values) {
   ];
 }
 
-/** To the list, where there is no room beside it. */
+/** Return a link back to the key list, for screens too narrow to show the list beside the panel. */
 export function back(key) {
   const folder = key.slice(0, key.lastIndexOf("/") + 1);
   return h(
@@ -134,12 +134,12 @@ export function back(key) {
   );
 }
 
-// -- The editor; if somebody else has written the key meanwhile, it shows both versions
+// -- The editor, which shows both versions if another client changed the key during the edit
 
 const NOT_SAVED = "Not saved: somebody has changed this key since you opened it.";
 const DELETED = "Not saved: somebody has deleted this key since you opened it.";
 const NEW = { text: "", bytesOf };
-/** Open editors by key: going elsewhere and back loses nothing. */
+/** Open editors by key, so that unsaved edits survive navigation. */
 const drafts = new Map();
 
 const draftOf = (key) => (drafts.get(key)?.isChanged() ? drafts.get(key) : null);
@@ -148,7 +148,10 @@ addEventListener("beforeunload", (event) => {
   if ([...drafts.values()].some((draft) => draft.isChanged())) event.preventDefault();
 });
 
-/** Edit a key from `entry` on (null: create it). In the end `closed` gets the entry, if it was saved. */
+/**
+ * Create an editor for `entry`, or for a new key if `entry` is null. `closed` is called on closing, with the new
+ * entry if the edit was saved.
+ */
 function editor(key, entry, closed) {
   const source = entry ? editable(entry.value) : NEW;
   const field = valueField(source.text, 14);
@@ -165,7 +168,7 @@ function editor(key, entry, closed) {
     element: form,
     closed,
     isChanged: () => field.value !== source.text,
-    /** Somebody has written the key. */
+    /** Called when the key changes in the store. */
     changed() {
       state.isStale = !state.isSaving;
       redraw();
@@ -183,7 +186,7 @@ function editor(key, entry, closed) {
     } catch (problem) {
       const isRefused = problem.status === 412;
       tell({ isSaving: false, said: isRefused ? NOT_SAVED : outcomeOf(problem, "saved") });
-      if (isRefused) await compare().catch(() => {}); // the next attempt is refused too
+      if (isRefused) await compare().catch(() => {}); // if this read fails, the next save conflicts again
       return;
     }
     close((await read(key).catch(() => ({}))).entry);
@@ -241,7 +244,7 @@ function drawEditor(field, { opened, base, rival, isStale, isSaving, said }, sav
   ];
 }
 
-/** The other version; lines that the reader has not seen yet are marked. */
+/** Render the conflicting stored value, and highlight the lines that are new since the editor was opened. */
 function theirs(rival, opened) {
   const text = editable(rival.value)?.text;
   if (!text) return drawValue(rival.value, "Bytes", true);
@@ -252,9 +255,9 @@ function theirs(rival, opened) {
   return h("pre.value", { tabindex: 0 }, lines);
 }
 
-// -- One version of the key: its facts, and its value in the form that the reader chose
+// -- One version of a key: its metadata, and its value in the selected format
 
-/** `ends`: how long its lease still runs, in milliseconds. */
+/** Render an entry's metadata. `ends` is the remaining time of its lease in milliseconds. */
 function facts(entry, ends) {
   const fact = (label, content) =>
     h("div", { key: label }, h("dt", null, label), h("dd", null, content));
@@ -264,13 +267,13 @@ function facts(entry, ends) {
     { key: "facts" },
     fact("Revision", count(entry.revision)),
     fact("Version", count(entry.version)),
-    fact("Created at", count(entry.created)),
+    fact("Created in revision", count(entry.created)),
     fact("Size", size(entry.value.length)),
     entry.lease && fact("Expires", h("a", { href: linkToLease(entry.lease) }, when)),
   );
 }
 
-/** Draws values; `redraw` is called when the reader has chosen another form. */
+/** Renders values. `redraw` is called when the user selects another format. */
 class ValueView {
   #chosen = null;
   #isWhole = false;
@@ -285,7 +288,7 @@ class ValueView {
     return known.includes(this.#chosen) ? this.#chosen : known[0];
   }
 
-  /** A choice of forms, unless there is only one. */
+  /** Render the format selector, unless only one format applies. */
   forms(bytes) {
     const known = Object.keys(formsOf(bytes));
     const pick = (form) => {
@@ -301,7 +304,7 @@ class ValueView {
     return known.length > 1 && h("fieldset.forms", null, legend, known.map(button));
   }
 
-  /** The value; made once, because it may be long. */
+  /** Render the value. The result is cached, because the value may be large. */
   value(bytes) {
     const [form, isWhole] = [this.#form(bytes), this.#isWhole];
     const last = this.#last;
@@ -316,17 +319,17 @@ class ValueView {
   }
 }
 
-// -- A value as JSON, text or bytes, and whether it can be edited as text
+// -- Formatting a value as JSON, text or bytes, and deciding whether it can be edited as text
 
 const CONTROL = /[\0-\x08\x0b-\x1f\x7f]/;
-/** More is shown on request: a browser lays out a megabyte of text slowly. */
+/** Number of characters shown initially, because a browser lays out a megabyte of text slowly. */
 const SHOWN = 64 * 1024;
 const PREVIEW = 120;
-/** Bytes in a line; half of them, and no offsets, on a narrow screen. */
+/** Bytes per line of a hex dump. Narrow screens show half as many, without offsets. */
 const WIDE = 16;
 const TOKEN = /"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
 
-/** The value as text, and how to get bytes back; null if a text field would change it. */
+/** Return the value as text with a function that encodes edits, or null if a text area would alter the value. */
 function editable(bytes) {
   const stored = textOf(bytes);
   if (stored === null) return null;
@@ -336,7 +339,7 @@ function editable(bytes) {
   return { text, bytesOf: (edited) => bytesOf(edited.replaceAll("\n", end)) };
 }
 
-/** Indent an object or array, without touching its numbers and strings; null if it is none. */
+/** Indent a JSON object or array, keeping its numbers and strings verbatim. Returns null for any other text. */
 function indented(text) {
   if (!/^\s*[[{]/.test(text)) return null;
   try {
@@ -380,7 +383,7 @@ function dump(bytes, width) {
 
 const forms = new WeakMap();
 
-/** The forms that suit a value, the best one first. */
+/** Return the display formats that apply to a value, best first. */
 function formsOf(bytes) {
   if (!forms.has(bytes)) forms.set(bytes, suitable(bytes));
   return forms.get(bytes);
@@ -395,7 +398,7 @@ function suitable(bytes) {
   return { ...(json !== null && { JSON: () => json }), Text: () => text, ...raw };
 }
 
-/** The beginning of a value, in one line. */
+/** Return a one-line preview of a value. */
 export function preview(bytes) {
   const start = bytes.subarray(0, PREVIEW);
   const text = textOf(
@@ -407,7 +410,7 @@ export function preview(bytes) {
   return text ? [name(bytesOf(text)), bytes.length > PREVIEW && "…"] : size(bytes.length);
 }
 
-/** The value in one of its forms; long ones are cut until all is asked for. */
+/** Render a value in the given format. Long values are truncated unless `all` is true. */
 function drawValue(bytes, form, all, showAll) {
   if (!bytes.length) return h("p.empty", { key: "value" }, "The value is empty.");
   const text = formsOf(bytes)[form]();

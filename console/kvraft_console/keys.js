@@ -1,4 +1,4 @@
-// Keys: folders and keys below a prefix, a page at a time, with one key or a new one beside them.
+// The Keys view: a paginated list of the folders and keys under a prefix, beside a panel for the selected key.
 
 import { Problem, ask, call, dataOf, mutate, outcomeOf, readable, write } from "./api.js";
 import { h, name, show, valueField } from "./dom.js";
@@ -8,9 +8,9 @@ import { filter, linkTo, linkToKey, perform, refresh } from "./view.js";
 
 const EVERY_MS = 5000;
 const PAGE = 100;
-/** What is listed now. */
+/** The currently displayed key list. */
 let list = {};
-/** The key that is open, which has the focus when its reader comes back to the list. */
+/** The open key, which receives the focus when the user returns to the list. */
 let opened;
 
 export function keys(view, given, signal) {
@@ -38,7 +38,10 @@ export function keys(view, given, signal) {
   else if (key) openEntry(panel, key, signal, changed);
 }
 
-/** Load the next page if it is wanted. A longer list belongs to one revision, and stays; a short one is renewed. */
+/**
+ * Load the next page if the user requested it. A single page is refreshed, but a list of several pages stays at its
+ * original revision.
+ */
 async function load(prefix, signal) {
   const known = list;
   const isNext = known.pages > 0 && known.wanted > known.pages;
@@ -52,24 +55,24 @@ async function load(prefix, signal) {
     known.rows = isNext ? [...known.rows, ...rowsOf(page)] : rowsOf(page);
     known.pages = isNext ? known.pages + 1 : 1;
     known.wanted = known.pages;
-    known.next = page.next?.slice(page.next.indexOf("/v1/kv?")); // a proxy's path may stand before it
+    known.next = page.next?.slice(page.next.indexOf("/v1/kv?")); // strip a proxy's path prefix
   } catch (problem) {
     if (problem.status !== 410) throw problem;
-    known.pages = 0; // that revision is no longer kept: begin again
+    known.pages = 0; // the list's revision was compacted, so reload from the first page
   }
 }
 
 const linkIn = (view, href) =>
   [...view.querySelectorAll(".names a")].find((each) => each.getAttribute("href") === href);
 
-/** The element of the chosen key; it stays while the list beside it changes. */
+/** Return the panel of the selected key. The element is reused while the list changes. */
 function panelIn(view, { key, new: isNew }) {
   const id = isNew ? "new" : `key ${key}`;
   const old = view.querySelector(".entry");
   return old && old.key === id ? old : h("section.entry", { key: id, "aria-label": "Key" });
 }
 
-/** Folders and keys in the order of the store. */
+/** Return a page's folders and keys, sorted bytewise like the store. */
 function rowsOf({ keys: entries, folders }) {
   const rows = [
     ...entries.map((entry) => ({ bytes: dataOf(entry, "key"), hasLease: Boolean(entry.lease_id) })),
@@ -111,7 +114,7 @@ function draw({ prefix = "", key, new: isNew }, panel, { more, remove }) {
               { key: "rows", onkeydown: arrows },
               list.rows.map((row) => line(row, folder, prefix, key)),
             )
-          : h("p.empty", { key: "none" }, prefix ? "No key begins so." : "The store is empty.")),
+          : h("p.empty", { key: "none" }, prefix ? "No key has this prefix." : "The store is empty.")),
       list.next && h("button.more", { key: "more", type: "button", onclick: more }, "Show more"),
     ),
     key || isNew
@@ -148,12 +151,12 @@ function line({ bytes, isFolder, hasLease }, folder, prefix, chosen) {
       isFolder ? "a.folder" : "a",
       { href, "aria-current": path === chosen && "true" },
       name(rest),
-      hasLease && h("span.badge", { title: "Ends with its lease" }, "lease"),
+      hasLease && h("span.badge", { title: "Deleted when its lease expires" }, "lease"),
     ),
   );
 }
 
-/** The arrow keys go from name to name. */
+/** Move the focus through the list with the arrow keys. */
 function arrows(event) {
   const step = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
   const next = step && event.target.closest("li")?.[step]?.querySelector("a");
@@ -162,11 +165,13 @@ function arrows(event) {
   next.focus();
 }
 
-// -- Delete a folder: in one step, and only if all is still as its reader has seen it
+// -- Deleting a folder atomically, and only if its keys are unchanged since the user saw them
 
-/** A condition has up to 256 clauses: one for each key, and one for their number. */
+/**
+ * Maximum number of keys per deletion. A condition has at most 256 clauses: one per key, plus one for the count.
+ */
 const AT_ONCE = 255;
-/** For more, the reader must type how many there are. */
+/** To delete more keys than this, the user must confirm by typing their number. */
 const FEW = 5;
 
 function removeFolder(folder) {
@@ -175,9 +180,9 @@ function removeFolder(folder) {
   const prepare = async () => {
     const request = { prefix, keysOnly: true, limit: AT_ONCE + 1 };
     entries = (await call("KVService/List", request)).entries ?? [];
-    if (!entries.length) throw new Problem({ detail: "it has no keys any more" });
+    if (!entries.length) throw new Problem({ detail: "the folder is now empty" });
     if (entries.length > AT_ONCE) {
-      const way = "For so many, use the command kvraft delete --prefix";
+      const way = "Use the command kvraft delete --prefix instead";
       throw new Problem({ detail: `it has more than ${AT_ONCE} keys. ${way}` });
     }
     const text = `This deletes ${count(entries.length, "key")}, unless somebody changes one meanwhile:`;
@@ -208,7 +213,7 @@ function removeFolder(folder) {
   return perform(title, ["Delete", "Deleting", "deleted"], prepare, act);
 }
 
-/** The number that must be typed: the browser sends no form whose field does not match. */
+/** Return the confirmation field. The browser blocks the form until the user has typed `number`. */
 const typed = (number) => [
   h("label", { key: "for typed", for: "typed" }, `Type ${number} to delete them`),
   h("input", {
@@ -222,7 +227,7 @@ const typed = (number) => [
   }),
 ];
 
-/** What somebody did between the question and the answer. */
+/** Describe the concurrent change that made the deletion's condition false. */
 function changedIn(entries, { clause }) {
   const key = clause && entries[clause - 1].key;
   return key
@@ -230,9 +235,9 @@ function changedIn(entries, { clause }) {
     : "somebody has just added or deleted a key";
 }
 
-// -- A new key: written only if there is none of its name
+// -- Creating a key, which succeeds only if the key does not exist
 
-/** Draw the form into `panel`, with a name below `prefix`. */
+/** Render the form for a new key in `panel`, with `prefix` as the initial name. */
 function creation(panel, prefix) {
   if (panel.firstChild) return;
   const key = h("input", {
@@ -269,7 +274,7 @@ function creation(panel, prefix) {
       h("label", { key: "for name", for: "name" }, "Name"),
       key,
       /^\s|\s$/.test(key.value) &&
-        h("p.soft", { key: "blank" }, "The name begins or ends with a blank."),
+        h("p.soft", { key: "blank" }, "The name starts or ends with whitespace."),
       h("label", { key: "for value", for: "mine" }, "Value"),
       value,
       said && h("p.said", { key: "said", role: "alert" }, said),

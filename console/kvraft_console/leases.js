@@ -1,4 +1,4 @@
-// Leases: how long they still run, the keys and locks that end with them, and how to revoke one.
+// The Leases view: each lease's remaining time, its keys and locks, and revocation.
 
 import { Problem, call, mutate } from "./api.js";
 import { h, name, show, table } from "./dom.js";
@@ -7,9 +7,9 @@ import { linkTo, linkToKey, linkToLease, loadPages, more, perform, refresh } fro
 
 const EVERY_MS = 2000;
 const PAGE = 100;
-/** Locks in a cell. */
+/** Maximum number of locks listed in a table cell. */
 const FEW = 3;
-/** Keys of one lease, which can have 10,000: a browser would take seconds to lay them out. */
+/** Maximum number of keys listed for a lease. Laying out all 10,000 possible keys would take seconds. */
 const MANY = 500;
 
 export function leases(view, given, signal) {
@@ -49,9 +49,10 @@ function one(id, lease, places, end) {
   const close = h("a.button", { href: linkTo("leases") }, "Close");
   const title = (...buttons) =>
     h("div.title", { key: "title" }, h("h2", null, `Lease ${id}`), buttons);
-  if (!lease) return [title(close), h("p", { key: "end" }, "It has ended, and its keys with it.")];
+  const gone = "This lease has expired or was revoked, and its keys are deleted.";
+  if (!lease) return [title(close), h("p", { key: "end" }, gone)];
   const ends = dependents(lease, places);
-  const text = `Ends in ${duration(lease.remainingMs)} unless it is renewed, and ${ends.effect}.`;
+  const text = `Expires in ${duration(lease.remainingMs)} unless it is renewed. Expiry ${ends.effect}.`;
   return [
     title(h("button", { type: "button", onclick: end }, "Revoke"), close),
     h("p", { key: "end" }, text),
@@ -61,7 +62,7 @@ function one(id, lease, places, end) {
 
 const all = (rows, chosen, { found }) =>
   table(
-    ["Lease", "Ends in", "Keys", "Locks"],
+    ["Lease", "Expires in", "Keys", "Locks"],
     rows.map(({ leaseId, remainingMs, ttlMs, keys }) => {
       const left = percent(remainingMs, ttlMs);
       return {
@@ -95,9 +96,9 @@ const locksOf = (places) =>
         places.length > FEW && ` and ${count(places.length - FEW)} more`,
       ];
 
-// -- What ends with a lease
+// -- The keys and locks that depend on a lease
 
-/** The lease, or null if there is none any more. */
+/** Return the lease's description, or null if the lease no longer exists. */
 export async function describe(leaseId, signal) {
   if (!leaseId) return null;
   try {
@@ -108,7 +109,7 @@ export async function describe(leaseId, signal) {
   }
 }
 
-/** In words, and by name: `{ bytes, href, badge }`. */
+/** Describe the effect of revoking a lease, and list the affected keys and locks as `{ bytes, href, badge }`. */
 function dependents({ leaseId, keys = [], keyCount }, { found, isAll }) {
   const shown = keys.slice(0, MANY).map(fromBase64);
   const places = found.get(leaseId) ?? [];
@@ -116,7 +117,7 @@ function dependents({ leaseId, keys = [], keyCount }, { found, isAll }) {
   const effects = [
     number(keyCount) > 0 && `deletes ${count(keyCount, "key")}`,
     held > 0 && `frees ${count(held, "lock")}`,
-    held < places.length && `leaves ${count(places.length - held, "queue")}`,
+    held < places.length && `cancels ${count(places.length - held, "waiting lock request")}`,
   ];
   return {
     effect: sentence.format(effects.filter(Boolean)) || "changes nothing else",
@@ -141,7 +142,7 @@ const namesOf = ({ names, left, isAll }, line) => [
   names.length > 0 &&
     h(
       "ul.names",
-      { key: "names", tabindex: 0, "aria-label": "Ends with it" },
+      { key: "names", tabindex: 0, "aria-label": "Keys and locks of the lease" },
       names.map((each) => h("li", null, line(each))),
     ),
   left > 0 && h("p.soft", { key: "left" }, `and ${count(left, "more key")}`),
@@ -149,20 +150,20 @@ const namesOf = ({ names, left, isAll }, line) => [
     h(
       "p.soft",
       { key: "cut" },
-      "More locks are in use than could be searched: it may have others.",
+      "Too many locks are in use to search them all, so this list may be incomplete.",
     ),
 ];
 
 const badgeOf = (text) => text && h("span.badge", null, text);
 
-// -- The locks of a lease: the store lists them by name only, so they are searched for, but less often
+// -- Finding a lease's locks. The store has no index by lease, so the view periodically scans the locks
 
 const SEARCH_MS = 10_000;
 const SEARCHED_PAGES = 10;
-/** A list has only the first holders and waiters of a lock: the others of so many locks are asked for. */
+/** Maximum number of locks whose full queue is fetched. The list RPC returns only the first holders and waiters. */
 const SEARCHED_QUEUES = 20;
 
-/** What each lease holds and waits for, and whether nothing was left out. */
+/** Return the locks that each lease holds or waits for, and whether the scan was complete. */
 async function search(signal) {
   const page = async (after) => {
     const answer = await call("LockService/List", { after }, signal);
@@ -193,19 +194,20 @@ const isCut = (lock) => placesOf(lock).length < number(lock.holderCount) + numbe
 // -- Revoke
 
 /**
- * Ask, and revoke a lease. `held`: `{ lock, token, owner }` to free that lock, and only while the lease holds it.
+ * Revoke a lease after confirmation. With `held` (`{ lock, token, owner }`), the lease is revoked only if it still
+ * holds that lock.
  */
 export function revoke(leaseId, held) {
   const prepare = async () => {
     const [lease, places] = await Promise.all([describe(leaseId), search()]);
-    if (!lease) throw new Problem({ detail: "the lease has already ended" });
+    if (!lease) throw new Problem({ detail: "the lease no longer exists" });
     const ends = dependents(lease, places);
     const start = held
       ? [held.owner, ` holds it with lease ${leaseId}. Revoking the lease`]
       : "This";
-    const wait = `The lease ends by itself in ${duration(lease.remainingMs)} unless it is renewed.`;
+    const wait = `The lease expires in ${duration(lease.remainingMs)} unless it is renewed.`;
     const warning =
-      " Make sure that the holder has stopped: only fences and guards keep it from writing.";
+      " Make sure that the holder has stopped: only fencing tokens and guarded prefixes can block its writes.";
     return [
       h("p", { key: "effect" }, start, ` ${ends.effect}${ends.names.length ? ":" : "."}`),
       namesOf(ends, ({ bytes, badge }) => [name(bytes), badgeOf(badge)]),
@@ -219,7 +221,7 @@ export function revoke(leaseId, held) {
       return `Lease ${leaseId} is revoked, and ${count(deleted, "key")} deleted.`;
     } catch (problem) {
       if (problem.reason !== "STALE_FENCE") throw problem;
-      throw new Problem({ detail: "this holder has let it go meanwhile" });
+      throw new Problem({ detail: "this holder no longer holds the lock" });
     }
   };
   return held

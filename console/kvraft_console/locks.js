@@ -1,4 +1,4 @@
-// Locks: who holds them, and who waits for whom.
+// The Locks view: the holders and waiters of each lock.
 
 import { call } from "./api.js";
 import { h, name, show } from "./dom.js";
@@ -36,7 +36,7 @@ export function locks(view, given, signal) {
         : h(
             "p.empty",
             { key: "none" },
-            given.prefix ? "No lock in use begins so." : "No lock is in use.",
+            given.prefix ? "No lock in use has this prefix." : "No lock is in use.",
           ),
       more(next, () => {
         pages += 1;
@@ -89,7 +89,7 @@ function lock(each, free) {
   );
 }
 
-/** Each waits for the one before; the first for the holders. */
+/** Return what blocks a waiter: the previous waiter, or the holders if it is first in the queue. */
 function blocker(holders, waiters, index) {
   if (index > 0) return owner(waiters[index - 1]);
   return holders.length
@@ -102,7 +102,7 @@ function modeOf(mode, { capacity, holderCount }) {
   return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
 }
 
-const owner = (place) => (place.owner ? name(fromBase64(place.owner)) : `place ${place.place}`);
+const owner = (place) => (place.owner ? name(fromBase64(place.owner)) : `request ${place.place}`);
 const lease = (place, free) =>
   h(
     "span.actions",

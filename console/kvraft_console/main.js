@@ -1,4 +1,4 @@
-// The frame of the page: which view is open, which node answers, and the access token.
+// The page frame: navigation between views, the status of the serving node, and the access token.
 
 import { call, connection, hasMajority, setToken, token } from "./api.js";
 import { changes } from "./changes.js";
@@ -17,14 +17,14 @@ const view = document.getElementById("view");
 let open = new AbortController();
 let shown = "";
 
-/** Open the view that the URL names. The same view keeps its elements. */
+/** Open the view named in the URL. If that view is already open, its DOM elements are reused. */
 function go() {
   const place = placeOf(location.hash);
   const chosen = place.view in VIEWS ? place.view : "cluster";
   open.abort();
   open = new AbortController();
   if (chosen !== shown) {
-    view.replaceChildren(h("h1", null, title(chosen))); // until there is data, if there is any
+    view.replaceChildren(h("h1", null, title(chosen))); // placeholder until the view has loaded its data
     window.scrollTo(0, 0);
   }
   shown = view.dataset.view = chosen;
@@ -51,25 +51,25 @@ const title = (each) => each[0].toUpperCase() + each.slice(1);
 function drawNode({ header, leader, quorumReachable }) {
   if (quorumReachable) hasMajority();
   const standing =
-    header.node === leader ? "leads" : leader ? `follows ${leader}` : "knows no leader";
+    header.node === leader ? "is the leader" : leader ? `follows ${leader}` : "has no leader";
   show(
     document.getElementById("answering"),
     h(quorumReachable ? "span.dot.good" : "span.dot.bad"),
     h("b", null, header.node),
-    ` ${quorumReachable ? standing : "reaches no majority"}`,
+    ` ${quorumReachable ? standing : "cannot reach a quorum"}`,
   );
 }
 
 function drawSilence() {
   const place = document.getElementById("answering");
-  if (connection.lostAt) show(place, h("span.dot.bad"), "no answer");
+  if (connection.lostAt) show(place, h("span.dot.bad"), "not responding");
 }
 
-/** Let the reader enter the access token; return whether it may have changed. */
+/** Prompt the user for the access token, and return whether the token may have changed. */
 async function enterToken() {
   const input = h("input", { id: "secret", type: "password", autocomplete: "off" });
   input.value = token();
-  const text = "Needed only if the cluster asks for one. It is forgotten when this tab is closed.";
+  const text = "Enter a token only if the cluster requires one. The token is discarded when this tab closes.";
   const choice = await choose(
     "Access token",
     [h("p", null, text), h("label", { for: "secret" }, "Token"), input],

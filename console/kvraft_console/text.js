@@ -1,4 +1,4 @@
-// Bytes, numbers and times as text: for people, in addresses and in JSON.
+// Converts bytes, numbers and times to text for display, URLs and JSON.
 
 // -- Keys and values, which are bytes
 
@@ -8,7 +8,7 @@ const INVISIBLE = /[\p{Cc}\p{Cf}\p{Co}\p{Cs}\p{Zl}\p{Zp}]|(?! )\p{Zs}/u;
 export const bytesOf = (text) => new TextEncoder().encode(text);
 export const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-/** The text, or null if it is not UTF-8. */
+/** Decode bytes as UTF-8, or return null if they are invalid. */
 export function textOf(bytes) {
   try {
     return utf8.decode(bytes);
@@ -21,7 +21,7 @@ export const fromBase64 = (text) => Uint8Array.from(atob(text ?? ""), (each) => 
 export const toBase64 = (bytes) =>
   btoa(Array.from(bytes, (each) => String.fromCharCode(each)).join(""));
 
-/** Percent-encode for a query or the fragment; equal bytes give equal text. */
+/** Percent-encode bytes for a URL query or fragment. The encoding is canonical, so results can be compared. */
 export function encode(bytes) {
   const text = textOf(bytes);
   const encoded = text === null ? Array.from(bytes, encodeByte).join("") : encodeURIComponent(text);
@@ -31,7 +31,7 @@ export function encode(bytes) {
 const encodeByte = (byte) =>
   byte < 0x80 ? encodeURIComponent(String.fromCharCode(byte)) : `%${hex(byte).toUpperCase()}`;
 
-/** The bytes of percent-encoded text. */
+/** Decode percent-encoded text to bytes. */
 export function decode(text) {
   const bytes = [];
   for (const part of text.split(/(%[0-9a-f]{2})/i)) {
@@ -41,7 +41,10 @@ export function decode(text) {
   return Uint8Array.from(bytes);
 }
 
-/** Split into visible text and `{escape}`: what has no shape of its own, and blanks at the ends. */
+/**
+ * Split bytes into visible text and `{escape}` parts, which stand for invisible characters and leading or trailing
+ * spaces.
+ */
 export function visible(bytes) {
   const text = textOf(bytes);
   const parts = [];
@@ -71,7 +74,7 @@ function escapeOf(character) {
   return short ?? (code < 0x100 ? `\\x${hex(code)}` : `\\u{${code.toString(16)}}`);
 }
 
-/** The same in one string. */
+/** Return bytes as one string, with invisible characters escaped. */
 export const plain = (bytes) =>
   visible(bytes)
     .map((part) => part.escape ?? part)
@@ -82,7 +85,7 @@ export const plain = (bytes) =>
 const grouped = new Intl.NumberFormat("en");
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB"];
 
-/** protobuf's JSON has int64 as text, and leaves zero out. */
+/** Convert a protobuf JSON integer, which is a string for int64 and is omitted if zero. */
 export const number = (given) => Number(given ?? 0);
 
 export const count = (given, one, many = `${one}s`) =>
@@ -100,7 +103,7 @@ export function size(bytes) {
   return `${value < 10 && unit ? value.toFixed(1) : Math.round(value)} ${SIZES[unit]}`;
 }
 
-/** How long, to two figures or units. */
+/** Format a duration with at most two units, such as "1.5 s" or "3 min 20 s". */
 export function duration(ms) {
   const seconds = Math.max(0, number(ms)) / 1000;
   if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
@@ -115,7 +118,7 @@ export function duration(ms) {
 const pair = (value, base, high, low) =>
   `${Math.floor(value / base)} ${high}${value % base ? ` ${value % base} ${low}` : ""}`;
 
-/** The time, with the date unless that is today's. */
+/** Format a time, and include the date unless it is today. */
 export const clock = (date) =>
   date.toDateString() === new Date().toDateString()
     ? date.toLocaleTimeString("en-GB")

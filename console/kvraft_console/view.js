@@ -1,12 +1,14 @@
-// What the views share: their addresses, staying up to date, a filter, pages, and actions that are confirmed.
+// Helpers shared by all views: URLs, periodic refresh, the prefix filter, pagination and confirmation dialogs.
 
 import { Problem, connection, outcomeOf } from "./api.js";
 import { h, show } from "./dom.js";
 import { bytesOf, clock, decode, encode, plain, textOf } from "./text.js";
 
-// -- Addresses: the view and what it shows are in the fragment, `#keys?prefix=item/&key=item/456`
+// -- URLs: the fragment holds the view and its parameters, as in `#keys?prefix=item/&key=item/456`
 
-/** The place that a fragment names. Parameters stay percent-encoded, because they may not be text. */
+/**
+ * Parse a URL fragment into a view and its parameters. Parameters stay percent-encoded, because they may be binary.
+ */
 export function placeOf(fragment) {
   const [view, query = ""] = fragment.replace(/^#/, "").split(/\?(.*)/s);
   const given = {};
@@ -27,14 +29,14 @@ export const linkToKey = (key) =>
   linkTo("keys", { prefix: key.slice(0, key.lastIndexOf("/") + 1), key });
 export const linkToLease = (id) => linkTo("leases", { lease: id });
 
-// -- Staying up to date, and saying what is old
+// -- Periodic refresh, and notices about stale data
 
 const FAILED_MS = 2000;
 const failures = new Map();
 
 /**
- * Load and draw now, every `ms`, and when the node or the reader is back; not while the page is hidden.
- * Returns a function that does it at once.
+ * Call `load` and `draw` now, every `ms` milliseconds, and whenever the connection state changes or the page
+ * becomes visible. Refreshing pauses while the page is hidden. Returns a function that refreshes immediately.
  */
 export function refresh(signal, ms, load, draw) {
   const loop = new EventTarget();
@@ -65,7 +67,7 @@ async function run(loop, signal, ms, load, draw) {
   }
 }
 
-/** Say above the view why it is old. */
+/** Show a notice above the view if its data is stale, with the reason. */
 function notify() {
   const { lostAt, old } = connection;
   const text = lostAt ? lost(lostAt) : (failed() ?? (old && own(old)));
@@ -74,18 +76,18 @@ function notify() {
 }
 
 const lost = (since) =>
-  `The node has not answered since ${clock(since)}. What you see may be old. Trying again.`;
+  `The node has not responded since ${clock(since)}. The data below may be stale. Retrying.`;
 
-/** What a node without a majority has. */
+/** Return the notice for data read from a node without a quorum. */
 function own({ since }) {
   const time = since ? `as of ${clock(since)}` : "of unknown age";
-  return `No majority can be reached. What you see is what this node has, ${time}: later changes are missing.`;
+  return `The node cannot reach a quorum. Showing its local data, ${time}; later changes are missing.`;
 }
 
 function failed() {
   for (const [{ freshAt }, problem] of failures) {
-    const since = freshAt ? ` What you see is from ${clock(freshAt)}.` : "";
-    return `No new data: ${problem.message}.${since} Trying again.`;
+    const since = freshAt ? ` The data below is from ${clock(freshAt)}.` : "";
+    return `Refresh failed: ${problem.message}.${since} Retrying.`;
   }
   return null;
 }
@@ -111,12 +113,12 @@ function due(loop, signal, ms) {
   });
 }
 
-// -- Lists: a filter by prefix, and pages
+// -- Lists: the prefix filter and pagination
 
 const TYPING_MS = 250;
 let timer;
 
-/** A field for the prefix; it does not show the part `within`. */
+/** Create the prefix filter field. The leading part `within` is applied but not displayed. */
 export function filter(view, prefix = "", within = "") {
   const bytes = decode(prefix.slice(within.length));
   const typed = (field) => {
@@ -129,7 +131,7 @@ export function filter(view, prefix = "", within = "") {
   return h(
     "form.filter",
     { key: `filter ${within}`, role: "search", onsubmit: (event) => event.preventDefault() },
-    h("label", { for: "prefix" }, "Begins with"),
+    h("label", { for: "prefix" }, "Prefix"),
     h("input", {
       id: "prefix",
       type: "search",
@@ -142,7 +144,7 @@ export function filter(view, prefix = "", within = "") {
   );
 }
 
-/** Load up to `pages` pages; `page(after)` returns `{ rows, next }`, without `next` at the end. */
+/** Load up to `pages` pages. `page(after)` returns `{ rows, next }`, and omits `next` on the last page. */
 export async function loadPages(pages, page) {
   const rows = [];
   let next;
@@ -158,11 +160,12 @@ export async function loadPages(pages, page) {
 export const more = (next, onclick) =>
   next !== undefined && h("button.more", { key: "more", type: "button", onclick }, "Show more");
 
-// -- Actions: one dialog says what would change, asks, and says what became of it
+// -- Actions: one dialog previews the change, asks for confirmation, and shows the result
 
 /**
- * `words`: ["Revoke", "Revoking", "revoked"]. `prepare()` returns what to show before, and `act(waiting)` the
- * sentence for afterwards; both may throw a Problem. Resolves when the dialog is closed.
+ * Run an action in a dialog. The second argument has the verb's forms, such as ["Revoke", "Revoking", "revoked"].
+ * `prepare()` returns the preview, and `act(waiting)` performs the action and returns the success message. Both may
+ * throw a Problem. Resolves when the dialog closes.
  */
 export async function perform(title, [verb, doing, done], prepare, act) {
   const heading = h("h2", { id: "question" }, title);
@@ -191,7 +194,7 @@ export async function perform(title, [verb, doing, done], prepare, act) {
       const waiting = ({ message }) =>
         busy(`Still ${doing.toLowerCase()}: ${message}. Trying again.`);
       end("p", h("span.dot.good"), await act(waiting));
-      // the button that had the focus may be gone
+      // The button that had the focus may no longer exist.
       closed.then(() => document.getElementById("view").focus({ preventScroll: true }));
     }
   } catch (problem) {

@@ -130,7 +130,7 @@ def test_every_view(console, kv, tmp_path):
     with kv.lock("jobs/report", owner="worker-1"):
         kv.put("session/one", "1", ttl=600)
         console.open("cluster")
-        console.shows("leads", "n1", "n2", "n3", "leader", "of 512 MiB")
+        console.shows("is the leader", "n1", "n2", "n3", "leader", "of 512 MiB")
         picture("cluster")
         console.click("Keys")
         console.shows("session/", "New key")
@@ -142,7 +142,7 @@ def test_every_view(console, kv, tmp_path):
         console.shows("jobs/report", "worker-1", "has held it for", "token")
         picture("locks")
         console.click("lease", ".lock")
-        console.shows("Ends in")
+        console.shows("Expires in")
         picture("leases")
         console.click("Contention")
         console.shows("Keys with conflicting writes")
@@ -223,7 +223,7 @@ LOGIN = "new Response('<form>Password</form>', { status: 200 })"
         (
             LOGIN,
             False,
-            "It is unknown whether it was saved: something between this page and the node",
+            "It is unknown whether it was saved: a proxy in front of the node",
         ),
         ("new Response('{}', { status: 403 })", False, "It is unknown whether it was saved"),
     ],
@@ -332,7 +332,7 @@ def test_a_lease_is_revoked_once_though_the_answer_is_lost(console, kv):
     console.shows("revoked, and 2 keys deleted", selector="dialog")
     assert kv.get("leased/one") is None
     console.click("Close", "dialog")
-    console.shows("It has ended")
+    console.shows("This lease has expired or was revoked")
     console.click("Close", ".panel")
     console.open("leases")  # a poll that is still in flight would report another 404 later
     expect_complaint(console, "404")
@@ -348,7 +348,7 @@ def test_a_lock_is_released_only_for_the_holder_that_was_shown(console, kv):
     bob = kv.lock("stuck", owner="bob")
     bob.acquire()
     console.click("Free", "dialog")
-    console.shows("Not freed: this holder has let it go", selector="dialog")
+    console.shows("Not freed: this holder no longer holds the lock", selector="dialog")
     expect_complaint(console, "409")
     console.click("Close", "dialog")
     console.shows("bob")
@@ -359,7 +359,7 @@ def test_a_lock_is_released_only_for_the_holder_that_was_shown(console, kv):
     assert not kv.check_fence("stuck", bob.token)
     console.page.press("Enter")
     console.page.until("document.activeElement.id === 'view'")
-    console.shows("No lock in use begins so.")
+    console.shows("No lock in use has this prefix.")
 
 
 def test_only_the_shown_keys_of_a_folder_are_deleted(console, kv):
@@ -401,7 +401,7 @@ def test_only_the_shown_keys_of_a_folder_are_deleted(console, kv):
     console.page.press("Enter")
     console.shows("255 keys deleted", selector="dialog")
     console.click("Close", "dialog")
-    console.shows("No key begins so.")
+    console.shows("No key has this prefix.")
     assert [entry.key for entry in kv.list("heap")] == [b"heap"]
 
 
@@ -446,7 +446,7 @@ def test_changes_go_on_without_a_gap(console, kv):
     kv.put("news/2", "while paused")
     console.shows("Paused, 1 new")
     assert "while paused" not in console.text()
-    console.click("Go on")
+    console.click("Resume")
     console.shows("while paused")
     console.hide("true")
     kv.put("news/3", "while hidden")
@@ -486,7 +486,7 @@ def test_a_page_of_another_cluster_changes_nothing(console, kv):
         "}; 0"
     )
     console.click("Save")
-    console.shows("Not saved: this cluster was set up anew. Reload this page")
+    console.shows("Not saved: the cluster was recreated. Reload this page")
     assert kv.get("anew/key").value == b"old"
     console.click("Cancel")
     console.page.complaints.clear()  # each request was refused
@@ -521,7 +521,7 @@ def test_a_browser_of_2022_is_enough(console, kv):
         console.open("keys?prefix=phone/&key=phone/key")
         console.shows("there", selector=".value")
         console.click("Cluster")
-        console.shows("leads")
+        console.shows("is the leader")
     finally:
         console.page.call("Page.removeScriptToEvaluateOnNewDocument", **added)
 
@@ -546,7 +546,7 @@ def test_earlier_versions_can_be_read(console, kv):
         console.shows(value, selector=".value")
     assert "Earlier\n" not in console.text(".actions")
     kv.put("past/key", "fourth")
-    console.click("Back to now")
+    console.click("Current version")
     console.shows("fourth", selector=".value")
 
 
@@ -598,9 +598,9 @@ def test_the_leader_is_killed_while_a_key_is_edited(console, cluster, kv):
     entry = kv.get("config/leader")
     assert (entry.value, entry.version) == (b"new", 2)
     console.click("Cluster")
-    console.shows(f"{leader.name} does not answer", "It cannot lose another node.")
+    console.shows(f"{leader.name} does not respond", "It cannot lose another node.")
     start(cluster)
-    console.page.until("!document.getElementById('view').innerText.includes('not answer')")
+    console.page.until("!document.getElementById('view').innerText.includes('not respond')")
     console.page.complaints.clear()  # a request may have been refused for want of a leader
 
 
@@ -611,7 +611,7 @@ def open_the_leader(console, cluster, kv):
         nodes = sorted(cluster.nodes, key=lambda node: node.name != leads)
         console.open("cluster", nodes[0])
         console.page.until("!!document.querySelector('.verdict')")
-        if f"{leads}, this node, leads" in console.text(".verdict"):
+        if f"{leads} (this node) is the leader" in console.text(".verdict"):
             return nodes
 
 
@@ -620,9 +620,9 @@ def test_the_cluster_is_not_shown_as_healthy_while_a_node_hangs(console, cluster
     console.shows("Healthy", "all 3 nodes are in contact")
     os.kill(hanging.pid(), signal.SIGSTOP)
     try:
-        console.shows(f"{hanging.name} does not answer", "has not answered for")
+        console.shows(f"{hanging.name} does not respond", "has not responded for")
         console.open("cluster", follower)
-        console.shows(f"{leader.name} leads", f"{hanging.name} does not answer")
+        console.shows(f"{leader.name} is the leader", f"{hanging.name} does not respond")
         assert "Healthy" not in console.text()
     finally:
         os.kill(hanging.pid(), signal.SIGCONT)
@@ -660,9 +660,9 @@ def test_learners_and_an_even_number_of_voters_are_shown(console, cluster):
     console.shows("learner", "waits for the newest data", selector="table")
     assert "older version" not in console.text()
     tell_members(console, "n1 n2 n3", "n4 n5", down="n3")
-    console.shows("n3 does not answer", "It cannot lose another node", selector=".verdict")
+    console.shows("n3 does not respond", "It cannot lose another node", selector=".verdict")
     tell_members(console, "n1 n3 n4 n5")
-    console.shows("Serving, with problems", "4 voters survive no more failures than 3")
+    console.shows("Serving, with problems", "4 voters tolerate no more failures than 3")
     assert "n2" not in console.text("table")
 
 
@@ -670,11 +670,11 @@ def test_a_node_without_a_vote_does_not_tell_of_a_lost_majority(console, cluster
     console.open("cluster", cluster.nodes[0])
     waiting = {"role": "ROLE_REJOINING", "leader": None, "quorumReachable": False}
     tell_members(console, "", **waiting)
-    console.shows("No member yet", "kvraft member add", selector=".verdict")
+    console.shows("Not a member yet", "kvraft member add", selector=".verdict")
     assert "copying" not in console.text()
     tell_members(console, "n2 n3 n4", "n1", **waiting)
     console.shows("n1 is a learner", selector=".verdict")
-    assert "No majority" not in console.text()
+    assert "No quorum" not in console.text()
 
 
 def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console, cluster, kv):
@@ -684,17 +684,17 @@ def test_without_a_majority_the_page_does_not_claim_that_nothing_changed(console
         assert at_first.get("config/majority").value == b"1"  # it may be the last to have it
     kill(others)
     console.open("cluster", first)
-    console.shows("No majority")
+    console.shows("No quorum")
     console.click("Changes")
     console.shows("Connecting")
-    assert "No change yet" not in console.text()
+    assert "No changes yet" not in console.text()
     console.click("Locks")
-    console.shows("No new data: no majority", selector="#notice")
+    console.shows("Refresh failed: no majority", selector="#notice")
     assert console.text() == "Locks"
     console.page.tell("location.hash = 'keys?prefix=config/&key=config/majority'")
     console.shows("majority", selector=".names")
     console.shows("1", selector=".value")
-    console.shows("What you see is what this node has, as of", selector="#notice")
+    console.shows("Showing its local data, as of", selector="#notice")
     console.click("Changes")
     start(cluster)
     console.shows("Live", "config/majority")
@@ -707,7 +707,7 @@ def test_the_node_goes_away_and_comes_back(console, cluster, kv):
     console.click("Edit")
     console.edit("new")
     kill([console.node])
-    console.shows("The node has not answered since", selector="#notice")
+    console.shows("The node has not responded since", selector="#notice")
     console.shows("config/")
     start(cluster)
     console.page.until("document.getElementById('notice').innerText === ''")
@@ -807,8 +807,8 @@ CONTRAST = """(() => {
 
 
 READ = (
-    ("cluster", "leads"), ("keys?prefix=wide/", "json"), ("keys?key=wide/json", "Edit"),
-    ("keys?prefix=wide/&new=1", "Create"), ("locks", "Locks"), ("leases", "Ends in"),
+    ("cluster", "is the leader"), ("keys?prefix=wide/", "json"), ("keys?key=wide/json", "Edit"),
+    ("keys?prefix=wide/&new=1", "Create"), ("locks", "Locks"), ("leases", "Expires in"),
     ("contention", "Keys with"), ("changes", "Live"),
 )  # fmt: skip
 
