@@ -288,7 +288,7 @@ def test_a_node_is_alive_with_and_without_a_quorum_until_it_hangs(run_nodes):
     assert checked(process).returncode == 0
     process.send_signal(signal.SIGSTOP)
     hanging = checked(process)
-    assert (hanging.returncode, "does not answer" in hanging.stdout) == (1, True)
+    assert (hanging.returncode, "does not respond" in hanging.stdout) == (1, True)
 
 
 def test_a_node_with_tls_that_waits_for_the_others_is_alive(run_nodes, tmp_path):
