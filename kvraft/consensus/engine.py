@@ -74,19 +74,19 @@ class RaftEngine:
         if name in peers or len(set(peers)) != len(peers):
             raise ValueError(f"members have different names; these are {name}, {', '.join(peers)}")
         by_the_log = identity.addresses.join or identity.metadata.addresses
-        switches = switches or Switches()
-        journal = Journal(log, flow, distrust_stored_commit=switches.distrust_stored_commit)
-        journal.older_starts = identity.term_starts
+        timing, flow, switches = timing or Timing(), flow or Flow(), switches or Switches()
+        journal = Journal(
+            log,
+            flow,
+            older_starts=identity.term_starts,
+            applied=lambda: self._shared.syncobj.applied,
+            on_add=self._added,
+            distrust_stored_commit=switches.distrust_stored_commit,
+        )
+        _align(journal, disk, flow, switches)
+        initial = Configuration(frozenset(() if by_the_log else {name, *peers}))
         self._shared = Shared(
-            name,
-            Configuration(frozenset(() if by_the_log else {name, *peers})),
-            timing or Timing(),
-            flow or Flow(),
-            switches,
-            runtime,
-            disk,
-            application,
-            journal,
+            name, initial, timing, flow, switches, runtime, disk, application, journal
         )
         self._leadership = Leadership()
         self._state_index = 0
@@ -101,7 +101,6 @@ class RaftEngine:
         self._stalled_at = 0
         self._reported: str | None = None  # the leader, as the application was told
         self._could_vote = True
-        self._align()
         self._build_parts(identity, directory)
         self._peers_by_age = [*self._shared.peers]
         """The other members in the order in which they were added; a leader serves them in it."""
@@ -319,7 +318,7 @@ class RaftEngine:
             self._elections.leader_answered()
         self._compare_history(peer)
         for message in waiting:
-            self._inbox.on_message(peer, message)
+            self._dispatcher.on_message(peer, message)
         self._after_messages()
 
     @entry_point
@@ -360,21 +359,21 @@ class RaftEngine:
         self._peer_set.on_dial_failed(peer, address)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
         # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
-        if is_removed and not self._inbox.leader_alive:
+        if is_removed and not self._dispatcher.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
 
     @entry_point
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
         """Handle one message; `more` of the same read follow. ProtocolError if it is malformed."""
-        self._inbox.on_message(peer, message)
+        self._dispatcher.on_message(peer, message)
         if not more:
             self._after_messages()
 
     @entry_point
     def on_piece(self, peer: str) -> None:
         """Count part of a message as a sign of life: a slow link must not look dead."""
-        hears = self._links[peer].is_reached and not self._shared.leads
+        hears = self._links[peer].is_reached and self._leadership.current is None
         if hears and peer == self._elections.leader:
             self._elections.hear(peer, self._shared.runtime.now())
 
@@ -431,7 +430,7 @@ class RaftEngine:
             self._reads.poll(now, self._elections.leader)
         if self._receiver.incoming is not None and self._receiver.poll():
             shared.runtime.wake()
-        if self._writing and shared.syncobj.behind and not shared.leads:
+        if self._writing and shared.syncobj.behind and self._leadership.current is None:
             return  # the ack is urgent, applying is not: it follows in `on_durable`
         self._turn(now)
 
@@ -460,14 +459,8 @@ class RaftEngine:
         self._retention = LogRetention(shared, self._current_laggards)
         self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
         self._transfer = Transfer(shared, self._links, self._leadership)
-        self._inbox = self._build_inbox()
-        shared.journal.on_add = self._added
-        shared.syncobj = self._build_syncobj()
-        shared.journal.applied = lambda: shared.syncobj.applied
-
-    def _build_inbox(self) -> Dispatcher:
-        return Dispatcher(
-            self._shared,
+        self._dispatcher = Dispatcher(
+            shared,
             self._links,
             self._membership,
             elections=self._elections,
@@ -481,18 +474,16 @@ class RaftEngine:
             peer_set=self._peer_set,
             follows=self._follows,
         )
-
-    def _build_syncobj(self) -> SyncObjNode:
-        shared = self._shared
-        return SyncObjNode(
+        shared.syncobj = SyncObjNode(
             shared.name,
-            shared.peers,
             shared.journal,
             shared.timing,
-            send=self._on_syncobj_message,
+            send=self._on_send,
             on_entry=self._apply,
             on_state=self._on_state,
         )
+        for peer in shared.peers:
+            shared.syncobj.add(peer)
 
     def _added(self, entry: Entry) -> None:
         self._membership.on_add(entry)
@@ -509,19 +500,6 @@ class RaftEngine:
         if leader := self._leadership.current:
             leader.reconfigure()
         self._peer_set.reconfigure()
-
-    def _align(self) -> None:
-        """Make the log continue the newest snapshot, and drop what that covers."""
-        shared, current = self._shared, self._shared.disk.current
-        if current is not None:
-            keep = shared.switches.align_log_to_snapshot
-            shared.journal.align(current.index, current.term, keep_suffix=keep)
-            shared.journal.trim(current.index, shared.flow.log_tail_bytes)
-        elif shared.journal.first_index != FIRST_INDEX:
-            raise JournalError(
-                f"the log begins at entry {shared.journal.first_index} and there is no snapshot",
-                "restore the directory, or start with --rejoin",
-            )
 
     # -- links
     def _disk_of(self, name: str) -> int | None:
@@ -540,7 +518,7 @@ class RaftEngine:
 
     def _suspect(self, peer: str) -> None:
         """Suspect the leader of having died, if this peer, whose connection is lost, leads."""
-        if peer == self._elections.leader and not self._shared.leads:
+        if peer == self._elections.leader and self._leadership.current is None:
             self._elections.lost_leader_connection()
 
     def _unreachable(self, peer: str, why: str) -> None:
@@ -631,7 +609,7 @@ class RaftEngine:
         if self._reads.waiting:
             self._reads.finish()
         if shared.journal.sequence > self._written_to:
-            if shared.leads:
+            if self._leadership.current:
                 shared.runtime.flush()  # send first, so that followers write at the same time
             self._write_log()
 
@@ -648,7 +626,7 @@ class RaftEngine:
         applies later (`on_durable`).
         """
         shared = self._shared
-        if shared.leads:
+        if self._leadership.current:
             if shared.syncobj.pressing:
                 self._turn(shared.runtime.now())
         elif shared.journal.sequence > self._written_to:
@@ -682,7 +660,7 @@ class RaftEngine:
         self._shared.disk_stalled = stalled
 
     # -- SyncObj
-    def _on_syncobj_message(self, peer: str, message: dict[str, Any]) -> bool:
+    def _on_send(self, peer: str, message: dict[str, Any]) -> bool:
         kind = message["type"]
         if kind == "append_entries":
             leader = self._leadership.current
@@ -710,10 +688,9 @@ class RaftEngine:
 
     def _on_state(self, _old: int, new: int) -> None:
         shared, former = self._shared, self._leadership.current
-        shared.leads, self._leadership.current = new == LEADER, None
+        self._leadership.current = None
         self._timers_at = float("-inf")  # check the new role's timers now
         self._elections.changed_role()
-        self._reads.restart()
         if new == LEADER:
             self._leadership.current = LeaderState(
                 shared,
@@ -723,6 +700,8 @@ class RaftEngine:
                 self._repair,
                 peers=self._peers_by_age,
             )
+        self._reads.restart()
+        if new == LEADER:
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
             shared.runtime.event(f"leads term {shared.term}: {self._elections.reason}")
@@ -748,3 +727,15 @@ class RaftEngine:
         self._reported = None
         self._shared.runtime.event(f"has no leader in term {self._shared.term}: {reason}")
         self._shared.application.on_following(None, self._shared.term, reason)
+
+
+def _align(journal: Journal, disk: NodeDisk, flow: Flow, switches: Switches) -> None:
+    """Make the log continue the newest snapshot, and drop the entries that the snapshot covers."""
+    if (current := disk.current) is not None:
+        journal.align(current.index, current.term, keep_suffix=switches.align_log_to_snapshot)
+        journal.trim(current.index, flow.log_tail_bytes)
+    elif journal.first_index != FIRST_INDEX:
+        raise JournalError(
+            f"the log begins at entry {journal.first_index} and there is no snapshot",
+            "restore the directory, or start with --rejoin",
+        )

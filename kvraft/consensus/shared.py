@@ -46,7 +46,7 @@ COUNTERS = (
 
 @dataclass(slots=True)
 class Shared:
-    """What all parts of one node's engine use; `syncobj` is set once SyncObj is built."""
+    """What all parts of one node's engine use."""
 
     name: str
     configuration: Configuration
@@ -58,13 +58,11 @@ class Shared:
     disk: NodeDisk
     application: Application
     journal: Journal
+    syncobj: SyncObjNode = field(init=False)
     peers: tuple[str, ...] = field(init=False)
     """The other members."""
-    syncobj: SyncObjNode = field(init=False)
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
-    leads: bool = False
-    """Whether SyncObj is leader on this node."""
     disk_stalled: bool = False
     """Whether the disk hangs. The node then neither campaigns nor sends as the leader."""
     last_heartbeat: int = 0

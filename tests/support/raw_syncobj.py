@@ -31,13 +31,14 @@ class Raw:
         self.journal = Journal(Log())
         self.core = SyncObjNode(
             "a",
-            tuple(peers),
             self.journal,
             Timing(),
             send=self.send,
             on_entry=self.applied.append,
             on_state=lambda old, new: self.states.append((old, new)),
         )
+        for peer in peers:
+            self.core.add(peer)
 
     def clock(self):
         self.now += 1e-6

@@ -18,6 +18,7 @@ from kvraft.consensus.log.journal import (
     QueuedSnapshot,
     payload_of,
 )
+from kvraft.consensus.log.syncobj import LEADER
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.consensus.membership.identity import NodeIdentity
 from kvraft.consensus.messages import AppendAck, HeartbeatAck, PreVoteAnswer, ReadAsk, VoteAnswer
@@ -530,7 +531,7 @@ class Process:
     @property
     def leads(self) -> bool:
         """Whether it considers itself leader."""
-        return self._inside.leads
+        return self._inside.syncobj.state == LEADER
 
     @property
     def receives_snapshot(self) -> bool:
@@ -569,11 +570,11 @@ class Process:
             journal.commit == self._seen_commit
             and history is self._seen_history
             and len(history) == self._seen_length
-            and (not self._inside.leads or journal.vote.term == self._seen_term_led)
+            and (self._inside.syncobj.state != LEADER or journal.vote.term == self._seen_term_led)
         ):
             return False
         self._seen_commit = journal.commit
-        self._seen_term_led = journal.vote.term if self._inside.leads else 0
+        self._seen_term_led = journal.vote.term if self._inside.syncobj.state == LEADER else 0
         self._seen_history, self._seen_length = history, len(history)
         return True
 

@@ -374,7 +374,14 @@ class Journal:
     """
 
     def __init__(
-        self, log: Log, flow: Flow | None = None, *, distrust_stored_commit: bool = True
+        self,
+        log: Log,
+        flow: Flow | None = None,
+        *,
+        older_starts: Sequence[TermStart] = (),
+        applied: Callable[[], int] = lambda: 0,
+        on_add: Callable[[Entry], None] = lambda _: None,
+        distrust_stored_commit: bool = True,
     ) -> None:
         state = replay(log.recovered)
         self._log = log
@@ -399,11 +406,10 @@ class Journal:
         self.durable_index = self.entries[-1].log_index
         self.commit = self.getRaftCommitIndex()
         """SyncObj's commit index; never stored, as it could outlive the entries that it covers."""
-        self.applied: Callable[[], int] = lambda: 0
-        """Tells up to which entry this node has applied the log."""
-        self.on_add: Callable[[Entry], None] | None = None
+        self._applied = applied  # returns the applied index
+        self._on_add = on_add
         self.on_cut: Callable[[int], None] | None = None
-        self.older_starts: Sequence[TermStart] = ()
+        self.older_starts = older_starts
         """Starts of the terms that are older than the entries kept here."""
         self._adopting = False
         log.preamble = self._preamble
@@ -418,8 +424,7 @@ class Journal:
             raise JournalError(f"entry {index} behind entry {self.entries[-1].log_index}")
         self._sequences.append(self._append(ADD, pack_add(entry)))
         self.entries.append(entry)
-        if self.on_add is not None:
-            self.on_add(entry)
+        self._on_add(entry)
 
     def clear(self) -> None:
         """Fail, except while a snapshot is adopted: `reset` has emptied the log then."""
@@ -630,7 +635,7 @@ class Journal:
         """Drop some old commands from memory that are applied, and on disk."""
         entries = self.entries
         written = bisect_right(self._sequences, self.durable_sequence)
-        end = min(min(self._old_index, self.applied()) + 1 - entries[0].log_index, written)
+        end = min(min(self._old_index, self._applied()) + 1 - entries[0].log_index, written)
         for at in range(self._recent, min(end, self._recent + _AT_ONCE)):
             command, index, term = entries[at]
             self._sizes.append(len(command))

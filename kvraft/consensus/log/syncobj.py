@@ -11,7 +11,7 @@ production, because all of SyncObj's own timeouts are out of reach; the simulato
 
 import hashlib
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import count
 from pathlib import Path
@@ -66,11 +66,13 @@ class PeerNode(int, Node):  # type: ignore[misc]  # the library carries no types
 class _Machine(library.SyncObj):  # type: ignore[misc]  # the library carries no types
     """SyncObj with one replicated method, whose number in every command is 0."""
 
+    def __init__(self, on_entry: Callable[[bytes], None], *args: Any, **kwargs: Any) -> None:
+        self._on_entry = on_entry
+        super().__init__(*args, **kwargs)
+
     @library.replicated  # type: ignore[untyped-decorator]  # the library carries no types
     def entry(self, payload: bytes) -> None:
-        self.on_entry(payload)
-
-    on_entry: Callable[[bytes], None]
+        self._on_entry(payload)
 
 
 class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
@@ -134,7 +136,6 @@ class SyncObjNode:
     def __init__(
         self,
         name: str,
-        peers: Iterable[str],
         journal: Journal,
         timing: Timing,
         *,
@@ -144,7 +145,7 @@ class SyncObjNode:
     ) -> None:
         check_version()
         self._numbers = count(1)
-        self._nodes = {peer: PeerNode(next(self._numbers), peer) for peer in peers}
+        self._nodes: dict[str, PeerNode] = {}
         self._journal = journal
         self._snapshot_node = PeerNode(next(self._numbers), "(snapshot)")
         self._quorum = PeerNode(next(self._numbers), "(quorum)")
@@ -160,10 +161,7 @@ class SyncObjNode:
         # Whether a next index was set; whether SyncObj may still have to send.
         self._moved = self._sending = False
         self._send_until = self._look_at = 0.0
-        self._machine = self._build(name)
-        self._machine.on_entry = on_entry
-        for node in self._nodes.values():
-            self._outlet.serve(node)
+        self._machine = self._build(name, on_entry)
 
     def add(self, peer: str) -> None:
         """Make a peer known, for good; nothing is sent to it before it is `connected`."""
@@ -171,7 +169,7 @@ class SyncObjNode:
             self._nodes[peer] = PeerNode(next(self._numbers), peer)
             self._outlet.serve(self._nodes[peer])
 
-    def _build(self, name: str) -> _Machine:
+    def _build(self, name: str, on_entry: Callable[[bytes], None]) -> _Machine:
         asked: list[object] = []
 
         def create_journal(path: object) -> Journal:
@@ -186,6 +184,7 @@ class SyncObjNode:
         library.createJournal, library.createPoller = create_journal, create_poller
         try:
             machine = _Machine(
+                on_entry,
                 PeerNode(0, name),
                 [self._quorum],
                 conf=self._configuration,
@@ -206,6 +205,10 @@ class SyncObjNode:
         return machine
 
     # -- state
+    @property
+    def is_leader(self) -> bool:
+        return self.state == LEADER
+
     @property
     def is_candidate(self) -> bool:
         return self.state == CANDIDATE

@@ -146,7 +146,7 @@ class CommittedHistory:
     def _leads_without(self, theirs: Committed) -> bool:
         """Return whether this node leads without an entry that every leader must have."""
         shared, index = self._shared, theirs.log_index
-        if not shared.leads or shared.term < theirs.known_in:
+        if not shared.syncobj.is_leader or shared.term < theirs.known_in:
             return False
         return index >= shared.journal.first_index and shared.journal.term_at(index) != theirs.term
 

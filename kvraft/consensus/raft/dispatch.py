@@ -121,7 +121,7 @@ class Dispatcher:
         if not self._membership.may_lead(peer):
             shared.counters["frames_of_other_disks"] += 1
             return False
-        if shared.leads and message.term == term:
+        if self._leadership.current and message.term == term:
             shared.fatal(f"{peer} and {shared.name} both lead term {term}")
         if message.term > term or shared.syncobj.is_candidate:
             elections.reason = f"{peer} leads term {message.term}"
@@ -192,7 +192,7 @@ class Dispatcher:
 
         The heartbeats that each read causes would keep a silenced leader in power.
         """
-        leads = self._shared.leads and not self._shared.disk_stalled
+        leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
             self._reads.on_ask(peer, message)
 

@@ -200,7 +200,7 @@ class Elections:
 
     def changed_role(self) -> None:
         """Forget the leader, because the role or the term has changed."""
-        self.leader = self._shared.name if self._shared.leads else None
+        self.leader = self._shared.name if self._shared.syncobj.is_leader else None
         self.leader_seen = _NEVER
         now = self._shared.runtime.now()
         self._reset(now)
@@ -336,7 +336,7 @@ class Elections:
         self._links.send(peer, PreVoteAnswer(self._shared.term, message.round, granted))
 
     def on_prevote_answer(self, peer: str, message: PreVoteAnswer) -> None:
-        if self._prevotes is None or message.round != self._round or self._shared.leads:
+        if self._prevotes is None or message.round != self._round or self._shared.syncobj.is_leader:
             return
         if message.granted and self._membership.counts(peer):
             self._prevotes.add(peer)
@@ -354,7 +354,7 @@ class Elections:
     def _campaign(self) -> None:
         peers = self._shared.peers
         reachable = self._is_only_voter or any(self._links[peer].outbound for peer in peers)
-        if self._shared.leads or not self._membership.may_campaign or not reachable:
+        if self._shared.syncobj.is_leader or not self._membership.may_campaign or not reachable:
             return
         self._shared.counters["elections"] += 1
         self._votes, self._refusals = {self._shared.name}, set()
@@ -450,7 +450,7 @@ class Elections:
             self.reason = reason
             self._shared.counters["terms_adopted"] += 1
             self._shared.syncobj.adopt_term(term)
-            if not self._shared.leads:
+            if not self._shared.syncobj.is_leader:
                 self.leader, self.leader_seen = None, _NEVER
 
     def _is_spent(self, term: int) -> bool:

@@ -91,7 +91,7 @@ class Reads:
         if attempt is not None:
             self._state.queued[:0] = attempt.barriers
             self._state.attempt = None
-        if not self._shared.leads:
+        if self._leadership.current is None:
             self._state.queued = [one for one in self._state.queued if one.done is not None]
 
     def poll(self, now: float, leader: str | None) -> None:

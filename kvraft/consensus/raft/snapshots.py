@@ -343,7 +343,7 @@ class SnapshotReceiver:
 
     def _adopt(self, incoming: _Incoming, loading: Loading) -> None:
         shared, index = self._shared, incoming.index
-        if shared.leads:
+        if shared.syncobj.is_leader:
             shared.fatal(f"leads, and lacks snapshot {index} that another leader sent")
         # A log that ends before the snapshot, or differs at its end, has nothing committed behind
         # it.

@@ -301,8 +301,8 @@ def test_every_prefix_on_disk_is_a_valid_earlier_log(operations, survive):
 
 def grown(count, **flow):
     """Return a journal whose entries are committed and durable, but for the last three."""
-    journal = Journal(Log(), Flow(**{"log_tail_bytes": 16 * 16 * 20} | flow))
-    journal.applied = lambda: journal.commit
+    limits = Flow(**{"log_tail_bytes": 16 * 16 * 20} | flow)
+    journal = Journal(Log(), limits, applied=lambda: journal.commit)
     terms = {index: 1 + index // 40 for index in range(2, count + 2)}
     for index, term in terms.items():
         journal.setCurrentTerm(term, None)
@@ -350,8 +350,7 @@ def test_slices_from_disk_are_bounded_and_never_too_short():
 
 def test_what_is_not_applied_or_not_durable_stays_in_memory():
     for applied, durable in ((1, 10**6), (200, 0)):
-        journal = Journal(Log(), Flow(log_tail_bytes=0))
-        journal.applied = lambda applied=applied: applied
+        journal = Journal(Log(), Flow(log_tail_bytes=0), applied=lambda applied=applied: applied)
         for index in range(2, 200):
             journal.add(command("x"), index, 1)
             journal.setRaftCommitIndex(200)
@@ -375,8 +374,7 @@ def test_a_log_is_cut_and_trimmed_as_if_all_was_in_memory():
 
 def test_a_restart_forgets_old_commands_soon():
     journal, entries = grown(300)
-    again = Journal(Log(journal._log.found), Flow(log_tail_bytes=16 * 16 * 20))
-    again.applied = lambda: 301
+    again = Journal(Log(journal._log.found), Flow(log_tail_bytes=16 * 16 * 20), applied=lambda: 301)
     again.on_durable(again.sequence)
     assert in_memory(again) < in_memory(journal) + 100
     assert [*again.whole(0, 999)] == entries

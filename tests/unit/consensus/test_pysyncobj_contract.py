@@ -145,7 +145,7 @@ def test_each_change_of_the_commit_index_is_reported_before_it_has_effects(raw):
         told.append((raw.core.commit, raw.core._machine.raftCommitIndex))
         return True
 
-    raw.core._machine.on_entry = look
+    raw.core._machine._on_entry = look
     raw.core._outlet._forward = look
     look()
     raw.core.append("b", 1, (1, 0), entries((2, 1), (3, 1), (4, 1)), 3)
@@ -153,7 +153,7 @@ def test_each_change_of_the_commit_index_is_reported_before_it_has_effects(raw):
     raw.core.append("b", 2, (3, 1), entries((4, 2)), 4)  # truncates
     raw.core.tick()
     look()
-    raw.core._machine.on_entry, raw.core._outlet._forward = look, raw.send
+    raw.core._machine._on_entry, raw.core._outlet._forward = look, raw.send
     raw.lead()
     raw.core._outlet._forward = look
     for at in range(5, 8):
@@ -171,7 +171,7 @@ def test_each_change_of_the_commit_index_is_reported_before_it_has_effects(raw):
 
 def test_the_applied_index_is_one_behind_while_an_entry_is_applied(raw):
     seen = []
-    raw.core._machine.on_entry = lambda _payload: seen.append(raw.core.applied)
+    raw.core._machine._on_entry = lambda _payload: seen.append(raw.core.applied)
     raw.lead()
     raw.core.propose(b"x")
     raw.core.tick()
@@ -184,7 +184,7 @@ def test_an_exception_in_apply_leaves_the_tick(raw):
     def fail(_payload):
         raise RuntimeError("bug")
 
-    raw.core._machine.on_entry = fail
+    raw.core._machine._on_entry = fail
     raw.lead()
     raw.core.propose(b"x")
     raw.core.tick()
