@@ -1,5 +1,6 @@
 """Handshakes: applies the decisions of `peer_check`, and tracks which peers refuse this node."""
 
+from math import inf
 from typing import Final
 
 from kvraft.consensus.interface import ANY_MEMBER, Hello
@@ -54,7 +55,8 @@ class Handshake:
 
     def on_hello(self, hello: Hello) -> Problem | None:
         """Decide on a HELLO and apply the effects; return why the peer is refused, or None."""
-        view, name = self._view(hello), hello.name
+        name, now = hello.name, self._shared.runtime.now()
+        link, view = self._links.peek(name), self._view(hello, now)
         refusal, effects = peer_check.decide(view, hello)
         if refusal is not None and refusal.code is Code.VERSION_TOO_OLD:
             self._outdated[name] = refusal
@@ -66,31 +68,20 @@ class Handshake:
             self._membership.bootstrap.stranger = hello
         if Effect.DIAL_JOIN in effects:
             self._shared.runtime.dial_now(ANY_MEMBER)
-        if refusal is not None or not view.switches.keep_holder:
-            return refusal
-        refusal = self._contest(view, hello) if view.holder else None
-        is_settled = refusal is None or refusal.code is not Code.NAME_CONTESTED
-        if is_settled and self._rotation.is_running and peer_check.may_be_copy(view, hello):
-            return Code.NAME_CONTESTED.of(node=name)
-        return refusal
-
-    def _contest(self, view: View, hello: Hello) -> Problem | None:
-        """Handle a process that claims the name of another one."""
-        link, now = self._links[hello.name], self._shared.runtime.now()
-        refusal, effects = peer_check.decide_contest(view, hello, self._challenge(link, now))
         if Effect.CHALLENGE_HOLDER in effects:
             link.asked_at, link.rival = now, hello
             if not view.holder_ignores_pings:
-                self._links.send(hello.name, Ping(self._shared.term, hello.boot_id))
+                self._links.send(name, Ping(self._shared.term, hello.boot_id))
         if Effect.EVICT_HOLDER in effects:
             why = "it does not answer any more, and another process has come under its name"
-            self._shared.runtime.reset(hello.name, why, warning=True)
+            self._shared.runtime.reset(name, why, warning=True)
             link.asked_at = now
         if Effect.ROTATE_IDS in effects:
             self._rotation.start()
         return refusal
 
-    def _view(self, hello: Hello) -> View:
+    def _view(self, hello: Hello, now: float = inf) -> View:
+        """Collect the inputs of the decision. Only a contest for a name depends on `now`."""
         shared, membership, link = self._shared, self._membership, self._links.peek(hello.name)
         history, table = membership.committed_history, membership.disks.stored
         listed = membership.configurations.listed.get(hello.name)
@@ -121,6 +112,9 @@ class Handshake:
             previous=link.hello,
             holder=holder,
             holder_ignores_pings=link.outbound and is_old,
+            challenge=self._challenge(link, now),
+            is_rotating=self._rotation.is_running(now),
+            may_rotate=self._rotation.may_start,
         )
 
     def _challenge(self, link: Link, now: float) -> Challenge:

@@ -43,18 +43,21 @@ class DiskIdRotation:
         """Whether `poll` has anything to do."""
         return self._since is not None
 
-    @property
-    def is_running(self) -> bool:
+    def is_running(self, now: float) -> bool:
         """Whether this disk has recently drawn an ID that the table does not list yet."""
-        is_recent = self._shared.runtime.now() < self._runs_until
-        return is_recent and bool(self._local.identity.next_disk_id)
+        return now < self._runs_until and bool(self._local.identity.next_disk_id)
+
+    @property
+    def may_start(self) -> bool:
+        membership = self._membership
+        is_supported = (
+            self._shared.switches.renew_disks and membership.cluster_version >= ROTATES_SINCE
+        )
+        return is_supported and not self.pending and membership.permissions.may_vote
 
     def start(self) -> None:
         """Start a rotation, if possible: a copy of a member's disk is in use."""
-        membership = self._membership
-        if not self._shared.switches.renew_disks or membership.cluster_version < ROTATES_SINCE:
-            return
-        if self.pending or not membership.permissions.may_vote:
+        if not self.may_start:
             return
         self._draw()
         self._shared.runtime.wake()

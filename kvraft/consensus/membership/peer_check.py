@@ -1,8 +1,4 @@
-"""The handshake decision: whether a HELLO is accepted, as pure functions of a `View`.
-
-`decide` says whether the peer belongs here. If so, its name may still be in use: `decide_contest`
-settles that between two processes, and `may_be_copy` during a disk ID rotation.
-"""
+"""The handshake decision: `decide` accepts or refuses a HELLO, as a pure function of a `View`."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -74,6 +70,9 @@ class View:
     previous: Hello | None  # the process that our dial reached last under the peer's name
     holder: Hello | None  # the same process, if it is connected and is not the peer
     holder_ignores_pings: bool  # it runs a version without them
+    challenge: Challenge
+    is_rotating: bool  # whether a disk ID rotation has started recently
+    may_rotate: bool  # whether this node can start a disk ID rotation
 
 
 def decide(view: View, hello: Hello) -> Decision:
@@ -89,7 +88,12 @@ def decide(view: View, hello: Hello) -> Decision:
     refusal = _check_cluster(view.own, hello) or check_disk(view, hello)
     if refusal and view.holder and family(view.holder.disk_id) != family(hello.disk_id):
         refusal = Code.WRONG_ADDRESS.of(node=hello.name, peer=view.own.name)
-    return Decision(refusal or view.distrust, Effect.RECORD_HELLO)
+    if (refusal := refusal or view.distrust) or not view.switches.keep_holder:
+        return Decision(refusal, Effect.RECORD_HELLO)
+    refusal, effects = _check_holder(view, hello)
+    if (view.is_rotating or Effect.ROTATE_IDS in effects) and _may_be_copy(view, hello):
+        refusal = Code.NAME_CONTESTED.of(node=hello.name)
+    return Decision(refusal, effects | Effect.RECORD_HELLO)
 
 
 def _check_member(view: View, hello: Hello) -> Decision:
@@ -198,14 +202,15 @@ def _history_fault(view: View, hello: Hello) -> str:
     return ""
 
 
-def decide_contest(view: View, hello: Hello, challenge: Challenge) -> Decision:
+def _check_holder(view: View, hello: Hello) -> Decision:
     """Refuse a process while another one holds its name.
 
     Followers send each other nothing, so silence does not show that the holder is gone. It is
     pinged, and loses the name if it does not answer in time.
     """
-    assert view.holder is not None, "the name is contested"
-    contested = Code.NAME_CONTESTED.of(node=hello.name)
+    if view.holder is None:
+        return Decision(None)
+    challenge, contested = view.challenge, Code.NAME_CONTESTED.of(node=hello.name)
     if challenge is Challenge.NONE:
         return Decision(contested, Effect.CHALLENGE_HOLDER)
     if challenge is Challenge.PENDING:
@@ -215,11 +220,11 @@ def decide_contest(view: View, hello: Hello, challenge: Challenge) -> Decision:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
     is_copy = challenge is Challenge.ANSWERED and hello.is_disk(view.disks.get(hello.name))
-    effects = Effect.ROTATE_IDS if is_copy else NO_EFFECT
+    effects = Effect.ROTATE_IDS if is_copy and view.may_rotate else NO_EFFECT
     return Decision(code.of(node=hello.name, peer=view.own.name), effects)
 
 
-def may_be_copy(view: View, hello: Hello) -> bool:
+def _may_be_copy(view: View, hello: Hello) -> bool:
     """Return whether this may be the copy because of which the disk IDs are rotated.
 
     The real member is the process that was here before, or one with the ID that it announced.

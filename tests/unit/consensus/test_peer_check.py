@@ -5,15 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvraft.consensus.interface import Hello
-from kvraft.consensus.membership.peer_check import (
-    NO_EFFECT,
-    Challenge,
-    Effect,
-    View,
-    decide,
-    decide_contest,
-    may_be_copy,
-)
+from kvraft.consensus.membership.peer_check import NO_EFFECT, Challenge, Effect, View, decide
 from kvraft.consensus.settings import Switches
 from kvraft.problems import Code
 
@@ -47,6 +39,9 @@ VIEW = View(
     previous=None,
     holder=None,
     holder_ignores_pings=False,
+    challenge=Challenge.NONE,
+    is_rotating=False,
+    may_rotate=False,
 )
 
 
@@ -59,6 +54,12 @@ UNLISTED = {"is_listed": False, "disks": {"A": A.disk_id}, "expected_disk": 0}
 UNEXPECTED = {"has_expected_disk": False}
 UNPROVEN = UNEXPECTED | {"sends_snapshot": True, "shows_history": False}
 HELD = {"holder": B, "previous": B}
+PENDING, EXPIRED, ANSWERED = (
+    HELD | {"challenge": each}
+    for each in (Challenge.PENDING, Challenge.EXPIRED, Challenge.ANSWERED)
+)
+MAY_ROTATE = {"may_rotate": True}
+ROTATING = {"is_rotating": True, "previous": replace(B, next_disk_id=5)}
 # Changes of the HELLO.
 EMPTY = {"cluster_id": 0, "members_index": 0}
 GUEST = {"is_configured": True, "members_index": 51}
@@ -159,6 +160,19 @@ RECORDED = {
         Code.HISTORY_MISMATCH,
     ),
     "lost entries": ({"distrust": Code.LOST_ENTRIES.of(node="B", index=3)}, {}, Code.LOST_ENTRIES),
+    "rival": (HELD, RIVAL, Code.NAME_CONTESTED, Effect.CHALLENGE_HOLDER),
+    "rival, ping pending": (PENDING, RIVAL, Code.NAME_CONTESTED),
+    "rival, ping expired": (EXPIRED, RIVAL, Code.NAME_CONTESTED, Effect.EVICT_HOLDER),
+    "rival, old holder": (EXPIRED | {"holder_ignores_pings": True}, RIVAL, Code.DUPLICATE_PROCESS),
+    "rival, no rotation possible": (ANSWERED, RIVAL, Code.DUPLICATE_PROCESS),
+    "rival is a copy": (ANSWERED | MAY_ROTATE, RIVAL, Code.NAME_CONTESTED, Effect.ROTATE_IDS),
+    "rival, no table": (ANSWERED | MAY_ROTATE | {"disks": {}}, RIVAL, Code.DUPLICATE_PROCESS),
+    "rival, other disk": (ANSWERED | MAY_ROTATE, OTHER_DISK, Code.WRONG_ADDRESS),
+    "rotation, first process": (ROTATING | {"previous": None}, {}, Code.NAME_CONTESTED),
+    "rotation, same process": (ROTATING, {}, None),
+    "rotation, new process": (ROTATING, RIVAL, Code.NAME_CONTESTED),
+    "rotation, announced ID": (ROTATING, RIVAL | {"next_disk_id": 5}, None),
+    "rotation, other ID": (ROTATING, RIVAL | {"next_disk_id": 6}, Code.NAME_CONTESTED),
 }
 
 
@@ -170,44 +184,6 @@ def test_decision(name):
     refusal, effects = decide(replace(VIEW, **view), replace(B, **hello))
 
     assert (refusal and refusal.code, {*effects}) == (code, {*expected, *more})
-
-
-@pytest.mark.parametrize(
-    ("challenge", "view", "hello", "code", "effects"),
-    [
-        (Challenge.NONE, {}, RIVAL, Code.NAME_CONTESTED, Effect.CHALLENGE_HOLDER),
-        (Challenge.PENDING, {}, RIVAL, Code.NAME_CONTESTED, NO_EFFECT),
-        (Challenge.EXPIRED, {}, RIVAL, Code.NAME_CONTESTED, Effect.EVICT_HOLDER),
-        (
-            Challenge.EXPIRED,
-            {"holder_ignores_pings": True},
-            RIVAL,
-            Code.DUPLICATE_PROCESS,
-            NO_EFFECT,
-        ),
-        (Challenge.ANSWERED, {}, RIVAL, Code.DUPLICATE_PROCESS, Effect.ROTATE_IDS),
-        (Challenge.ANSWERED, {"disks": {}}, RIVAL, Code.DUPLICATE_PROCESS, NO_EFFECT),
-        (Challenge.ANSWERED, {}, OTHER_DISK, Code.WRONG_ADDRESS, NO_EFFECT),
-    ],
-)
-def test_contest_for_a_name(challenge, view, hello, code, effects):
-    decision = decide_contest(replace(VIEW, **HELD, **view), replace(B, **hello), challenge)
-
-    assert (decision.refusal.code, decision.effects) == (code, effects)
-
-
-@pytest.mark.parametrize(
-    ("previous", "hello", "expected"),
-    [
-        (None, {}, True),
-        (B, {}, False),
-        (B, RIVAL, True),
-        (replace(B, next_disk_id=5), RIVAL | {"next_disk_id": 5}, False),
-        (replace(B, next_disk_id=5), RIVAL | {"next_disk_id": 6}, True),
-    ],
-)
-def test_a_new_process_may_be_a_copy_unless_it_has_the_announced_id(previous, hello, expected):
-    assert may_be_copy(replace(VIEW, previous=previous), replace(B, **hello)) is expected
 
 
 def test_another_cluster_name_is_refused_with_both_names_and_the_remedies():
