@@ -20,7 +20,7 @@ from kvraft.consensus.interface import (
     TransferDone,
 )
 from kvraft.consensus.links import Links
-from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, Log, NodeDisk
+from kvraft.consensus.log.journal import FIRST_INDEX, Entry, Journal, JournalError, NodeDisk
 from kvraft.consensus.log.syncobj import CANDIDATE, LEADER, SyncObjNode
 from kvraft.consensus.membership.handshake import Handshake
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
@@ -40,6 +40,7 @@ from kvraft.consensus.raft.transfer import Transfer
 from kvraft.consensus.settings import Flow, Switches, Timing
 from kvraft.consensus.shared import Shared, entry_point
 from kvraft.problems import Code, Problem
+from kvraft.storage.wal import WriteAheadLog
 
 # PySyncObj elects leaders, counts acks and applies entries. Each part around it corrects something
 # that it gets wrong (gap table in ARCHITECTURE.md). Everything runs on one thread, driven by
@@ -62,7 +63,7 @@ class RaftEngine:
         *,
         identity: NodeIdentity,
         directory: Directory,
-        log: Log,
+        log: WriteAheadLog,
         disk: NodeDisk,
         runtime: Runtime,
         application: Application,
@@ -237,8 +238,7 @@ class RaftEngine:
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; return False if the link did not take it."""
-        send = self._links.send_bulk if bulk else self._links.send
-        return send(peer, m.ApplicationMessage(self._shared.term, payload))
+        return self._links.send(peer, m.ApplicationMessage(self._shared.term, payload), bulk=bulk)
 
     def status(self) -> ConsensusStatus:
         """Return the present state; cheap."""
@@ -313,7 +313,8 @@ class RaftEngine:
         self._handshake.accepted_by(peer)
         self._handshake.reached(ack)
         if restarted:
-            self._leader_restarted(peer)
+            self._suspect(peer)
+            self._unreachable(peer, "has started again")
         elif peer == self._elections.leader:
             self._elections.leader_answered()
         self._compare_history(peer)
@@ -527,11 +528,6 @@ class RaftEngine:
             self._lost_leader()
             self._shared.runtime.wake()
 
-    def _leader_restarted(self, peer: str) -> None:
-        """Give the leader up, because its process has restarted and no longer leads."""
-        self._suspect(peer)
-        self._unreachable(peer, "has started again")
-
     def _compare_history(self, peer: str) -> None:
         """Check that what a member of this cluster has committed does not contradict this log."""
         link, membership = self._links[peer], self._membership
@@ -667,11 +663,9 @@ class RaftEngine:
             return leader is not None and leader.replication.on_append(peer, message)
         if kind == "request_vote":
             self._elections.request_votes()
-        elif kind == "response_vote":
-            self._elections.note_grant(peer)
-        elif kind not in ("next_node_idx", "apply_command"):
-            # next_node_idx: the guard answers appends itself. apply_command: dropped, `Proposals`
-            # has answered it when leadership went.
+        elif kind not in ("response_vote", "next_node_idx", "apply_command"):
+            # These are dropped: `Elections` answers vote requests, `AppendReceiver` answers appends,
+            # and `Proposals` has failed the pending commands when this node lost leadership.
             self._shared.fatal(f"SyncObj sends a message of the unknown kind {kind}")
         return True
 

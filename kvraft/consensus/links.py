@@ -109,8 +109,7 @@ class Links:
     def hellos(self) -> dict[str, Hello]:
         """Return the newest HELLO of each other member that was heard from."""
         links = {peer: self._of[peer] for peer in self._shared.peers}
-        reached = {peer: link.hello for peer, link in links.items() if link.is_reached}
-        return {peer: hello for peer, hello in reached.items() if hello is not None}
+        return {peer: link.hello for peer, link in links.items() if link.hello and link.is_reached}
 
     def refusals(self) -> dict[str, Problem]:
         """Return why peers refuse this node, as warnings with the field `refused_by`."""
@@ -129,16 +128,10 @@ class Links:
         )
 
     # -- sending
-    def send(self, peer: str, message: Message) -> bool:
-        """Send ahead of bulk messages; return False if the peer is not up."""
+    def send(self, peer: str, message: Message, *, bulk: bool = False) -> bool:
+        """Send a message; return False if the connection is down or, for bulk, full."""
         return self._of[peer].outbound and self._shared.runtime.send(
-            peer, messages.encode(message), bulk=False
-        )
-
-    def send_bulk(self, peer: str, message: Message) -> bool:
-        """Send behind other bulk messages; return False if the link is down or full."""
-        return self._of[peer].outbound and self._shared.runtime.send(
-            peer, messages.encode(message), bulk=True
+            peer, messages.encode(message), bulk=bulk
         )
 
     def send_durable(self, peer: str, message: Message, *, hold: bool = True) -> None:

@@ -324,20 +324,9 @@ def _encode_append(message: Append) -> bytes:
     return b"".join(parts)
 
 
-def _encode_chunk(message: SnapshotChunk) -> bytes:
-    return b"".join(
-        (
-            _HEAD.pack(_CHUNK_TYPE, VERSION, message.term),
-            _CHUNK.pack(
-                message.index,
-                message.snapshot_term,
-                message.offset,
-                message.total,
-                message.commit,
-            ),
-            message.data,
-        )
-    )
+def _encode_chunk(chunk: SnapshotChunk) -> bytes:
+    body = _CHUNK.pack(chunk.index, chunk.snapshot_term, chunk.offset, chunk.total, chunk.commit)
+    return _HEAD.pack(_CHUNK_TYPE, VERSION, chunk.term) + body + chunk.data
 
 
 def _decode_append(data: bytes, term: int) -> Append:

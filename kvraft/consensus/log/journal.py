@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple, Protocol, TypeVar
@@ -17,6 +18,7 @@ from kvraft.consensus.interface import Committed, TermStart
 from kvraft.consensus.settings import Flow
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import AdvisedError
+from kvraft.storage.record import Record
 from kvraft.storage.scrub import Damage, Progress, Scrubber
 from kvraft.storage.snapshot_file import SnapshotFile
 from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
@@ -112,19 +114,6 @@ class Members:
     disks: Mapping[str, int] = field(default_factory=dict)
 
 
-class Stored(Protocol):
-    """A record of the write-ahead log."""
-
-    @property
-    def sequence(self) -> int: ...
-    @property
-    def kind(self) -> int: ...
-    @property
-    def version(self) -> int: ...
-    @property
-    def payload(self) -> bytes: ...
-
-
 def pack_add(entry: Entry) -> bytes:
     """Return the payload of ADD, with the command's own payload in place of its pickle."""
     head = _ADD.pack(entry.log_index, entry.term, entry.command == NO_OP)
@@ -138,19 +127,9 @@ def unpack_add(data: bytes) -> Entry:
     return Entry(command, index, term)
 
 
-def pack_cut(index: int) -> bytes:
-    """Return the payload of CUT: no entry from `index` on."""
-    return _CUT.pack(index)
-
-
 def pack_vote(vote: Vote) -> bytes:
     """Return the payload of TERM."""
     return _TERM.pack(vote.term, vote.spent, vote.rejoined) + (vote.voted_for or "").encode()
-
-
-def pack_reset(index: int, term: int) -> bytes:
-    """Return the payload of RESET: the log is what a snapshot ending here leaves of it."""
-    return _RESET.pack(index, term)
 
 
 def pack_members(members: Members) -> bytes:
@@ -170,7 +149,7 @@ class Replay:
     vote: Vote = field(default_factory=Vote)
     members: Members = field(default_factory=Members)
 
-    def feed(self, record: Stored) -> None:
+    def feed(self, record: Record) -> None:
         """Apply one record; RecordError if it contradicts those before."""
         if record.version != VERSION:
             raise RecordError(
@@ -182,7 +161,7 @@ class Replay:
         except (struct_error, UnicodeDecodeError, IndexError) as error:
             raise RecordError(f"log record {record.sequence} is malformed: {error}") from error
 
-    def _apply(self, record: Stored) -> None:
+    def _apply(self, record: Record) -> None:
         data = record.payload
         if record.kind == ADD:
             self._add(unpack_add(data), record.sequence)
@@ -221,7 +200,7 @@ class Replay:
         del self.entries[keep:], self.sequences[keep:]
 
 
-def replay(records: Iterable[Stored]) -> Replay:
+def replay(records: Iterable[Record]) -> Replay:
     """Return the log that `records` describe; RecordError at the first contradiction."""
     state = Replay()
     for record in records:
@@ -270,7 +249,7 @@ def term_starts(
         known = [TermStart(FIRST_INDEX, 0, 0)] if first.log_index == FIRST_INDEX else []
     at = 0
     while True:
-        at = bisect_right(entries, entries[at].term, at, key=_term)
+        at = bisect_right(entries, entries[at].term, at, key=attrgetter("term"))
         if at >= len(entries) or entries[at].log_index > last_index:
             return tuple(one for one in known if one.log_index <= last_index)[-STARTS_KEPT:]
         digest = _digest(entries, at, last_index)
@@ -284,25 +263,15 @@ def first_difference(
     if not mine or not theirs:
         return None
     begin = max(mine[0].log_index, theirs[0].log_index)
-    ours = {
-        (one.log_index, one.term): one.digest
-        for one in mine
-        if begin <= one.log_index <= last_index
-    }
-    other = {
-        (one.log_index, one.term): one.digest
-        for one in theirs
-        if begin <= one.log_index <= last_index
-    }
+    ours, other = (
+        {(index, term): digest for index, term, digest in starts if begin <= index <= last_index}
+        for starts in (mine, theirs)
+    )
     parted = {index for index, _ in ours.keys() ^ other.keys()}
     for start in ours.keys() & other.keys():
         if ours[start] and other[start] and ours[start] != other[start]:
             parted.add(start[0] + 1)
     return min(parted, default=None)
-
-
-def _term(entry: Entry) -> int:
-    return entry.term
 
 
 def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
@@ -336,31 +305,6 @@ _WRITTEN_AGAIN: Final = 10_000
 """Most entries that are copied from a damaged part of the log, which takes 10 ms."""
 
 
-class Log(Protocol):
-    """The part of `storage.wal.WriteAheadLog` that the journal needs."""
-
-    sequence: int
-    bytes_appended: int
-    preamble: Callable[[], Sequence[tuple[int, int, bytes]]]
-
-    @property
-    def recovered(self) -> Iterable[Stored]:
-        """The durable records found at the start, oldest first."""
-        ...
-
-    def append(self, kind: int, version: int, payload: bytes) -> int:
-        """Buffer one record; return its sequence."""
-        ...
-
-    def read(self, sequence: int) -> Sequence[Stored]:
-        """Return a durable record, and some of those behind it; StorageError if it cannot."""
-        ...
-
-    def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
-        """Begin a segment, with records that are durable together; return its first sequence."""
-        ...
-
-
 class JournalError(AdvisedError):
     """The log contradicts the snapshot, or SyncObj asks for something that it must never do."""
 
@@ -375,7 +319,7 @@ class Journal:
 
     def __init__(
         self,
-        log: Log,
+        log: WriteAheadLog,
         flow: Flow | None = None,
         *,
         older_starts: Sequence[TermStart] = (),
@@ -436,7 +380,7 @@ class Journal:
         index = self.entries[0].log_index + at
         if self.on_cut is not None:
             self.on_cut(index)
-        self._append(CUT, pack_cut(index))
+        self._append(CUT, _CUT.pack(index))
         del self.entries[at:], self._sequences[at:], self._sizes[at:], self._checksums[at:]
         self._recent = len(self._sizes)
         self.durable_index = min(self.durable_index, self.entries[-1].log_index)
@@ -557,8 +501,7 @@ class Journal:
 
     def spend_vote(self) -> int:
         """Make a rejoined node a voter whose vote in this term is spent; return the sequence."""
-        spent = replace(self.vote, spent=True, rejoined=True)
-        return self._set_vote(spent)
+        return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
         """Record the member table."""
@@ -587,7 +530,7 @@ class Journal:
 
     def reset(self, index: int, term: int) -> None:
         """Replace the log by an empty one behind a snapshot that ends at (index, term)."""
-        sequence = self._append(RESET, pack_reset(index, term))
+        sequence = self._append(RESET, _RESET.pack(index, term))
         self.entries = [Entry(NO_OP, index, term)]
         self._sequences = [sequence]
         self._sizes, self._checksums, self._recent = array("I"), array("I"), 0
@@ -672,7 +615,7 @@ class Journal:
             return False
         self.trim(index, 0)
         term = self.entries[0].term
-        records = [(RESET, VERSION, pack_reset(index, term))]
+        records = [(RESET, VERSION, _RESET.pack(index, term))]
         records += [(ADD, VERSION, pack_add(entry)) for entry in tail]
         self.begin_segment(records)
         self.entries[0] = Entry(NO_OP, index, term)
@@ -693,9 +636,9 @@ class Journal:
                     at += 1
 
     def _set_vote(self, vote: Vote) -> int:
-        sequence = self._append(TERM, pack_vote(vote))
+        self._append(TERM, pack_vote(vote))
         self.vote = vote
-        return sequence
+        return self.sequence
 
     def _append(self, kind: int, payload: bytes) -> int:
         self.sequence = self._log.append(kind, VERSION, payload)

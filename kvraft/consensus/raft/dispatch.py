@@ -66,13 +66,7 @@ class Dispatcher:
         self._receiver = receiver
         self._reads = reads
         self._follows = follows
-        self._routes = self._route(rotation, handshake, peer_set)
-
-    def _route(
-        self, rotation: DiskIdRotation, handshake: Handshake, peer_set: PeerSet
-    ) -> dict[type[m.Message], Callable[[str, Any], None]]:
-        elections, reads = self._elections, self._reads
-        return {
+        self._routes: dict[type[m.Message], Callable[[str, Any], None]] = {
             m.Append: self._append,
             m.Heartbeat: self._heartbeat,
             m.SnapshotChunk: self._chunk,
@@ -82,8 +76,8 @@ class Dispatcher:
             m.VoteRequest: self._vote_request,
             m.VoteAnswer: elections.on_vote_answer,
             m.PreVoteRequest: self._prevote_request,
-            m.PreVoteAnswer: self._prevote_answer,
-            m.HigherTerm: self._higher_term,
+            m.PreVoteAnswer: elections.on_prevote_answer,
+            m.HigherTerm: elections.adopt_term,
             m.TimeoutNow: self._timeout_now,
             m.ReadAsk: self._read_ask,
             m.ReadAnswer: reads.on_answer,
@@ -164,7 +158,7 @@ class Dispatcher:
         """
         shared, term, leader = self._shared, self._shared.term, self._leadership.current
         if message.term > term:
-            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
+            self._elections.adopt_term(peer, message)
             return None
         if leader is None or (shared.switches.term_on_acks and request_term != term):
             shared.counters["stale_acks"] += 1
@@ -174,7 +168,7 @@ class Dispatcher:
     def _append_answer(self, peer: str, message: m.AppendAck | m.Progress) -> None:
         if leader := self._answers(peer, message, message.request_term):
             if isinstance(message, m.Progress) and message.success:
-                leader.sender.done(peer, message.index, counts=False)
+                leader.replication.snapshot_done(peer, message.index, counts=False)
             leader.replication.on_answer(peer, message)
 
     def _heartbeat_ack(self, peer: str, message: m.HeartbeatAck) -> None:
@@ -184,8 +178,9 @@ class Dispatcher:
                 self._reads.finish()
 
     def _snapshot_ack(self, peer: str, message: m.SnapshotAck) -> None:
-        if leader := self._answers(peer, message, message.request_term):
-            leader.sender.on_ack(peer, message)
+        leader = self._answers(peer, message, message.request_term)
+        if leader and leader.sender.on_ack(peer, message):
+            leader.replication.snapshot_done(peer, message.index, counts=True)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
         """Answer a follower's read request, unless this leader's disk hangs.
@@ -225,15 +220,6 @@ class Dispatcher:
 
     def _prevote_request(self, peer: str, message: m.PreVoteRequest) -> None:
         self._elections.on_prevote_request(peer, message, leader_alive=self.leader_alive)
-
-    def _prevote_answer(self, peer: str, message: m.PreVoteAnswer) -> None:
-        if message.term > self._shared.term:
-            self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
-        else:
-            self._elections.on_prevote_answer(peer, message)
-
-    def _higher_term(self, peer: str, message: m.HigherTerm) -> None:
-        self._elections.adopt_term(message.term, f"{peer} is in term {message.term}")
 
     # -- the application
     def _application(self, peer: str, message: m.ApplicationMessage) -> None:

@@ -4,12 +4,12 @@ from collections import deque
 
 from kvraft.consensus.links import Links
 from kvraft.consensus.log.journal import FIRST_INDEX
-from kvraft.consensus.log.syncobj import CANDIDATE
 from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import (
     Heartbeat,
     HeartbeatAck,
     HigherTerm,
+    Message,
     PreVoteAnswer,
     PreVoteRequest,
     VoteAnswer,
@@ -173,7 +173,6 @@ class Elections:
         self._refusals: set[str] = set()
         self._asked_at = _NEVER
         self._forced_term = 0
-        self._granting: str | None = None
         self._suspected_until: float | None = None  # when a suspected leader must have answered
         self._fast = False  # whether the leader died, so that nobody waits for the timeout
         self._fast_end = _NEVER
@@ -218,17 +217,11 @@ class Elections:
 
         If it does not answer within `redial_grace_ms`, this node campaigns.
         """
-        if (
-            not self._shared.switches.fast_failover
-            or self._suspected_until is not None
-            or self._fast
-        ):
-            return
-        assert self.leader is not None
-        self._suspected_until = (
-            self._shared.runtime.now() + self._shared.timing.redial_grace_ms / 1000
-        )
-        self._shared.runtime.dial_now(self.leader)
+        shared = self._shared
+        if shared.switches.fast_failover and self._suspected_until is None and not self._fast:
+            assert self.leader is not None
+            self._suspected_until = shared.runtime.now() + shared.timing.redial_grace_ms / 1000
+            shared.runtime.dial_now(self.leader)
 
     def lost_own_connection(self, peer: str) -> None:
         """Dial a suspected leader at once, as our connection to it is lost too."""
@@ -262,14 +255,11 @@ class Elections:
     def poll(self, now: float, *, may_campaign: bool) -> bool:
         """Campaign if it is time to; return True if the leader was given up."""
         if self._suspected_until is not None and now >= self._suspected_until:
-            outbound = self.leader is not None and self._links[self.leader].outbound
-            if outbound:
-                # We are still connected to it: leave it to the election timeout.
-                self._suspected_until = None
-            else:
+            if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("does not answer a new connection")
+            self._suspected_until = None  # still connected, so the election timeout decides
         if now < self._deadline:
-            if self._shared.syncobj.state == CANDIDATE:
+            if self._shared.syncobj.is_candidate:
                 self._ask_votes_again(now)
                 self._count_votes()
             return False
@@ -336,6 +326,9 @@ class Elections:
         self._links.send(peer, PreVoteAnswer(self._shared.term, message.round, granted))
 
     def on_prevote_answer(self, peer: str, message: PreVoteAnswer) -> None:
+        if message.term > self._shared.term:
+            self.adopt_term(peer, message)
+            return
         if self._prevotes is None or message.round != self._round or self._shared.syncobj.is_leader:
             return
         if message.granted and self._membership.counts(peer):
@@ -360,7 +353,7 @@ class Elections:
         self._votes, self._refusals = {self._shared.name}, set()
         self._asked_at = self._shared.runtime.now()
         self._shared.syncobj.campaign()
-        if self._shared.syncobj.state == CANDIDATE:
+        if self._shared.syncobj.is_candidate:
             self._deadline = self._asked_at + self._timeout()
             self._count_votes()
 
@@ -411,21 +404,14 @@ class Elections:
     def _vote(self, peer: str, message: VoteRequest) -> bool:
         """Let SyncObj decide; but repeat a vote already given, as its answer may be lost."""
         syncobj, journal = self._shared.syncobj, self._shared.journal
-        self._granting = None
         if message.term > self._shared.term:
             self.reason = f"{peer} stands for election in it"
         syncobj.request_vote(peer, message.term, message.last_index, message.last_term)
-        if self._granting == peer:
-            return True
         return journal.vote.term == message.term and journal.vote.voted_for == peer
-
-    def note_grant(self, peer: str) -> None:
-        """Send the vote that SyncObj has granted."""
-        self._granting = peer
 
     def on_vote_answer(self, peer: str, message: VoteAnswer) -> None:
         shared = self._shared
-        if shared.syncobj.state != CANDIDATE or message.term != shared.term:
+        if not shared.syncobj.is_candidate or message.term != shared.term:
             return
         if not self._membership.counts(peer) or peer in self._votes:
             return
@@ -444,10 +430,10 @@ class Elections:
         if self._shared.switches.higher_term_notice:
             self._links.send(peer, HigherTerm(self._shared.term))
 
-    def adopt_term(self, term: int, reason: str) -> None:
-        """Step down into a higher term."""
-        if term > self._shared.term:
-            self.reason = reason
+    def adopt_term(self, peer: str, message: Message) -> None:
+        """Step down if the message has a higher term."""
+        if (term := message.term) > self._shared.term:
+            self.reason = f"{peer} is in term {term}"
             self._shared.counters["terms_adopted"] += 1
             self._shared.syncobj.adopt_term(term)
             if not self._shared.syncobj.is_leader:

@@ -29,7 +29,7 @@ class LeaderState:
         self.may_propose = False
         """Whether an entry of this term has been applied."""
         self.contact = LeaderContact(shared, links, membership)
-        self.sender = SnapshotSender(shared, links, repair, self._snapshot_installed)
+        self.sender = SnapshotSender(shared, links, repair)
         self.replication = Replication(
             shared, links, membership, handshake, self.sender, peers=peers
         )
@@ -53,10 +53,6 @@ class LeaderState:
         self.sender.stop_all()
         self.replication.close()
         self.proposals.fail()
-
-    def _snapshot_installed(self, peer: str, index: int, *, counts: bool) -> None:
-        self.replication.note_position(peer, index, counts=counts)
-        self.replication.snapshot_done(peer, index)
 
 
 class Leadership:

@@ -6,7 +6,7 @@ nonce, and ignores the answer if leader or term have changed since. A failed att
 until the barrier is older than an election timeout.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from kvraft.consensus.interface import BarrierDone, Failure
 from kvraft.consensus.links import Links
@@ -37,15 +37,6 @@ class _Attempt:
     index: int = 0
 
 
-@dataclass(slots=True)
-class _State:
-    queued: list[_Waiting] = field(default_factory=list)
-    attempt: _Attempt | None = None
-    """The attempt whose read index is not known yet."""
-    applying: list[_Attempt] = field(default_factory=list)
-    """Attempts with a read index, up to which the state is not applied yet."""
-
-
 class Reads:
     """All read barriers of one node."""
 
@@ -59,7 +50,9 @@ class Reads:
         self._shared = shared
         self._links = links
         self._leadership = leadership
-        self._state = _State()
+        self._queued: list[_Waiting] = []
+        self._attempt: _Attempt | None = None  # the attempt whose read index is not confirmed yet
+        self._applying: list[_Attempt] = []  # attempts whose read index is not applied yet
         self.waiting = False
         """Whether there may be something to do here; in most turns there is not."""
         self._nonce = first_nonce
@@ -74,34 +67,33 @@ class Reads:
         self._queue(_Waiting(now, None, peer, message.nonce))
 
     def _queue(self, barrier: _Waiting) -> None:
-        self._state.queued.append(barrier)
+        self._queued.append(barrier)
         self.waiting = True
 
     def on_answer(self, peer: str, message: ReadAnswer) -> None:
-        attempt = self._state.attempt
+        attempt = self._attempt
         if attempt is None or attempt.nonce != message.nonce or attempt.leader != peer:
             return
-        self._state.attempt = None
+        self._attempt = None
         attempt.index = message.index
-        self._state.applying.append(attempt)
+        self._applying.append(attempt)
 
     def restart(self) -> None:
         """Queue the barriers under way again, as leader, term or a connection has changed."""
-        attempt = self._state.attempt
+        attempt = self._attempt
         if attempt is not None:
-            self._state.queued[:0] = attempt.barriers
-            self._state.attempt = None
+            self._queued[:0] = attempt.barriers
+            self._attempt = None
         if self._leadership.current is None:
-            self._state.queued = [one for one in self._state.queued if one.done is not None]
+            self._queued = [one for one in self._queued if one.done is not None]
 
     def poll(self, now: float, leader: str | None) -> None:
         """Start what is queued, and fail what is too old."""
-        state = self._state
-        self.waiting = bool(state.queued or state.attempt or state.applying)
+        self.waiting = bool(self._queued or self._attempt or self._applying)
         self._expire(now)
-        if state.attempt is not None:
-            self._repeat_if_overdue(state.attempt, now)
-        if state.attempt is None and state.queued:
+        if self._attempt is not None:
+            self._repeat_if_overdue(self._attempt, now)
+        if self._attempt is None and self._queued:
             if (leading := self._leadership.current) is not None:
                 self._begin_round(leading, now)
             elif leader is not None:
@@ -109,20 +101,20 @@ class Reads:
 
     def finish(self) -> None:
         """Complete the barriers that are confirmed by now, and whose index is applied."""
-        state, shared = self._state, self._shared
-        attempt, leader = state.attempt, self._leadership.current
+        shared = self._shared
+        attempt, leader = self._attempt, self._leadership.current
         if attempt and attempt.number and leader and leader.contact.has_answers(attempt.number):
-            state.attempt = None
-            state.applying.append(attempt)
-            if state.queued:
+            self._attempt = None
+            self._applying.append(attempt)
+            if self._queued:
                 shared.runtime.wake()  # start the next round, for the barriers queued since
-        if not state.applying:
+        if not self._applying:
             return
         applied = shared.syncobj.applied
-        ready = [one for one in state.applying if one.index <= applied]
+        ready = [one for one in self._applying if one.index <= applied]
         if ready:
-            state.applying = [one for one in state.applying if one.index > applied]
-            self.waiting = bool(state.queued or state.attempt or state.applying)
+            self._applying = [one for one in self._applying if one.index > applied]
+            self.waiting = bool(self._queued or self._attempt or self._applying)
             for attempt in ready:
                 self._complete(attempt)
 
@@ -141,18 +133,16 @@ class Reads:
             return  # wait for this term's no-op to be committed; else the barriers expire
         if shared.switches.barrier_fresh_round:
             leader.contact.beat(now)
-        barriers, self._state.queued = self._state.queued, []
+        barriers, self._queued = self._queued, []
         shared.counters["read_rounds"] += 1
-        self._state.attempt = _Attempt(
-            barriers, now, number=max(shared.last_heartbeat, 1), index=commit
-        )
+        self._attempt = _Attempt(barriers, now, number=max(shared.last_heartbeat, 1), index=commit)
 
     def _ask_leader(self, now: float, leader: str) -> None:
         self._nonce += 1
         if not self._links.send(leader, ReadAsk(self._shared.term, self._nonce)):
             return
-        barriers, self._state.queued = self._state.queued, []
-        self._state.attempt = _Attempt(barriers, now, nonce=self._nonce, leader=leader)
+        barriers, self._queued = self._queued, []
+        self._attempt = _Attempt(barriers, now, nonce=self._nonce, leader=leader)
 
     def _repeat_if_overdue(self, attempt: _Attempt, now: float) -> None:
         """Repeat an unanswered request to the leader; rounds repeat with each heartbeat."""
@@ -163,10 +153,9 @@ class Reads:
     def _expire(self, now: float) -> None:
         """Fail the barriers that are too old; in each group the oldest comes first."""
         horizon = now - self._shared.timing.election_max_ms / 1000
-        state = self._state
-        groups = [state.queued, *(attempt.barriers for attempt in state.applying)]
-        if state.attempt is not None:
-            groups.append(state.attempt.barriers)
+        groups = [self._queued, *(attempt.barriers for attempt in self._applying)]
+        if self._attempt is not None:
+            groups.append(self._attempt.barriers)
         for group in groups:
             if group and group[0].since <= horizon:
                 old = [one for one in group if one.since <= horizon]

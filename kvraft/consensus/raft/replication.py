@@ -78,15 +78,10 @@ class Proposals:
         """Answer every pending proposal; this node has lost leadership."""
         if not self._shared.switches.single_callback:
             return
-        self.holding = False
-        held, self._held = self._held, []
-        queued, self._queued = self._queued, deque()
-        appended, self._appended = self._appended, {}
-        for _, done in held:
+        # SyncObj drops the queued commands before it can lead again; `on_add` checks that.
+        for _, done in (*self._held, *self._queued):
             done(Failure.NOT_LEADER)
-        for _, done in queued:  # SyncObj drops these before it can lead again; `on_add` checks that
-            done(Failure.NOT_LEADER)
-        for done in appended.values():
+        for done in self._appended.values():
             done(Failure.LEADERSHIP_LOST)
 
 
@@ -120,7 +115,8 @@ class AppendReceiver:
 
     def follow(self, peer: str, term: int) -> None:
         """Tell SyncObj who leads and what is committed, by an append without entries."""
-        self._shared.syncobj.append(peer, term, self._last, (), self._commit)
+        last = self._shared.journal.last_index, self._shared.journal.last_term
+        self._shared.syncobj.append(peer, term, last, (), self._commit)
 
     # -- appends
     def on_append(self, peer: str, message: Append) -> None:
@@ -223,10 +219,6 @@ class AppendReceiver:
         else:
             self._matched = (message.term, end)
             self._answer(peer, message, index=end, success=True)
-
-    @property
-    def _last(self) -> tuple[int, int]:
-        return self._shared.journal.last_index, self._shared.journal.last_term
 
     @property
     def _settled(self) -> int:
@@ -434,7 +426,7 @@ class Replication:
         append = Append(
             shared.term, shared.last_append, previous, previous_term, shared.syncobj.commit, part
         )
-        if not self._links.send_bulk(peer, append):
+        if not self._links.send(peer, append, bulk=True):
             follower.next = previous + 1
             return Pause.LINK
         follower.next = previous + len(part) + 1
@@ -560,11 +552,14 @@ class Replication:
         self._pause(peer, Pause.SNAPSHOT)
         self._sender.start(peer)
 
-    def snapshot_done(self, peer: str, index: int) -> None:
-        """Go on behind the snapshot that the peer has installed, which ends at `index`."""
-        follower = self.followers[peer]
-        follower.paused = None
-        self._probe_from(peer, follower, index + 1)
+    def snapshot_done(self, peer: str, index: int, *, counts: bool) -> None:
+        """Return from a snapshot to appends, if the peer's log up to `index` covers the snapshot."""
+        follower, out = self.followers[peer], self._sender.sending(peer)
+        if out is not None and index >= out.snapshot.index:
+            self._sender.stop(peer)
+            self.note_position(peer, out.snapshot.index, counts=counts)
+            follower.paused = None
+            self._probe_from(peer, follower, out.snapshot.index + 1)
 
     def on_writable(self, peer: str) -> None:
         """Resume a follower that was paused because its link was full."""

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
-from typing import Protocol
 
 from kvraft.consensus.interface import Loading, SnapshotSink
 from kvraft.consensus.links import Links
@@ -38,20 +37,13 @@ class Outgoing:
         return self.sent >= self.snapshot.state_bytes
 
 
-class Installed(Protocol):
-    """Called once a peer holds the snapshot that ends at `index`."""
-
-    def __call__(self, peer: str, index: int, *, counts: bool) -> None: ...
-
-
 class SnapshotSender:
     """Sends snapshots, at most one at a time to each follower."""
 
-    def __init__(self, shared: Shared, links: Links, repair: Repair, installed: Installed) -> None:
+    def __init__(self, shared: Shared, links: Links, repair: Repair) -> None:
         self._shared = shared
         self._links = links
         self._repair = repair
-        self._installed = installed
         self._to: dict[str, Outgoing] = {}
         self._waiting: dict[str, int] = {}
         """Followers that need a new snapshot, and the first index at which it may end."""
@@ -106,49 +98,33 @@ class SnapshotSender:
                 self._repair.snapshot_damaged(out.snapshot, error)
                 self.start(peer, out.snapshot.index)
                 return
-            if not self._send(peer, out, data):
+            if not self._send(peer, out, data) or total == 0:
                 return  # continued by `on_writable` or by the time limit
-            if total == 0:
-                return
             out.sent += len(data)
 
     def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
         out.asked_at = self._shared.runtime.now()
         snapshot, shared = out.snapshot, self._shared
-        return self._links.send_bulk(
-            peer,
-            SnapshotChunk(
-                shared.term,
-                snapshot.index,
-                snapshot.term,
-                out.sent,
-                snapshot.state_bytes,
-                shared.syncobj.commit,
-                data,
-            ),
+        total, commit = snapshot.state_bytes, shared.syncobj.commit
+        chunk = SnapshotChunk(
+            shared.term, snapshot.index, snapshot.term, out.sent, total, commit, data
         )
+        return self._links.send(peer, chunk, bulk=True)
 
-    def on_ack(self, peer: str, message: SnapshotAck) -> None:
-        """Handle an answer: the receiver holds the snapshot up to `offset`, or has installed it."""
+    def on_ack(self, peer: str, message: SnapshotAck) -> bool:
+        """Send the next chunks; return True if the follower has installed the snapshot."""
         out = self._to.get(peer)
         if out is None or message.index != out.snapshot.index:
-            return
+            return False
         if message.installed:
-            self.done(peer, message.index, counts=True)
-            return
+            return True
         out.asked_at = self._shared.runtime.now()
         if message.offset < out.acked:
             out.sent = message.offset  # the receiver has lost some chunks
         out.acked = min(message.offset, out.snapshot.state_bytes)
         out.sent = max(out.sent, out.acked)
         self.pump(peer)
-
-    def done(self, peer: str, index: int, *, counts: bool) -> None:
-        """Stop sending: the peer holds everything up to `index`."""
-        out = self._to.get(peer)
-        if out is not None and index >= out.snapshot.index:
-            self.stop(peer)
-            self._installed(peer, out.snapshot.index, counts=counts)
+        return False
 
     def poll(self, now: float) -> None:
         """Send a window again whose answer is overdue, and new snapshots that are done."""
@@ -191,6 +167,10 @@ class _Incoming:
     stage: _Stage = _Stage.RECEIVING
     loading: Loading | None = None
     owes_ack: bool = False
+
+    def includes(self, chunk: SnapshotChunk) -> bool:
+        theirs = chunk.index, chunk.snapshot_term, chunk.total
+        return (self.index, self.snapshot_term, self.total) == theirs
 
 
 class SnapshotReceiver:
@@ -244,9 +224,9 @@ class SnapshotReceiver:
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
             return  # it is complete; the answer follows once it is installed
-        if message.offset == 0 and (incoming is None or not self._continues(incoming, message)):
+        if message.offset == 0 and (incoming is None or not incoming.includes(message)):
             incoming = self._begin(peer, message)
-        if incoming is None or not self._continues(incoming, message):
+        if incoming is None or not incoming.includes(message):
             ack = SnapshotAck(shared.term, message.term, message.index, 0, installed=False)
             self._links.send(peer, ack)
             return
@@ -259,9 +239,7 @@ class SnapshotReceiver:
     def drop(self, peer: str) -> None:
         """Drop a partly received snapshot; after a reconnect the sender starts again."""
         incoming = self.incoming
-        if incoming is None or incoming.peer != peer:
-            return
-        if incoming.stage is _Stage.RECEIVING:
+        if incoming and incoming.peer == peer and incoming.stage is _Stage.RECEIVING:
             incoming.sink.abort()
             self.incoming = None
 
@@ -310,14 +288,6 @@ class SnapshotReceiver:
             peer, message.term, message.index, message.snapshot_term, message.total, sink
         )
         return self.incoming
-
-    @staticmethod
-    def _continues(incoming: _Incoming, message: SnapshotChunk) -> bool:
-        return (incoming.index, incoming.snapshot_term, incoming.total) == (
-            message.index,
-            message.snapshot_term,
-            message.total,
-        )
 
     def _acknowledge(self, incoming: _Incoming) -> None:
         """Acknowledge a chunk, but only while the disk keeps up: that makes the sender wait."""

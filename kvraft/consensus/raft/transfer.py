@@ -78,7 +78,8 @@ class Transfer:
         if now > transfer.deadline:
             missing = "did not take over" if transfer.told else "did not catch up"
             why = f"{transfer.to} {missing} within {shared.timing.election_max_ms} ms"
-            self._end(NotHandedOver(why, may_yet=transfer.told))
+            self.current = None
+            transfer.done(NotHandedOver(why, may_yet=transfer.told))
             if leader is not None:
                 leader.proposals.release()
         elif not transfer.told and leader is not None and leader.proposals.in_log:
@@ -92,12 +93,7 @@ class Transfer:
 
     def following(self, leader: str) -> None:
         """End the transfer, as another node leads."""
-        if self.current is not None:
-            target = self.current.to
-            taken = leader == target
-            self._end(None if taken else NotHandedOver(f"{leader} leads instead of {target}"))
-
-    def _end(self, why_not: NotHandedOver | None) -> None:
         transfer, self.current = self.current, None
         if transfer is not None:
-            transfer.done(why_not)
+            other = NotHandedOver(f"{leader} leads instead of {transfer.to}")
+            transfer.done(None if leader == transfer.to else other)

@@ -203,54 +203,29 @@ def _hello(body: bytes) -> Hello:
     if not name or name_size > MAX_NAME_BYTES:
         raise ProtocolError(f"a node name of {name_size} bytes; must be 1 to {MAX_NAME_BYTES}")
     endpoint = _text(body[endpoint_at : endpoint_at + endpoint_size])
-    added = _read_added(body[endpoint_at + endpoint_size :])
-    texts = (name, endpoint, added.cluster_name, added.address, added.meant_for, *added.members)
+    first = Hello(
+        cluster_id,
+        origin,
+        name,
+        disk_id,
+        boot_id,
+        low,
+        high,
+        command,
+        endpoint,
+        rejoining,
+        members_index,
+    )
+    added = body[endpoint_at + endpoint_size :]
+    hello = _with_added(first, added) if added else first
+    texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
     if not "".join(texts).isprintable():  # they are logged
         raise ProtocolError("a HELLO with unprintable text")
-    return Hello(
-        cluster_id=cluster_id,
-        origin=origin,
-        name=name,
-        disk_id=disk_id,
-        boot_id=boot_id,
-        protocol_min=low,
-        protocol_max=high,
-        command_version=command,
-        endpoint=endpoint,
-        rejoining=rejoining,
-        members_index=members_index,
-        memory_limit=added.memory_limit,
-        committed=added.committed,
-        term_starts=added.term_starts,
-        members=added.members,
-        next_disk_id=added.next_disk_id,
-        cluster_name=added.cluster_name,
-        is_configured=bool(added.flags & _CONFIGURED),
-        is_learner=bool(added.flags & _LEARNER),
-        address=added.address,
-        meant_for=added.meant_for,
-        reads_codes=bool(added.flags & _READS_CODES),
-    )
+    return hello
 
 
-class _Added(NamedTuple):
-    """The fields that version 0.1 does not send."""
-
-    memory_limit: int
-    committed: Committed | None
-    term_starts: tuple[TermStart, ...]
-    members: dict[str, int]
-    next_disk_id: int = 0
-    cluster_name: str = ""
-    flags: int = 0
-    address: str = ""
-    meant_for: str = ""
-
-
-def _read_added(data: bytes) -> _Added:
-    """Read them, skipping what a later version appends."""
-    if not data:
-        return _Added(0, None, (), {})
+def _with_added(hello: Hello, data: bytes) -> Hello:
+    """Add the fields that version 0.1 does not send, and skip the fields of later versions."""
     members: dict[str, int] = {}
     try:
         mebibytes, *committed, count, starts = _ADDED.unpack_from(data)
@@ -265,16 +240,20 @@ def _read_added(data: bytes) -> _Added:
         fields = _read_tagged(data, at + starts * _START.size)
     except struct.error:
         raise ProtocolError("a HELLO that is shorter than it says") from None
-    return _Added(
-        mebibytes << 20,
-        Committed(*committed) if committed[0] else None,
-        tuple(TermStart(*each) for each in found),
-        members,
-        int.from_bytes(fields.get(_NEXT_DISK_ID, b"")),
-        _text(fields.get(_CLUSTER_NAME, b"")),
-        int.from_bytes(fields.get(_FLAGS_OF_NODE, b"")),
-        _text(fields.get(_ADDRESS, b"")),
-        _text(fields.get(_MEANT_FOR, b"")),
+    flags = int.from_bytes(fields.get(_FLAGS_OF_NODE, b""))
+    return replace(
+        hello,
+        memory_limit=mebibytes << 20,
+        committed=Committed(*committed) if committed[0] else None,
+        term_starts=tuple(TermStart(*each) for each in found),
+        members=members,
+        next_disk_id=int.from_bytes(fields.get(_NEXT_DISK_ID, b"")),
+        cluster_name=_text(fields.get(_CLUSTER_NAME, b"")),
+        is_configured=bool(flags & _CONFIGURED),
+        is_learner=bool(flags & _LEARNER),
+        address=_text(fields.get(_ADDRESS, b"")),
+        meant_for=_text(fields.get(_MEANT_FOR, b"")),
+        reads_codes=bool(flags & _READS_CODES),
     )
 
 
@@ -605,19 +584,16 @@ class Plane:
     flow: Flow
     events: EventLimiter
     outbox: Outbox
-    random: Callable[[], float]
+    boot_seen: Callable[[str, int], None]
+    """Called with the name and the boot ID of a peer after each handshake."""
     tls: "TlsContexts | None"
     tls_optional: bool
     """Whether peers may connect without TLS too, while it is being turned on or off."""
     counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
 
-    def count(self, name: str, amount: int = 1) -> None:
-        """Add to one of `COUNTERS`."""
-        self.counters[name] += amount
-
     def malformed(self, peer: str, error: Exception) -> None:
         """Count and report bytes that violate the protocol."""
-        self.count("malformed_frames")
+        self.counters["malformed_frames"] += 1
         self.events.say("malformed", f"closed a connection of {peer}: {error}")
 
 

@@ -6,6 +6,7 @@ import asyncio
 import random
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from kvraft.consensus.interface import (
@@ -146,7 +147,7 @@ class InboundConnection(asyncio.Protocol):
         assert self._transport is not None
         self._transport.write(encode_ack(self._plane.consensus.hello()))
         self.hello = hello
-        self._plane.count("inbound_accepted")
+        self._plane.counters["inbound_accepted"] += 1
         self._done()
         self._accepted(self)
 
@@ -158,7 +159,7 @@ class InboundConnection(asyncio.Protocol):
         return self._plane.consensus.check_hello(hello)
 
     def _refuse(self, refused: Problem, who: str, *, with_code: bool) -> None:
-        self._plane.count("hellos_refused")
+        self._plane.counters["hellos_refused"] += 1
         self._plane.events.say(f"refused {who}", f"refused {who}: {refused}", warning=True)
         self._dead = True
         assert self._transport is not None
@@ -200,14 +201,11 @@ class DialFailure:
 class OutboundConnection(asyncio.Protocol):
     """A connection that this node dialled: says HELLO, then sends. Every failure ends in `lost`."""
 
-    def __init__(
-        self, plane: Plane, peer: str, address: Address, boot_seen: Callable[[str, int], None]
-    ) -> None:
+    def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         loop = asyncio.get_running_loop()
         self._plane = plane
         self._peer = peer
         self._address = address
-        self._boot_seen = boot_seen
         self.handshake: asyncio.Future[DialFailure | None] = loop.create_future()
         self.lost: asyncio.Future[None] = loop.create_future()
         self.ack: Hello | None = None
@@ -276,7 +274,7 @@ class OutboundConnection(asyncio.Protocol):
             return False
         if not self._sender.push(message, bulk=bulk):
             if not bulk:
-                self._plane.count("control_overflows")
+                self._plane.counters["control_overflows"] += 1
                 self.abort("its control buffer is full: the peer does not read")
             return False
         self._plane.counters["messages_sent"] += 1
@@ -340,13 +338,13 @@ class OutboundConnection(asyncio.Protocol):
             self._refuse("refused", f"{self._peer} refused: {refused}")
             return
         self.ack = answer
-        self._boot_seen(self._peer, answer.boot_id)
+        self._plane.boot_seen(self._peer, answer.boot_id)
         self.handshake.set_result(None)
         self._up = True
         self._plane.consensus.on_outbound_up(self._peer, answer, str(self._address))
 
     def _refuse(self, kind: str, text: str, by_peer: Problem | None = None) -> None:
-        self._plane.count("hellos_refused")
+        self._plane.counters["hellos_refused"] += 1
         self._plane.events.say(f"{kind} {self._peer}", text, warning=True)
         self._fail(DialFailure(text, refused=True, by_peer=by_peer))
         self.abort(text)
@@ -431,16 +429,9 @@ class Lookup:
 class Acceptor:
     """Accepts connections: limits those without a HELLO, and keeps the newest one of each peer."""
 
-    def __init__(
-        self,
-        plane: Plane,
-        at: Address,
-        sockets: list[socket.socket],
-        boot_seen: Callable[[str, int], None],
-    ) -> None:
+    def __init__(self, plane: Plane, at: Address, sockets: list[socket.socket]) -> None:
         """`sockets` listen `at` that address."""
         self._plane = plane
-        self._boot_seen = boot_seen
         # Connections without HELLO, in order of arrival.
         self._strangers: dict[asyncio.Task[None], InboundConnection] = {}
         self._unclaimed: set[socket.socket] = set()  # accepted sockets whose task has not started
@@ -495,7 +486,7 @@ class Acceptor:
             oldest = next(iter(self._strangers))
             oldest.cancel()
             del self._strangers[oldest]
-            self._plane.count("handshakes_evicted")
+            self._plane.counters["handshakes_evicted"] += 1
         connection = InboundConnection(self._plane, self._accepted, self._lost)
         task = asyncio.create_task(self._greet(sock, connection))
         self._strangers[task] = connection
@@ -523,9 +514,9 @@ class Acceptor:
                 await self._loop.connect_accepted_socket(lambda: connection, sock, ssl=tls)
                 await connection.greeted
         except TimeoutError:
-            self._plane.count("handshakes_timed_out")
+            self._plane.counters["handshakes_timed_out"] += 1
         except OSError as error:
-            self._plane.count("handshakes_failed")
+            self._plane.counters["handshakes_failed"] += 1
             self._plane.events.say("handshake", f"a stranger's connection failed: {cause(error)}")
 
     def _accepted(self, connection: InboundConnection) -> None:
@@ -537,9 +528,9 @@ class Acceptor:
         if hello.name in self._inbound:
             # The peer has dialled again, so it has given up the old connection, even if we see it
             # open.
-            self._plane.count("inbound_replaced")
+            self._plane.counters["inbound_replaced"] += 1
             self.drop(hello.name)
-        self._boot_seen(hello.name, hello.boot_id)
+        self._plane.boot_seen(hello.name, hello.boot_id)
         self._inbound[hello.name] = connection
         self._plane.consensus.on_inbound_up(hello.name, hello)
 
@@ -554,14 +545,11 @@ class Acceptor:
 class Dialer:
     """Keeps one outbound connection to one peer: dials, waits for its loss, pauses, dials again."""
 
-    def __init__(
-        self, plane: Plane, peer: str, address: Address, boot_seen: Callable[[str, int], None]
-    ) -> None:
+    def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         self._plane = plane
         self._peer = peer
         self._address = self._next_address = address
         self._lookup = Lookup(address, plane.timing.lookup_ms)
-        self._boot_seen = boot_seen
         self._urgent = asyncio.Event()
         self._without_tls: set[Address] = set()
         """Where to dial this peer without TLS, if that is optional."""
@@ -606,7 +594,7 @@ class Dialer:
                 self._lookup.close()
                 self._address = self._next_address
                 self._lookup = Lookup(self._address, timing.lookup_ms)
-            connection = OutboundConnection(self._plane, self._peer, self._address, self._boot_seen)
+            connection = OutboundConnection(self._plane, self._peer, self._address)
             self.connection = connection
             failure = await self._dial(connection)
             if failure is None:
@@ -624,7 +612,7 @@ class Dialer:
 
     async def _dial(self, connection: OutboundConnection) -> DialFailure | None:
         """Connect and shake hands; return None on success (it may be lost again by then)."""
-        self._plane.count("dials")
+        self._plane.counters["dials"] += 1
         limit_ms = self._plane.timing.handshake_ms
         awaited = "address"
         try:
@@ -659,7 +647,7 @@ class Dialer:
                 return
 
     def _failed(self, failure: DialFailure) -> None:
-        self._plane.count("dial_failures")
+        self._plane.counters["dial_failures"] += 1
         self._lookup.failed()
         if not self.failure:
             self.failing_since = asyncio.get_running_loop().time()
@@ -675,12 +663,10 @@ class Dialer:
         self._plane.consensus.on_dial_failed(self._peer, str(self._address), failure.by_peer)
 
     async def _pause(self, pause_ms: int) -> None:
-        pause_ms += int(pause_ms * self._plane.random() / 2)  # so that peers do not dial in step
-        try:
+        pause_ms += int(pause_ms * random.random() / 2)
+        with suppress(TimeoutError):
             async with asyncio.timeout(pause_ms / 1_000):
                 await self._urgent.wait()
-        except TimeoutError:
-            pass
         self._urgent.clear()
 
 
@@ -706,11 +692,10 @@ class PeerTransport:
         flow: Flow | None = None,
         tls: TlsContexts | None = None,
         tls_optional: bool = False,
-        draw: Callable[[], float] = random.random,
     ) -> None:
         """Prepare; nothing is opened yet.
 
-        `tls_optional`: talk to peers without TLS too. `draw` returns random numbers in [0, 1).
+        `tls_optional`: talk to peers without TLS too.
         """
         self._listen_on = listen_on
         self._addresses: dict[str, Address] = {}
@@ -719,7 +704,6 @@ class PeerTransport:
         self._flow = flow or Flow()
         self._tls = tls
         self._tls_optional = tls_optional
-        self._draw = draw
         self._outbox = Outbox()
         self.corked = self._outbox.corked
         """Runs work that may send; not to be called from within consensus."""
@@ -741,16 +725,13 @@ class PeerTransport:
             flow=self._flow,
             events=EventLimiter(self._event, now, self._timing.event_repeat_ms),
             outbox=self._outbox,
-            random=self._draw,
+            boot_seen=self._boot_seen,
             tls=self._tls,
             tls_optional=self._tls_optional,
         )
         self._plane = plane
-        self._acceptor = Acceptor(plane, self._listen_on, sockets, self._boot_seen)
-        self._dialers = {
-            name: Dialer(plane, name, address, self._boot_seen)
-            for name, address in self._addresses.items()
-        }
+        self._acceptor = Acceptor(plane, self._listen_on, sockets)
+        self._dialers = {name: Dialer(plane, name, at) for name, at in self._addresses.items()}
 
     async def close(self) -> None:
         """Stop, and give queued messages `close_ms` to be sent. No callback comes after this."""
@@ -796,7 +777,7 @@ class PeerTransport:
         if peer in self._dialers:
             self._dialers[peer].move(at)
         elif self._plane is not None and self._acceptor is not None:
-            self._dialers[peer] = Dialer(self._plane, peer, at, self._boot_seen)
+            self._dialers[peer] = Dialer(self._plane, peer, at)
 
     def forget(self, peer: str) -> None:
         """Dial a peer no more, and close both connections; the callbacks come in a later turn."""

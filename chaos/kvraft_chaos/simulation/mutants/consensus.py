@@ -8,7 +8,6 @@ from typing import Any
 
 from kvraft.consensus.interface import BarrierDone, Committed, Failure
 from kvraft.consensus.links import Links
-from kvraft.consensus.log import journal
 from kvraft.consensus.log.journal import (
     NO_OP,
     Entry,
@@ -23,6 +22,7 @@ from kvraft.consensus.membership.disks import DiskTable
 from kvraft.consensus.membership.divergence import CommittedHistory
 from kvraft.consensus.membership.id_rotation import DiskIdRotation
 from kvraft.consensus.membership.lifecycle import Membership
+from kvraft.consensus.messages import ReadAnswer
 from kvraft.consensus.raft.leader import Leadership, LeaderState
 from kvraft.consensus.raft.read_index import Reads
 from kvraft.consensus.raft.replication import AppendReceiver, Follower, Proposals, Replication
@@ -156,8 +156,8 @@ def follower_reads_before_it_has_applied() -> Patch:
     """A follower reads once it has the leader's answer, without waiting to apply that index."""
     on_answer = Reads.on_answer
 
-    def at_once(self: Reads, peer: str, message: journal.Stored) -> None:
-        on_answer(self, peer, replace(message, index=0))  # type: ignore[type-var, arg-type]  # a ReadAnswer
+    def at_once(self: Reads, peer: str, message: ReadAnswer) -> None:
+        on_answer(self, peer, replace(message, index=0))
 
     return replaced(Reads, "on_answer", at_once)
 
