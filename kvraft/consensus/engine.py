@@ -192,9 +192,9 @@ class RaftEngine:
         self._shared.runtime.wake()
 
     @entry_point
-    def begin(self, without: Collection[str]) -> str | None:
+    def bootstrap(self, without: Collection[str]) -> str | None:
         """Begin the cluster without these members, for an operator; return why not, or None."""
-        return self._membership.begin(without)
+        return self._membership.bootstrap(without)
 
     def known_peers(self) -> Mapping[str, Hello]:
         """Return the newest HELLO of every member heard since the start, this node included."""
@@ -228,13 +228,13 @@ class RaftEngine:
         """Keep up to so much log on disk for a follower that is far behind."""
         self._retention.limit_bytes = limit_bytes
 
-    def laggards(self) -> Mapping[str, int]:
+    def lagging_followers(self) -> Mapping[str, int]:
         """Return the bytes that each follower lacks that is far behind, and can catch up."""
         leader = self._leadership.current
-        return leader.laggards.lacking() if leader else {}
+        return leader.lagging.lacking() if leader else {}
 
-    def _current_laggards(self) -> LaggingFollowers | None:
-        return self._leadership.current.laggards if self._leadership.current else None
+    def _current_lagging(self) -> LaggingFollowers | None:
+        return self._leadership.current.lagging if self._leadership.current else None
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message; return False if the link did not take it."""
@@ -268,7 +268,7 @@ class RaftEngine:
                 *self._links.refusals().values(),
                 *self._handshake.outdated(),
                 *self._repair.problems(),
-                *(leading.laggards.problems() if (leading := self._leadership.current) else ()),
+                *(leading.lagging.problems() if (leading := self._leadership.current) else ()),
             ),
         )
 
@@ -433,12 +433,12 @@ class RaftEngine:
             shared.runtime.wake()
         if self._writing and shared.syncobj.behind and self._leadership.current is None:
             return  # the ack is urgent, applying is not: it follows in `on_durable`
-        self._turn(now)
+        self._tick_syncobj(now)
 
-    def _turn(self, now: float) -> None:
+    def _tick_syncobj(self, now: float) -> None:
         """Let SyncObj commit, apply and send."""
-        left = self._shared.syncobj.turn(now)
-        self._after_turn()
+        left = self._shared.syncobj.tick_if_needed(now)
+        self._after_tick()
         if left:
             self._shared.runtime.wake()
 
@@ -457,7 +457,7 @@ class RaftEngine:
         self._receiver = SnapshotReceiver(
             shared, self._links, self._membership, self._handshake, self._repair
         )
-        self._retention = LogRetention(shared, self._current_laggards)
+        self._retention = LogRetention(shared, self._current_lagging)
         self._reads = Reads(shared, self._links, self._leadership, identity.boot_id)
         self._transfer = Transfer(shared, self._links, self._leadership)
         self._dispatcher = Dispatcher(
@@ -547,10 +547,10 @@ class RaftEngine:
     # -- in each turn
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
-        if now >= self._retention.look_at:
-            self._retention.look(now)
-        if now >= self._peer_set.look_at:
-            self._peer_set.look(now, is_led=self._elections.leader is not None)
+        if now >= self._retention.poll_at:
+            self._retention.poll(now)
+        if now >= self._peer_set.poll_at:
+            self._peer_set.poll(now, is_led=self._elections.leader is not None)
         if now >= self._repair.poll_at:
             self._repair.poll(now)
         if self._membership.committed_history.keep(now):
@@ -590,7 +590,7 @@ class RaftEngine:
         if self._elections.poll(now, may_campaign=may_campaign):
             self._lost_leader()
 
-    def _after_turn(self) -> None:
+    def _after_tick(self) -> None:
         """Act on what SyncObj's tick has changed: commit index, leadership, new log records."""
         shared, leader = self._shared, self._leadership.current
         syncobj = shared.syncobj
@@ -624,7 +624,7 @@ class RaftEngine:
         shared = self._shared
         if self._leadership.current:
             if shared.syncobj.pressing:
-                self._turn(shared.runtime.now())
+                self._tick_syncobj(shared.runtime.now())
         elif shared.journal.sequence > self._written_to:
             self._write_log()
             shared.runtime.flush()
@@ -664,7 +664,7 @@ class RaftEngine:
         if kind == "request_vote":
             self._elections.request_votes()
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
-            # These are dropped: `Elections` answers vote requests, `AppendReceiver` answers appends,
+            # Dropped: `Elections` answers vote requests, `AppendReceiver` answers appends,
             # and `Proposals` has failed the pending commands when this node lost leadership.
             self._shared.fatal(f"SyncObj sends a message of the unknown kind {kind}")
         return True
@@ -710,7 +710,7 @@ class RaftEngine:
         shared = self._shared
         self._reported = leader
         shared.counters["leader_changes"] += 1
-        self._follower_contact.begin()
+        self._follower_contact.reset()
         self._reads.restart()
         shared.runtime.event(f"follows {leader} in term {shared.term}")
         shared.application.on_following(leader, shared.term, f"{leader} leads")

@@ -444,7 +444,7 @@ class Consensus(LinkListener, Protocol):
         """Hand leadership to `to` (None: the furthest peer); `done(None)` once it leads."""
         ...
 
-    def begin(self, without: Collection[str]) -> str | None:
+    def bootstrap(self, without: Collection[str]) -> str | None:
         """An operator begins the cluster now, without these members; return why it cannot be."""
         ...
 
@@ -489,7 +489,7 @@ class Consensus(LinkListener, Protocol):
         """Keep up to so much log on disk for a follower that is far behind; at first, none."""
         ...
 
-    def laggards(self) -> Mapping[str, int]:
+    def lagging_followers(self) -> Mapping[str, int]:
         """Leader only: the bytes that each follower lacks that is far behind, and can catch up."""
         ...
 

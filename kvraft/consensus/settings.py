@@ -51,11 +51,11 @@ class Timing:
     greet_again_ms: int = 2_000
     """Time without a leader after which a node that has begun a cluster tells its peers so
     again."""
-    renewal_ms: int = 10_000
+    rotation_ms: int = 10_000
     """Time for members to take new identities. Until it is over, a process that comes without one
     may be the copy for which they do. The leader needs some milliseconds; a member that cannot hear
     it must not wait forever for one that never comes."""
-    laggard_ms: int = 30_000
+    lagging_follower_ms: int = 30_000
     """Time for which the log is kept for a follower that is far behind and gets no nearer. It
     outlasts a burst of writes, a broken connection, or a restart."""
     keep_commit_ms: int = 50

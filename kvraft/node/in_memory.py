@@ -146,7 +146,7 @@ class Log:
         del to
         done(NotHandedOver("a store in memory has one node"))
 
-    def begin(self, without: Collection[str]) -> str:
+    def bootstrap(self, without: Collection[str]) -> str:
         del without
         return "a store in memory has begun already"
 

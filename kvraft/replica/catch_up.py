@@ -93,7 +93,7 @@ class Throttle:
         now, before = self._now(), self.lacking
         self.lacking = {
             peer: lacks
-            for peer, lacks in self._consensus.laggards().items()
+            for peer, lacks in self._consensus.lagging_followers().items()
             if peer in before or lacks >= self._limits.laggard_bytes
         }
         seconds, written = now - self._adjusted_at, self._written

@@ -353,7 +353,7 @@ class Replica:
 
     def begin(self, without: Collection[str]) -> str | None:
         """Begin a new cluster without these members; return why that cannot be."""
-        return self.consensus.begin(without)
+        return self.consensus.bootstrap(without)
 
     def open_backup(self) -> BackupReader:
         """Open the CURRENT snapshot file."""

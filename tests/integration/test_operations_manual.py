@@ -17,7 +17,7 @@ from forked_node import ForkedNode
 from released import environment_of
 from waiting import until
 
-from kvraft.consensus.raft.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.datadir.open_disk import STOPPED_ADVICE
 from kvraft.storage.directory import DataDirectory
@@ -324,7 +324,7 @@ def test_damage_is_healed_while_a_node_runs_and_set_aside_at_its_start(site):
     assert f"{stopped} is damaged" in site.log("2")
     assert b"?irst-value" in (site.data("2") / "damaged-1/wal" / stopped.name).read_bytes()
     until(lambda: "damaged data was set aside" in site.run("kvraft status")[1], LIMIT_S)
-    until(lambda: WHOLE_AGAIN in site.log("1"), LIMIT_S)
+    until(lambda: REPAIRED in site.log("1"), LIMIT_S)
     assert f"{running} is damaged" in site.log("1")
     assert not running.exists()
     site.stop("1")

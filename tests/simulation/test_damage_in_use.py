@@ -6,7 +6,7 @@ import pytest
 
 from kvraft.consensus.log.journal import Entry
 from kvraft.consensus.messages import Append
-from kvraft.consensus.raft.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.consensus.settings import Flow, Timing
 from kvraft.storage.errors import DiskFailed
 from kvraft.storage.snapshot_file import verify_backup
@@ -281,7 +281,7 @@ def test_a_segment_that_was_deleted_is_made_good(scrubbed):
     disk.damaged = True
     disk.remove(*files(scrubbed, "B", WAL))
 
-    scrubbed.until(lambda: WHOLE_AGAIN in scrubbed["B"].process.events)
+    scrubbed.until(lambda: REPAIRED in scrubbed["B"].process.events)
 
     scrubbed.crash("B")
     assert scrubbed["B"].start()

@@ -21,7 +21,7 @@ WRITES_PER_S = 100
 BATCH = 20
 """Writes that are sent together: few entries take little processor time."""
 PATIENCE_S = 8.0
-"""`Timing.laggard_ms`, shortened. A node has as long again to load its snapshot."""
+"""`Timing.lagging_follower_ms`, shortened. A node has as long again to load its snapshot."""
 
 
 def scaled(part):
@@ -29,7 +29,7 @@ def scaled(part):
     flow, limits = Flow(), ReplicaLimits()
     return Settings(
         replica=True,
-        timing=Timing(laggard_ms=int(PATIENCE_S * 1000)),
+        timing=Timing(lagging_follower_ms=int(PATIENCE_S * 1000)),
         flow=Flow(
             log_tail_bytes=flow.log_tail_bytes // part,
             snapshot_chunk_bytes=flow.snapshot_chunk_bytes * 10 // part,

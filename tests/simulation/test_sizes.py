@@ -48,7 +48,7 @@ def test_a_single_node_that_may_rejoin_begins_only_when_it_is_told_to():
         assert world.leader() is None
         assert "kvraft begin" in status(world, "A").problems[0].advice
 
-        assert ask(world, "A", lambda engine: engine.begin(())) is None
+        assert ask(world, "A", lambda engine: engine.bootstrap(())) is None
 
         world.lead("A")
         write(world)

@@ -282,7 +282,7 @@ class PlainEngine:
     def keep_log(self, limit_bytes: int) -> None:
         """Do nothing: SyncObj decides what it keeps."""
 
-    def laggards(self) -> Mapping[str, int]:
+    def lagging_followers(self) -> Mapping[str, int]:
         """Return nobody: SyncObj does not tell."""
         return {}
 

@@ -299,9 +299,9 @@ _RECENT_SHARE: Final = 16
 operation no follower is that far behind."""
 _STEPS: Final = 16
 """The age of commands is measured in so many steps."""
-_AT_ONCE: Final = 1_000
+_EVICT_MAX: Final = 1_000
 """Most commands dropped from memory at once, which takes half a millisecond."""
-_WRITTEN_AGAIN: Final = 10_000
+_REWRITE_MAX: Final = 10_000
 """Most entries that are copied from a damaged part of the log, which takes 10 ms."""
 
 
@@ -579,7 +579,7 @@ class Journal:
         entries = self.entries
         written = bisect_right(self._sequences, self.durable_sequence)
         end = min(min(self._old_index, self._applied()) + 1 - entries[0].log_index, written)
-        for at in range(self._recent, min(end, self._recent + _AT_ONCE)):
+        for at in range(self._recent, min(end, self._recent + _EVICT_MAX)):
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
@@ -611,7 +611,7 @@ class Journal:
             self.trim(index, 0)
             return True
         tail = self.entries[at + 1 :]
-        if len(tail) > _WRITTEN_AGAIN or not all(entry.command for entry in tail):
+        if len(tail) > _REWRITE_MAX or not all(entry.command for entry in tail):
             return False
         self.trim(index, 0)
         term = self.entries[0].term

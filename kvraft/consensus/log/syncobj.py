@@ -154,13 +154,13 @@ class SyncObjNode:
         self._on_state = on_state
         self._configuration = _configuration(timing, self._state_changed)
         self._send_pause = timing.tick_ms / 1000
-        self._look_pause = timing.heartbeat_ms / 1000
+        self._poll_interval_s = timing.heartbeat_ms / 1000
         self.pressing = False
         """Whether a majority has voted for this node, or holds what is not committed yet."""
         self._commands = False  # whether there are commands to append
         # Whether a next index was set; whether SyncObj may still have to send.
         self._moved = self._sending = False
-        self._send_until = self._look_at = 0.0
+        self._send_until = self._poll_at = 0.0
         self._machine = self._build(name, on_entry)
 
     def add(self, peer: str) -> None:
@@ -246,7 +246,7 @@ class SyncObjNode:
         if commands and library.monotonicTime() - begun >= self._send_pause:
             self._commands = True
 
-    def turn(self, now: float) -> bool:
+    def tick_if_needed(self, now: float) -> bool:
         """Tick, if SyncObj has anything to do; return whether more is to be applied at once.
 
         It acts on commands, on votes, on entries that may commit and on committed ones to apply.
@@ -260,10 +260,10 @@ class SyncObjNode:
             self.pressing
             or self._commands
             or self.behind
-            or (leads and (self._sending or now >= self._look_at))
+            or (leads and (self._sending or now >= self._poll_at))
         ):
             return False
-        self._look_at = now + self._look_pause
+        self._poll_at = now + self._poll_interval_s
         self.tick()
         if now > self._send_until:
             self._sending = False

@@ -99,7 +99,7 @@ class CommittedHistory:
         theirs = hello.committed
         if theirs is None or self.newest is None:
             return
-        parted = self._parted(hello)
+        parted = self._divergence_index(hello)
         if parted is not None:
             self._contradicted(
                 f"{hello.name} and this node have committed different entries, from {parted} on"
@@ -117,12 +117,12 @@ class CommittedHistory:
 
         Who has a newer table has gone on from there, and this node may run on an old copy.
         """
-        parted = self._parted(hello)
+        parted = self._divergence_index(hello)
         return parted is not None and members.index < parted and hello.members_index > members.index
 
     def differs(self, hello: Hello) -> bool:
         """Return whether a process has committed other entries than this node."""
-        return self._parted(hello) is not None
+        return self._divergence_index(hello) is not None
 
     def is_shown(self, hello: Hello) -> bool:
         """Return whether a HELLO shows that the process has the newest entry committed here.
@@ -135,7 +135,7 @@ class CommittedHistory:
         terms = [one.term for one in hello.term_starts if one.log_index <= mine.log_index]
         return terms[-1:] == [mine.term]
 
-    def _parted(self, hello: Hello) -> int | None:
+    def _divergence_index(self, hello: Hello) -> int | None:
         """Return from which entry on the histories are known to differ, or None."""
         theirs, mine = hello.committed, self.newest
         if theirs is None or mine is None:

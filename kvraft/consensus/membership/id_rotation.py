@@ -94,7 +94,7 @@ class DiskIdRotation:
         drawn = int(runtime.random() * (1 << ROTATED_BITS)) | 1
         disk_id = family(local.original_disk_id) << ROTATED_BITS | drawn
         local.save_metadata(replace(local.identity.metadata, next_disk_id=disk_id))
-        self._runs_until = runtime.now() + self._shared.timing.renewal_ms / 1000
+        self._runs_until = runtime.now() + self._shared.timing.rotation_ms / 1000
         self._announce()
 
     def _announce(self) -> None:

@@ -50,9 +50,9 @@ class Membership:
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
-        self.bootstrap = BootstrapCheck(shared, links)
+        self.bootstrap_check = BootstrapCheck(shared, links)
         self.diagnostics = Diagnostics(
-            shared, links, local, disks, self.bootstrap, hello=self.hello
+            shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
         self._greet_at, self._asked_at = float("inf"), float("-inf")
         self._voter_from = 0  # sequence of the record that makes this node a voter
@@ -103,7 +103,7 @@ class Membership:
         return not is_active or bool(self.diagnostics.diskless_voters)
 
     @property
-    def lacks_first_state(self) -> bool:
+    def lacks_backup(self) -> bool:
         """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
@@ -112,7 +112,7 @@ class Membership:
     def may_campaign(self) -> bool:
         """Whether this node may stand for election."""
         is_voter = self._shared.name in self._shared.configuration.voters
-        return is_voter and self.permissions.may_vote and not self.lacks_first_state
+        return is_voter and self.permissions.may_vote and not self.lacks_backup
 
     def hello(self) -> Hello:
         """Return what this node says of itself."""
@@ -290,7 +290,7 @@ class Membership:
         shared, disks = self._shared, self.disks
         if self._ends_at and now > self._ends_at:
             shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
-        if self.facts.is_uninitialized and (initial := self.bootstrap.members(self.hello())):
+        if self.facts.is_uninitialized and (initial := self.bootstrap_check.members(self.hello())):
             self._record_initial(initial)
         if self.local.identity.rejoining and disks.stored.disks and not disks.excludes_own_disk:
             self._finish_joining()
@@ -301,7 +301,7 @@ class Membership:
         if now > self._greet_at and not leader:
             self._greet_again()
 
-    def begin(self, without: Collection[str]) -> str | None:
+    def bootstrap(self, without: Collection[str]) -> str | None:
         """Bootstrap the cluster without these members, for an operator; return why not, or None."""
         identity, strangers = self.local.identity, sorted(set(without) - set(self._shared.peers))
         if strangers:
@@ -310,9 +310,9 @@ class Membership:
             return f"{self._shared.name} belongs to a cluster that has begun already"
         if not self._shared.configuration.voters or self.configurations.is_recorded:
             return f"{self._shared.name} joins a cluster that has begun already"
-        initial = self.bootstrap.members(self.hello(), without)
+        initial = self.bootstrap_check.members(self.hello(), without)
         if initial is None:
-            obstacles = self.bootstrap.obstacles(self.hello(), without)
+            obstacles = self.bootstrap_check.obstacles(self.hello(), without)
             return "; ".join(map(str, obstacles)) or "a majority must be heard"
         self._record_initial(initial)
         self._greet_again()

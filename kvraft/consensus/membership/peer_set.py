@@ -15,7 +15,7 @@ from kvraft.consensus.membership.lifecycle import Membership
 from kvraft.consensus.messages import Moved
 from kvraft.consensus.shared import Shared
 
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """Pause between two looks. A removed node keeps its connections for one, as the answer to the
 request that removed it may have to get there."""
 JOIN_PAUSE_S: Final = 1.0
@@ -44,8 +44,8 @@ class PeerSet:
         self._is_started = self._is_joining = False
         self._join_at = 0.0
         self._told: list[str] = []
-        self.look_at = 0.0
-        """When to call `look`."""
+        self.poll_at = 0.0
+        """When to call `poll`."""
 
     def start(self) -> None:
         """Begin to dial, now that the log is read: it may name many that have gone since."""
@@ -159,9 +159,9 @@ class PeerSet:
         return by_join or peer in self._settings.dial
 
     # -- from time to time
-    def look(self, now: float, *, is_led: bool) -> None:
+    def poll(self, now: float, *, is_led: bool) -> None:
         """Drop non-members, dial `--join` if no peer answers, and report moved members."""
-        self.look_at = now + LOOK_S
+        self.poll_at = now + POLL_INTERVAL_S
         unlisted = self._dialled.keys() - self._listed()
         for peer in sorted(unlisted & self._unlisted):
             if not self._is_guest(peer):
@@ -171,9 +171,9 @@ class PeerSet:
         if self._settings.join:
             self._join(now)
         if self._configurations.is_recorded:
-            self._tell_moves()
+            self._announce_moves()
             if is_led and self._membership.permissions.may_vote:
-                self._tell_differences()
+                self._warn_of_differences()
 
     def _dial_the_rest(self) -> None:
         """Dial the peers that were skipped, or not trusted, while this node was joining."""
@@ -209,14 +209,14 @@ class PeerSet:
             self._links.forget(ANY_MEMBER)
             self._handshake.accepted_by(ANY_MEMBER)
 
-    def _tell_moves(self) -> None:
+    def _announce_moves(self) -> None:
         """Tell all members: the leader may not find the one that moved, or be that one."""
         for name, address in self._confirmed().items():
             if address != self._book.recorded.get(name):
                 for peer in self._shared.peers:
                     self._links.send(peer, Moved(self._shared.term, name, address))
 
-    def _tell_differences(self) -> None:
+    def _warn_of_differences(self) -> None:
         found = self._book.differences()
         if found and found != self._told:
             text = f"the log differs from the settings, and says: {'; '.join(found)}"

@@ -21,7 +21,7 @@ TERM_JUMP_MAX: Final = 1 << 20
 """Largest accepted jump to a higher term. No election causes a larger one, and adopting it could
 use up the terms that are left."""
 
-_QUIET: Final = frozenset(
+_NO_WAKE: Final = frozenset(
     {
         m.Append,
         m.AppendAck,
@@ -99,7 +99,7 @@ class Dispatcher:
             raise ProtocolError(f"{peer} speaks in term {message.term}, this node is in {term}")
         kind = type(message)
         self._routes[kind](peer, message)
-        if kind not in _QUIET:
+        if kind not in _NO_WAKE:
             self._shared.runtime.wake()
 
     # -- from a leader

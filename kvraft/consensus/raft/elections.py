@@ -25,7 +25,7 @@ from kvraft.consensus.shared import Shared
 
 
 _NEVER, _ALWAYS = float("-inf"), float("inf")
-_REMEMBERED = 8_192
+_HEARTBEATS_KEPT = 8_192
 """Heartbeats whose time of sending is kept; answers to older ones are ignored. Each round of reads
 sends one, so thousands may be sent within the longest election timeout."""
 
@@ -69,7 +69,7 @@ class LeaderContact:
         self._due = now + shared.timing.heartbeat_ms / 1000
         shared.last_heartbeat += 1
         self._sent_at[shared.last_heartbeat] = now
-        self._sent_at.pop(shared.last_heartbeat - _REMEMBERED, None)
+        self._sent_at.pop(shared.last_heartbeat - _HEARTBEATS_KEPT, None)
         commit, term = shared.syncobj.commit, shared.term
         for peer in shared.peers:
             heard = self._echoed.get(peer, 0)
@@ -116,10 +116,10 @@ class FollowerContact:
         self._shared = shared
         self._links = links
         self._membership = membership
-        self._answered: deque[tuple[int, float]] = deque(maxlen=_REMEMBERED)
+        self._answered: deque[tuple[int, float]] = deque(maxlen=_HEARTBEATS_KEPT)
         self._heard_at = _NEVER
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Start with another leader or term; the leader counts as hearing this node for now."""
         self._answered.clear()
         self._heard_at = self._shared.runtime.now()
@@ -445,7 +445,7 @@ class Elections:
 
     def _may_answer(self, peer: str, request: PreVoteRequest | VoteRequest) -> bool:
         membership = self._membership
-        if membership.lacks_first_state and request.last_index == FIRST_INDEX:
+        if membership.lacks_backup and request.last_index == FIRST_INDEX:
             return False  # it lacks the backup too, though it may not know that there is one
         return membership.permissions.may_vote and membership.may_stand(peer)
 

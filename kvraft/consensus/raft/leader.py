@@ -33,7 +33,7 @@ class LeaderState:
         self.replication = Replication(
             shared, links, membership, handshake, self.sender, peers=peers
         )
-        self.laggards = LaggingFollowers(shared, links, self.replication, self.sender)
+        self.lagging = LaggingFollowers(shared, links, self.replication, self.sender)
         self.commit_notices = CommitNotices(shared, self.replication)
         self.proposals = Proposals(shared)
 
@@ -41,7 +41,7 @@ class LeaderState:
         """Follow the newest configuration."""
         self.replication.reconfigure()
         self.contact.reconfigure()
-        self.laggards.reconfigure()
+        self.lagging.reconfigure()
 
     def forget(self, peer: str) -> None:
         """Discard what the peer's former disk has answered."""

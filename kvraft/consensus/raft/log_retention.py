@@ -17,13 +17,13 @@ from kvraft.consensus.raft.snapshots import SnapshotSender
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
-LOOK_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.25
 """Pause between two looks at the followers."""
-BEHIND_LOOKS: Final = 8
+BEHIND_POLLS: Final = 8
 """A follower is a laggard once it lacks what was committed so many looks ago."""
-NEAR_LOOKS: Final = 2
+NEAR_POLLS: Final = 2
 """It is none any more once it has what was committed so many looks ago."""
-WARNED_LOOKS: Final = 4
+WARNED_POLLS: Final = 4
 """A laggard is warned of after so many looks: most are back by then."""
 ENTRY_BYTES: Final = 2 << 10
 """What an entry counts towards the limit besides its command. Its index stays in memory, and takes
@@ -44,7 +44,7 @@ class Position(NamedTuple):
 @dataclass(slots=True)
 class _LaggingFollower:
     position: Position
-    behind_looks: int = 0
+    behind_polls: int = 0
     """For how many looks in a row it has been a laggard."""
     lacks_bytes: int = 0
     least_bytes: float = inf
@@ -64,7 +64,7 @@ class LaggingFollowers:
         self._replication = replication
         self._sender = sender
         self._followers: dict[str, _LaggingFollower] = {}
-        self._commits = deque([0] * BEHIND_LOOKS, BEHIND_LOOKS)  # the commit index at each look
+        self._commits = deque([0] * BEHIND_POLLS, BEHIND_POLLS)  # the commit index at each look
         self.reconfigure()
 
     def reconfigure(self) -> None:
@@ -74,7 +74,7 @@ class LaggingFollowers:
             for peer in self._shared.peers
         }
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Update the followers' lag, and sample the commit index."""
         self.watch_all(now)
         self._commits.append(self._shared.syncobj.commit)
@@ -83,21 +83,21 @@ class LaggingFollowers:
         """Note which followers lag, and which of them are catching up."""
         for peer, follower in self._followers.items():
             self._watch(peer, now)
-            if follower.behind_looks == WARNED_LOOKS:
+            if follower.behind_polls == WARNED_POLLS:
                 self._shared.runtime.event(str(self._warning(peer)))
 
     def _watch(self, peer: str, now: float) -> None:
         follower, position = self._followers[peer], self._position(peer)
         before, follower.position = follower.position, position
-        follower.behind_looks = follower.behind_looks + 1 if self._is_behind(peer) else 0
-        if not follower.behind_looks or position.snapshot_bytes != before.snapshot_bytes:
+        follower.behind_polls = follower.behind_polls + 1 if self._is_behind(peer) else 0
+        if not follower.behind_polls or position.snapshot_bytes != before.snapshot_bytes:
             follower.least_bytes = inf
-        if not follower.behind_looks:
+        if not follower.behind_polls:
             return
         follower.lacks_bytes = self._lacks(position)
         if position == before:
             return
-        patience_s = self._shared.timing.laggard_ms / 1000
+        patience_s = self._shared.timing.lagging_follower_ms / 1000
         if position.may_be_loading:  # it says nothing meanwhile, and may restart to do so
             load_s = position.snapshot_bytes / self._shared.flow.load_bytes
             follower.awaited_until = now + patience_s + load_s
@@ -117,7 +117,7 @@ class LaggingFollowers:
 
     def lacking(self) -> dict[str, int]:
         """Return the bytes that each laggard lacks now, if the log still has what it needs."""
-        behind = [peer for peer, follower in self._followers.items() if follower.behind_looks]
+        behind = [peer for peer, follower in self._followers.items() if follower.behind_polls]
         first = self._shared.journal.first_index
         positions = {peer: self._position(peer) for peer in behind}
         return {peer: self._lacks(at) for peer, at in positions.items() if at.log_index >= first}
@@ -125,20 +125,22 @@ class LaggingFollowers:
     def problems(self) -> Iterator[Problem]:
         """Yield a warning for each follower that has been a laggard for a while, and still is."""
         for peer, follower in self._followers.items():
-            if follower.behind_looks >= WARNED_LOOKS and self._is_behind(peer):
+            if follower.behind_polls >= WARNED_POLLS and self._is_behind(peer):
                 yield self._warning(peer)
 
     def _warning(self, peer: str) -> Problem:
         follower, is_learner = self._followers[peer], peer in self._shared.configuration.learners
         code = Code.LEARNER_LAGGING if is_learner else Code.FOLLOWER_LAGGING
-        is_new = follower.behind_looks * LOOK_S < self._shared.timing.laggard_ms / 1000
+        is_new = (
+            follower.behind_polls * POLL_INTERVAL_S < self._shared.timing.lagging_follower_ms / 1000
+        )
         if self._shared.runtime.now() >= follower.awaited_until and not is_new:
             code = Code.LEARNER_STALLED if is_learner else Code.FOLLOWER_STALLED
         return code.of(peer=peer, lag_mib=(follower.lacks_bytes >> 20) + 1)
 
     def _is_behind(self, peer: str) -> bool:
         position = self._position(peer)
-        least_index = self._commits[-NEAR_LOOKS if self._followers[peer].behind_looks else 0]
+        least_index = self._commits[-NEAR_POLLS if self._followers[peer].behind_polls else 0]
         lacks = bool(position.snapshot_bytes) or position.log_index < least_index
         return lacks and self._links[peer].up
 
@@ -156,21 +158,21 @@ class LaggingFollowers:
 class LogRetention:
     """Trims the log behind snapshots; on a leader, only as far as lagging followers allow."""
 
-    def __init__(self, shared: Shared, laggards: Callable[[], LaggingFollowers | None]) -> None:
-        """`laggards` returns None unless this node leads."""
+    def __init__(self, shared: Shared, lagging: Callable[[], LaggingFollowers | None]) -> None:
+        """`lagging` returns None unless this node leads."""
         self._shared = shared
-        self._laggards = laggards
+        self._lagging = lagging
         self._untrimmed = 0  # index of the snapshot before which the log is kept for a follower
-        self.look_at = -inf
-        """When to call `look`."""
+        self.poll_at = -inf
+        """When to call `poll`."""
         self.limit_bytes = 0
         """Most log that is kept for a follower; the application knows how much room there is."""
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Drop what was kept once no follower needs it: the next snapshot may be far off."""
-        self.look_at, index = now + LOOK_S, self._untrimmed
-        if laggards := self._laggards():
-            laggards.look(now)
+        self.poll_at, index = now + POLL_INTERVAL_S, self._untrimmed
+        if lagging := self._lagging():
+            lagging.poll(now)
         if index and self._needed(index) == index:
             self._untrimmed = 0
             self._drop(index)
@@ -178,15 +180,15 @@ class LogRetention:
     def trim(self, index: int) -> None:
         """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
         now = self._shared.runtime.now()
-        if laggards := self._laggards():
-            laggards.watch_all(now)
+        if lagging := self._lagging():
+            lagging.watch_all(now)
         needed = self._needed(index)
         self._untrimmed = index if needed < index else 0
         self._drop(needed)
 
     def _needed(self, index: int) -> int:
-        now, laggards = self._shared.runtime.now(), self._laggards()
-        return laggards.needed(index, now, self.limit_bytes) if laggards else index
+        now, lagging = self._shared.runtime.now(), self._lagging()
+        return lagging.needed(index, now, self.limit_bytes) if lagging else index
 
     def _drop(self, index: int) -> None:
         shared = self._shared

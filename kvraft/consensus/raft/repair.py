@@ -16,8 +16,8 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.scrub import Damage, Part, Progress
 from kvraft.storage.snapshot_file import SnapshotFile
 
-GOES_ON: Final = "this node goes on, and replaces the file by what it has in memory"
-WHOLE_AGAIN: Final = "the damaged files are replaced, and a pass over all files has found no more"
+REPAIRING: Final = "this node goes on, and replaces the file by what it has in memory"
+REPAIRED: Final = "the damaged files are replaced, and a pass over all files has found no more"
 
 
 class Repair:
@@ -57,7 +57,7 @@ class Repair:
         self._is_new_pass = True
         self._poll_soon()
         shared.counters["damaged_files"] += 1
-        shared.runtime.event(f"{error.fact}; {GOES_ON}; check its disk", warning=True)
+        shared.runtime.event(f"{error.fact}; {REPAIRING}; check its disk", warning=True)
 
     def problems(self) -> Iterator[Problem]:
         """Yield a warning for each damage whose replacement was not read back yet."""
@@ -96,7 +96,7 @@ class Repair:
             shared.counters["scrubs"] += 1
             if self._found:
                 self._found.clear()
-                shared.runtime.event(WHOLE_AGAIN)
+                shared.runtime.event(REPAIRED)
 
     def take_snapshot(self) -> None:
         """Take a snapshot, unless one is on its way, it is too early, or it would be dropped."""

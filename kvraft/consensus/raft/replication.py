@@ -553,7 +553,7 @@ class Replication:
         self._sender.start(peer)
 
     def snapshot_done(self, peer: str, index: int, *, counts: bool) -> None:
-        """Return from a snapshot to appends, if the peer's log up to `index` covers the snapshot."""
+        """Resume appends, if the peer's log up to `index` covers the snapshot being sent."""
         follower, out = self.followers[peer], self._sender.sending(peer)
         if out is not None and index >= out.snapshot.index:
             self._sender.stop(peer)

@@ -277,7 +277,7 @@ class SnapshotReceiver:
         assert current is not None
         self._repair.snapshot_damaged(current, error)
         self.incoming = None
-        self.tell_waiting()
+        self.notify_waiting()
 
     def _begin(self, peer: str, message: SnapshotChunk) -> _Incoming:
         if self.incoming is not None:
@@ -332,7 +332,7 @@ class SnapshotReceiver:
         else:
             told()
 
-    def tell_waiting(self) -> None:
+    def notify_waiting(self) -> None:
         """Call those that wait for the end of an installation or a commit."""
         waiting, self._waiting = self._waiting, []
         for told in waiting:
@@ -340,7 +340,7 @@ class SnapshotReceiver:
 
     def _finish(self, incoming: _Incoming) -> None:
         self.incoming = None
-        self.tell_waiting()
+        self.notify_waiting()
         self._installed(incoming.peer, incoming.term, incoming.index)
 
     def _installed(self, peer: str, term: int, index: int) -> None:
@@ -400,5 +400,5 @@ class OwnSnapshot:
         shared.counters["snapshots_taken"] += 1
         self.trim(self.index)
         done()
-        self.receiver.tell_waiting()
+        self.receiver.notify_waiting()
         shared.runtime.wake()

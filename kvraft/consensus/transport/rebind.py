@@ -11,7 +11,7 @@ from collections.abc import Callable
 from kvraft.consensus.transport.framing import Address, EventLimiter, PeerListenError, cause, listen
 from kvraft.net.listener import Listener
 
-LOOK_S = 1.0
+POLL_INTERVAL_S = 1.0
 """Pause between two looks, while a peer does not reach this node."""
 
 
@@ -39,7 +39,7 @@ class ListenerRebinder:
 
     async def _follow(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             if self._misses_peers():
                 try:
                     await self._move()

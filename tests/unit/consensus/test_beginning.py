@@ -15,7 +15,7 @@ def problems(world, name):
 
 def begin(world, name, *absent):
     """Why `kvraft begin --without ...` is refused there; None: it is not."""
-    return ask(world, name, lambda engine: engine.begin(absent))
+    return ask(world, name, lambda engine: engine.bootstrap(absent))
 
 
 def test_nobody_votes_before_all_have_been_heard(cluster):

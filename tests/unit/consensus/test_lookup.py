@@ -125,7 +125,7 @@ async def test_a_name_that_moves_is_followed(monkeypatch):
 
 def listening_by_name(monkeypatch):
     """Return a, and b that listens at its name."""
-    monkeypatch.setattr(rebind, "LOOK_S", 0.02)
+    monkeypatch.setattr(rebind, "POLL_INTERVAL_S", 0.02)
     names = Names(asyncio.get_running_loop(), monkeypatch)
     a_at, b_at = free_addresses(2)
     addresses = {"a": a_at, "b": Address("b.example", b_at.port)}

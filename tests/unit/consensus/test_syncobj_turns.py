@@ -31,7 +31,7 @@ class Counted(Raw):
         before = self.ticks
         for seconds in after:
             self.now += seconds
-            self.core.turn(self.now)
+            self.core.tick_if_needed(self.now)
         return self.ticks - before
 
     def rest(self):

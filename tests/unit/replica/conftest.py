@@ -126,7 +126,7 @@ class FakeConsensus:
     def keep_log(self, limit_bytes: int) -> None:
         self.log_room = limit_bytes
 
-    def laggards(self):
+    def lagging_followers(self):
         return self.lacking
 
     def begin_snapshot(self):

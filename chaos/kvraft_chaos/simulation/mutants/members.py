@@ -29,7 +29,7 @@ def _nothing(*_: object, **__: object) -> None:
 @mutant("leaders_of_two_terms_change_one_voter_each", "leader-completeness")
 def change_before_own_entry() -> Patch:
     """A leader changes the members before an entry of its own term is committed."""
-    after_turn = RaftEngine._after_turn  # noqa: SLF001 - the mistake is made there
+    after_tick = RaftEngine._after_tick  # noqa: SLF001 - the mistake is made there
 
     def at_once(self: RaftEngine) -> None:
         shared, leader = self._shared, self._leadership.current
@@ -37,9 +37,9 @@ def change_before_own_entry() -> Patch:
         if leader and not leader.may_propose and has_applied_the_rest:
             leader.may_propose = True
             shared.application.on_leading(shared.term)
-        after_turn(self)
+        after_tick(self)
 
-    return replaced(RaftEngine, "_after_turn", at_once)
+    return replaced(RaftEngine, "_after_tick", at_once)
 
 
 @mutant("two_changes_are_asked_for_at_once", "two-changes-at-once")
@@ -195,7 +195,7 @@ def removed_node_not_marked() -> Patch:
 @mutant("all_members_move_while_they_are_stopped", "address-lost")
 def moves_not_passed_on() -> Patch:
     """A node keeps to itself where it has found a member."""
-    return replaced(PeerSet, "_tell_moves", _nothing)
+    return replaced(PeerSet, "_announce_moves", _nothing)
 
 
 @mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")

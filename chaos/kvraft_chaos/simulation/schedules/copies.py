@@ -221,7 +221,7 @@ class Copied(Operators):
             copies["C"].start()
             serves = []
             for _ in range(2):  # the second time after a restart
-                world.run(1.5 * world.settings.timing.renewal_ms / 1000)
+                world.run(1.5 * world.settings.timing.rotation_ms / 1000)
                 serves += [node.engine().quorum_reachable() for node in (nodes["A"], copies["C"])]
                 world.crash("A")
                 world.restart("A")

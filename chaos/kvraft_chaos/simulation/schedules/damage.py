@@ -1,7 +1,7 @@
 """Damaged files: healed on a running node, and set aside at a start."""
 
 from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
-from kvraft.consensus.raft.repair import WHOLE_AGAIN
+from kvraft.consensus.raft.repair import REPAIRED
 from kvraft.storage.set_aside import is_set_aside
 from kvraft_chaos.simulation.damage import TIMING, damaged_files
 from kvraft_chaos.simulation.nemesis import SNAPSHOT, SNAPSHOTS, WAL
@@ -31,7 +31,7 @@ def rot(world: World, name: str, directory: str, *, cached: bool = True) -> None
 
 def says_it_is_whole(world: World, name: str) -> bool:
     """Whether a node has told that a repair is over."""
-    return WHOLE_AGAIN in process(world, name).events
+    return REPAIRED in process(world, name).events
 
 
 @schedule(settings=SCRUBBED)

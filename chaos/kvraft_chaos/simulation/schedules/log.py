@@ -688,7 +688,7 @@ def all_are_killed_while_a_store_begins(world: World) -> Findings:
         node.start()
     world.run(5.0)
     early = world.leader()
-    refused = process(world, "A").engine.begin([])
+    refused = process(world, "A").engine.bootstrap([])
     world.run(0.3 * world["A"].random())
     world.crash(*world.names)
     world.restart(*world.names)

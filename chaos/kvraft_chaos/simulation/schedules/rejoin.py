@@ -384,7 +384,7 @@ def a_slot_that_was_empty_joins_without_a_flag(world: World) -> Findings:
     for name in "AB":
         world[name].start()
     world.run(0.5)
-    world["A"].post(lambda: world["A"].engine().begin(["C"]))
+    world["A"].post(lambda: world["A"].engine().bootstrap(["C"]))
     world.until(lambda: all(world[name].ledger.state.cluster_id for name in "AB"))
     first = leader(world)
     world.until(lambda: world.leads(first))
