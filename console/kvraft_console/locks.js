@@ -102,7 +102,7 @@ function modeOf(mode, { capacity, holderCount }) {
   return mode === "LOCK_MODE_SHARED" ? "shared" : "exclusive";
 }
 
-const owner = (place) => (place.owner ? name(fromBase64(place.owner)) : `request ${place.place}`);
+const owner = (place) => (place.owner ? name(fromBase64(place.owner)) : `place ${place.place}`);
 const lease = (place, free) =>
   h(
     "span.actions",
