@@ -1,0 +1,161 @@
+"""Generates the references of settings, errors, warning codes, limits and metrics."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import fields
+
+from kvraft.api import errors as api_errors
+from kvraft.api.limits import ServiceLimits
+from kvraft.config import SETTINGS, Setting
+from kvraft.core import limits as core_limits
+from kvraft.core.commands import Reason
+from kvraft.frontends.http import calls as http_calls
+from kvraft.frontends.http import metrics as http_metrics
+from kvraft.frontends.http.connection import HttpLimits
+from kvraft.problems import Code
+from kvraft.replica.limits import ReplicaLimits
+from kvraft_client.errors import Failure, Outcome, error_for
+from kvraft_client.variables import VARIABLES
+from scripts.reference.grpc_api import error_info
+from scripts.reference.markdown import code, line, table
+from scripts.reference.source import definition, member_docstring
+
+
+def settings() -> Iterator[str]:
+    """Yield the blocks of the settings page."""
+    yield "# Settings"
+    yield "## Node settings"
+    yield (
+        "`kvraft serve` reads each setting from its flag, or else from its environment variable, "
+        "or else from its key in the TOML file that `--config` names."
+    )
+    header = ["Flag", "Variable and TOML key", "Description", "Default"]
+    yield table(header, map(_setting_row, SETTINGS.values()))
+    yield "## Client variables"
+    yield "The command line and the framework integrations read these environment variables."
+    variables = {"endpoints": "KVRAFT_ENDPOINTS", **VARIABLES}
+    rows = ([code(each), code(f"--{name}"), code(name)] for name, each in variables.items())
+    yield table(["Variable", "Flag", "Argument of [Client](python.md#client)"], rows)
+
+
+def _setting_row(setting: Setting) -> list[str]:
+    flag = f"{setting.flag} {setting.type.argument.get('metavar', '')}".strip()
+    names = f"{code(setting.variable)}, {code(setting.name)}"
+    default = code(setting.default or "") or line(setting.fallback)
+    return [code(flag), names, line(setting.description), default]
+
+
+def errors() -> Iterator[str]:
+    """Yield the blocks of the errors page."""
+    info = error_info()
+    items = re.findall(r"^- ([A-Z_]+): (.*(?:\n  .*)*)", info["reason"], re.MULTILINE)
+    descriptions = dict(items)
+    yield "# Errors"
+    yield (
+        "Every error has a reason and an outcome. The outcome `NOT_APPLIED` means that the request "
+        "changed nothing. The outcome `UNKNOWN` means that the request may have been applied: the "
+        "Python client then raises `OutcomeUnknown`, and the HTTP status is "
+        f"{http_calls.UNKNOWN_STATUS}. [Guarantees](../guarantees.md#errors) explains how to "
+        "handle both outcomes, and the [Python API](python.md) describes each exception."
+    )
+    yield "## Reasons"
+    header = ["Reason", "Description", "gRPC status", "HTTP status", "Python exception"]
+    yield table(header, (_error_row(each, descriptions[each]) for each in sorted(Reason)))
+    yield "## Metadata"
+    yield "A gRPC error carries one `ErrorInfo` message with the reason and a metadata map."
+    yield line(info["metadata"])
+
+
+def _error_row(reason: Reason, description: str) -> list[str]:
+    status = api_errors.STATUS[reason]
+    http_status = http_calls.STATUS.get(reason) or http_calls.STATUS_OF_CODE[status]
+    outcome = Outcome.NOT_APPLIED
+    if reason in (Reason.UNKNOWN_RESULT, Reason.SESSION_EXPIRED):
+        http_status, outcome = http_calls.UNKNOWN_STATUS, Outcome.UNKNOWN
+    failure = Failure(code=status.name, reason=reason.value, message="", endpoint="", sent=True)
+    exception = type(error_for(failure, outcome)).__name__
+    link = f"[{exception}](python.md#{exception.lower()})"
+    return [code(reason.value), line(description), code(status.name), str(http_status), link]
+
+
+def warnings() -> Iterator[str]:
+    """Yield the blocks of the warning codes page."""
+    yield "# Warning codes"
+    yield (
+        "A node reports each warning with a code and fields, in `kvraft status -o json`, in the "
+        "API and in the metrics. Codes and fields are stable, but messages may change. Each name "
+        "in braces is a field, except `detail`. "
+        "[Troubleshooting](../troubleshooting.md) gives the remedy for each code."
+    )
+    rows = (
+        [
+            code(each.name),
+            line(member_docstring(Code, each.name)),
+            line(each.fact),
+            line(each.advice),
+        ]
+        for each in sorted(Code, key=lambda each: each.name)
+    )
+    yield table(["Code", "Condition", "Message", "Advice"], rows)
+
+
+def limits() -> Iterator[str]:
+    """Yield the blocks of the limits page."""
+    yield "# Limits"
+    yield (
+        "A name that ends in `_ms` is a duration in milliseconds, and a name that ends in `_s` a "
+        "duration in seconds. `kvraft limits set` changes the limits that have an allowed range "
+        "on a running cluster; see [Setting up nodes](../nodes.md#limits)."
+    )
+    yield "## Requests"
+    depth = [code("JSON_DEPTH"), str(core_limits.JSON_DEPTH)]
+    depth.append(line(definition("kvraft.core.limits.JSON_DEPTH").docstring.value))
+    yield table(["Limit", "Value", "Description"], [*_limit_rows(core_limits.RequestLimits), depth])
+    yield "## Replicated state"
+    ranges = {
+        code(name): " to ".join(_amount(name, each) for each in bounds)
+        for name, bounds in core_limits.CHANGEABLE.items()
+    }
+    rows = _limit_rows(core_limits.ApplyLimits)
+    yield table(
+        ["Limit", "Default", "Allowed range", "Description"],
+        ([name, value, ranges.get(name, "fixed"), text] for name, value, text in rows),
+    )
+    for title, kind in ("Node", ReplicaLimits), ("API", ServiceLimits), ("HTTP", HttpLimits):
+        yield f"## {title}"
+        yield table(["Limit", "Value", "Description"], _limit_rows(kind))
+
+
+def _limit_rows(kind: type) -> Iterator[list[str]]:
+    for field in fields(kind):
+        description = line(member_docstring(kind, field.name))
+        yield [code(field.name), _amount(field.name, field.default), description]
+
+
+def _amount(name: str, value: float) -> str:
+    if name.endswith("bytes"):
+        for unit, size in ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10):
+            if value >= size and 2 * value % size == 0:
+                return f"{value / size:,g} {unit}"
+    return f"{value:,}"
+
+
+def metrics() -> Iterator[str]:
+    """Yield the blocks of the metrics page."""
+    yield "# Metrics"
+    yield (
+        "Each node serves these Prometheus metrics at `/metrics`. "
+        "[Monitoring](../monitoring.md) explains the setup and the alerts."
+    )
+    for title, group in http_metrics.TABLE.items():
+        yield f"## {title}"
+        rows = (
+            [
+                code(http_metrics.PREFIX + each.name),
+                each.kind.value,
+                ", ".join(map(code, each.labels)),
+                line(each.help),
+            ]
+            for each in group
+        )
+        yield table(["Metric", "Type", "Labels", "Description"], rows)

@@ -1,0 +1,185 @@
+"""Generates the Python API reference from signatures and Google-style docstrings."""
+
+import re
+import textwrap
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import griffe
+
+from scripts.reference.markdown import code, fenced, line, prose, table
+from scripts.reference.source import definition
+
+WIDTH = 88
+PAGES = {
+    "python.md": ("Python client API", ["kvraft_client"]),
+    "python-builders.md": (
+        "Python API: conditions, actions and operations",
+        ["kvraft_client.conditions", "kvraft_client.actions", "kvraft_client.operations"],
+    ),
+    "python-integrations.md": (
+        "Python API: integrations",
+        [
+            "kvraft_client.idempotency",
+            "kvraft_client.idempotency.asgi",
+            "kvraft_client.idempotency.wsgi",
+            "kvraft_client.settings",
+            "kvraft_client.shared",
+            "kvraft_client.apscheduler",
+            "kvraft_client.celery",
+        ],
+    ),
+    "python-recipes.md": ("Python API: recipes", ["kvraft_client.recipes"]),
+    "python-chaos.md": ("Python API: testing tools", ["kvraft_client.testing"]),
+}
+"""The title and the modules of each page."""
+
+
+def page(title: str, modules: Sequence[str]) -> Iterator[str]:
+    """Yield the blocks of a page that documents the given modules."""
+    yield f"# {title}"
+    level = 2 if len(modules) == 1 else 3
+    for path in modules:
+        module = definition(path)
+        if level == 3:
+            yield f"## {path}"
+        yield from _docstring(module)
+        exported = _exported(module)
+        for name, member in exported.items():
+            twin = exported.get(name.removeprefix("Async")) if name.startswith("Async") else None
+            yield from _section(name, member, level, twin)
+
+
+def _exported(module: Any) -> dict[str, Any]:
+    """Return the public members: clients first, then other names, then exceptions."""
+    names = module.exports or [
+        name
+        for name, each in module.members.items()
+        if not name.startswith("_") and not each.is_alias and not each.is_attribute
+    ]
+
+    def order(name: str) -> tuple[bool, bool, str, bool]:
+        base = name.removeprefix("Async")
+        return base != "Client", _is_exception(module[name]), base.lower(), base != name
+
+    return {name: module[name] for name in sorted(map(str, names), key=order)}
+
+
+def _is_exception(member: Any) -> bool:
+    bases = (
+        (base for each in (member, *member.mro()) for base in each.bases) if member.is_class else ()
+    )
+    return any(str(base).endswith(("Error", "Exception", "Warning")) for base in bases)
+
+
+def _section(name: str, member: Any, level: int, twin: Any = None) -> Iterator[str]:
+    """Yield the blocks for one name. `twin` is the synchronous version of an asyncio class."""
+    yield f"{'#' * level} {name}"
+    if member.is_function:
+        yield fenced("python", _signature(name.rpartition(".")[2], member))
+    elif member.is_attribute and member.value is not None:
+        yield fenced("python", f"{name} = {member.value}")
+    if twin is not None:
+        yield (
+            f"The asyncio version of [{twin.name}](#{twin.name.lower()}). It has the same "
+            "arguments and methods. Use it with `await`, `async with` and `async for`."
+        )
+    elif member.is_class:
+        yield from _class_header(name, member)
+    else:
+        yield from _docstring(member)
+    if member.is_class:
+        own = _members(member, _members(twin, {}) if twin else {})
+        rows = (
+            [code(key), code(each.annotation or ""), line(each.docstring.value)]
+            for key, each in own.items()
+            if each.is_attribute and each.docstring
+        )
+        yield table(["Attribute", "Type", "Description"], rows)
+        for key, each in own.items():
+            if each.is_function:
+                yield from _section(f"{name}.{key}", each, level + 1)
+
+
+def _class_header(name: str, member: Any) -> Iterator[str]:
+    constructor = member.all_members.get("__init__")
+    if _is_exception(member):
+        yield f"Subclass of {' and '.join(code(base) for base in member.bases)}."
+        yield from _docstring(member)
+        return
+    texts = [each for each in (member, constructor) if each is not None and each.docstring]
+    # Users construct only the classes that document their arguments.
+    if constructor is not None and any("Args:" in each.docstring.value for each in texts):
+        yield fenced("python", _signature(name, constructor))
+    for each in texts:
+        yield from _docstring(each)
+
+
+def _members(owner: Any, known: dict[str, Any]) -> dict[str, Any]:
+    """Return the public members that are not in `known`; an exception omits inherited ones."""
+    members = owner.members if _is_exception(owner) else owner.all_members
+    return {
+        name: each
+        for name, each in sorted(members.items())
+        if not name.startswith("_") and name not in known
+    }
+
+
+def _signature(name: str, function: Any) -> str:
+    kinds, parts = griffe.ParameterKind, []
+    for each in function.parameters:
+        if each.name in ("self", "cls"):
+            continue
+        stars = {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(each.kind, "")
+        if each.kind is kinds.keyword_only and not any(part[0] == "*" for part in parts):
+            parts.append("*")
+        annotation = f": {each.annotation}" if each.annotation else ""
+        default = f" = {_value(each.default)}" if each.default is not None and not stars else ""
+        parts.append(f"{stars}{each.name}{annotation}{default}")
+    start = f"{'async ' if 'async' in function.labels else ''}{name}("
+    end = f") -> {function.returns}" if function.returns and function.name != "__init__" else ")"
+    text = start + ", ".join(parts) + end
+    if len(text) > WIDTH:
+        text = "\n".join([start, *(f"    {part}," for part in parts), end])
+    return text
+
+
+def _value(default: Any) -> str:
+    """Return a default value, with the name of a constant replaced by its literal."""
+    if isinstance(default, griffe.ExprName) and default.canonical_path.startswith("kvraft"):
+        constant = definition(default.canonical_path)
+        if constant.is_attribute and isinstance(constant.value, str):
+            return constant.value
+    return str(default)
+
+
+def _docstring(member: Any) -> Iterator[str]:
+    if member.docstring is None:
+        return
+    options = {"warnings": False, "returns_multiple_items": False, "returns_named_value": False}
+    kinds = griffe.DocstringSectionKind
+    for section in member.docstring.parse("google", **options):
+        match section.kind:
+            case kinds.text:
+                yield from _paragraphs(section.value)
+            case kinds.parameters | kinds.other_parameters | kinds.attributes:
+                title = "Attribute" if section.kind is kinds.attributes else "Parameter"
+                rows = ([code(each.name), line(each.description)] for each in section.value)
+                yield table([title, "Description"], rows)
+            case kinds.raises:
+                rows = ([code(each.annotation), line(each.description)] for each in section.value)
+                yield table(["Raises", "Condition"], rows)
+            case kinds.returns | kinds.yields:
+                text = " ".join(line(each.description) for each in section.value)
+                yield f"**{section.kind.value.capitalize()}:** {text}"
+            case kinds.admonition:
+                yield f"**{section.title}:**"
+                yield from _paragraphs(section.value.description)
+            case _:
+                raise ValueError(f"{member.path}: unsupported docstring section {section.kind}")
+
+
+def _paragraphs(text: str) -> Iterator[str]:
+    for block in re.findall(r"(?:^    .*\n*)+|(?:^.+\n?)+", text, re.MULTILINE):
+        is_code = block.startswith("    ")
+        yield fenced("python", textwrap.dedent(block)) if is_code else prose(block.strip())
