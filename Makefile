@@ -1,6 +1,6 @@
 # Every target makes .venv if there is none. Plain `make` lists them.
 .DEFAULT_GOAL := help
-.PHONY: help up down test smoke slow quick frameworks versions lint coverage chaos calls bench simulate protos clean
+.PHONY: help up down test smoke slow quick frameworks versions lint coverage chaos calls bench simulate protos docs clean
 
 BIN := .venv/bin
 unexport PYTHONDONTWRITEBYTECODE  # thousands of processes start, and would compile everything again
@@ -80,6 +80,12 @@ protos: ## generate kvraft/v1 from protos/, and the sync client from the async o
 	@scripts/bootstrap.sh dev
 	@$(BIN)/python scripts/generate_protos.py
 	@$(BIN)/python scripts/generate_sync_client.py
+
+docs: ## regenerate docs/reference/ and the membership diagram, and build the site in build/site/
+	@scripts/bootstrap.sh docs
+	@$(BIN)/python -m scripts.reference
+	@$(BIN)/python -m scripts.generate_state_diagram
+	@$(BIN)/mkdocs build
 
 clean: ## remove .venv and all build and test artifacts, but not .kvraft/
 	@rm -rf .venv build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis runs

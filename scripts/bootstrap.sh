@@ -47,7 +47,7 @@ fi
 
 wanted=$(cat pyproject.toml constraints.txt | cksum | tr -d ' ')
 case $extra in
-    *frameworks*) larger=$extra ;;
+    *frameworks* | docs) larger=$extra ;;
     *) larger="dev dev,frameworks" ;;  # dev includes every extra except frameworks
 esac
 for have in "$extra" $larger; do

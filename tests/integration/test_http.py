@@ -1,4 +1,4 @@
-"""The curl lines of README and manual, as a newcomer would type them."""
+"""The curl commands of the manual, as a newcomer would type them."""
 
 import re
 import shutil
@@ -57,17 +57,6 @@ def run(command, node):
             lines.append(process.stdout.readline())
         process.terminate()
         return "".join(lines)
-
-
-def test_the_three_lines_of_the_readme(cluster):
-    read, cas, watch = shown("README.md")
-    told = run(read, cluster.nodes[0])
-    assert (told.splitlines()[-1], 'ETag: "3"' in told) == ("alice", True)
-    assert run(cas, cluster.nodes[1]) == ""
-    with Client(cluster.endpoints) as kv:
-        assert kv.get("seat/14C").value == b"bob"
-    assert '"value":"free"' in run(watch, cluster.nodes[2])
-    assert "CONDITION_FALSE" in run(cas, cluster.nodes[0])
 
 
 def test_every_line_of_the_manual(tmp_path):

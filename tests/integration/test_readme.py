@@ -7,11 +7,10 @@ from pathlib import Path
 
 import pytest
 from command_line import kvraft
-from doc_examples import blocks, commands, run_python, run_shell, run_watch
+from doc_examples import blocks, commands, run_python, run_shell
 from released import RELEASES, text_of
 
 from kvraft.config import parser
-from kvraft_chaos.simulation.__main__ import main as simulate
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
@@ -22,35 +21,13 @@ COMMANDS = "locks", "contention", "bench", "snapshot save", "begin", "resume", "
 """That the manual shows with options."""
 
 
-def test_the_shell_examples_run(cluster, tmp_path):
-    shown = commands(README, "kvraft")
-    words = {each[1] for each in shown}
+def test_the_examples_run(module_cluster, tmp_path):
+    (code,) = blocks(README, "python")
+    put, cas = commands(README, "kvraft")
 
-    assert words >= {"put", "update", "txn", "cas", "invariant", "watch", "status", "snapshot"}
-    assert words >= {"lock", "guard", "locks", "contention"}
-    for each in shown:
-        if each[1] == "watch":
-            run_watch(each, cluster)
-        else:
-            run_shell(each, cluster, tmp_path)
-
-
-def test_the_python_examples_run(cluster, tmp_path):
-    first, locks = blocks(README, "python")
-
-    assert run_python(locks, cluster).splitlines() == [
-        "refused: STALE_FENCE",
-        "refused: FENCE_REQUIRED",
-    ]
-    for each in commands(README, "kvraft lock "):  # under the guard that stands now
-        run_shell(each, cluster, tmp_path)
-    assert run_python(first, cluster).splitlines() == [
-        "not applied: it is 500",
-        "sold",
-        "put free",
-        "put alice",
-        "1 at work",
-    ]
+    assert run_python(code, module_cluster) == "alice has the seat\nbob is too late\n"
+    run_shell(put, module_cluster, tmp_path)
+    assert "alice" in run_shell(cas, module_cluster, tmp_path)
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -71,7 +48,7 @@ def test_the_make_targets_exist():
     shown = {words[1] for words in commands(README, "make")}
     shown |= set(re.findall(r"`make ([a-z]+)`", README))
 
-    assert shown >= {"up", "down", "test", "bench"}
+    assert shown >= {"up", "down", "test", "docs"}
     assert shown <= targets
 
 
@@ -80,19 +57,6 @@ def help_of(*words):
     done = kvraft(*words, "--help", COLUMNS="200")
     assert done.exit_code == 0, done.output
     return done.stdout
-
-
-def test_long_commands_are_parsed_with_their_options(capsys):
-    """`make test` runs them for a shorter time; here, that the options that are shown exist."""
-    drill, chaos, tests, simulation = commands(README, r".venv/bin/")
-    assert help_of(*drill[1:])
-    assert tests == [".venv/bin/pytest", "chaos"]
-    assert simulation[:3] == [".venv/bin/python", "-m", "kvraft_chaos.simulation"]
-    with pytest.raises(SystemExit):
-        simulate(["--help"])
-
-    for words, text in (chaos, help_of(*chaos[1:])), (simulation, capsys.readouterr().out):
-        assert [word for word in words if word.startswith("--") and word not in text] == []
 
 
 def test_the_manual_names_only_options_that_exist():

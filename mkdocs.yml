@@ -1,0 +1,79 @@
+site_name: kvraft
+site_description: A Raft-replicated key-value store with compare-and-set, leases and fenced locks
+repo_url: https://github.com/kvraft/kvraft
+edit_uri: ""
+site_dir: build/site
+strict: true
+use_directory_urls: false  # the site also works when it is opened from the disk
+hooks: [scripts/site_hooks.py]
+plugins: [search, offline]
+validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn, anchors: warn}
+
+theme:
+  name: material
+  font: false
+  features: [navigation.tabs, navigation.sections, navigation.footer, content.code.copy, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+
+markdown_extensions:
+  - tables
+  - toc: {permalink: true}
+  - pymdownx.superfences:
+      custom_fences:
+        - {name: mermaid, class: mermaid, format: !!python/name:pymdownx.superfences.fence_code_format ""}
+
+nav:
+  - Start:
+      - Overview: README.md
+      - tutorial.md
+      - guarantees.md
+      - glossary.md
+  - Guides:
+      - Clients: [client.md, conditions.md, locks.md, http.md, other-languages.md]
+      - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
+      - Migration: [coming-from.md, moving.md]
+      - Testing: [testing-your-program.md, chaos.md, drills.md]
+      - Recipes:
+          - recipes/README.md
+          - recipes/bookings.md
+          - recipes/daily_job.md
+          - recipes/fenced_row.md
+          - recipes/last_seat.md
+          - recipes/local_copy.md
+          - recipes/outbox.md
+          - recipes/partitions.md
+          - recipes/quota.md
+          - recipes/rate_limiter.md
+          - recipes/reservation.md
+          - recipes/retry_queue.md
+          - recipes/saga.md
+          - recipes/token_pool.md
+          - recipes/transfer.md
+          - recipes/work_queue.md
+  - Operations:
+      - Deployment: [operations.md, nodes.md, compose.md, kubernetes.md, tls.md, members.md]
+      - Incidents: [monitoring.md, troubleshooting.md, recovery.md, performance.md]
+  - Reference:
+      - Python:
+          - Client: reference/python.md
+          - Conditions, actions and operations: reference/python-builders.md
+          - Integrations: reference/python-integrations.md
+          - Recipes: reference/python-recipes.md
+          - Testing tools: reference/python-chaos.md
+      - Server:
+          - reference/cli.md
+          - reference/settings.md
+          - reference/grpc.md
+          - reference/errors.md
+          - reference/warnings.md
+          - reference/limits.md
+          - reference/metrics.md
+  - Internals:
+      - ARCHITECTURE.md
+      - membership-protocol.md
+      - pysyncobj.md
+      - reliability.md
+      - CONTRIBUTING.md
+      - CHANGELOG.md
