@@ -1,3 +1,1 @@
-"""A simulator that runs the real node on simulated disks, clocks and networks; a seed determines a
-run.
-"""
+"""A deterministic simulator that runs the real node on simulated disks, clocks and networks."""

@@ -1,4 +1,4 @@
-"""`python -m kvraft_chaos.simulation --seeds A-B`: random runs of the real node."""
+"""Command line of the simulator: `python -m kvraft_chaos.simulation --seeds A-B`."""
 
 import argparse
 import json
@@ -23,13 +23,13 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
-"""Random seeds for each mutant with --mutants. A schedule catches every mutant anyway; seeds show
-how rare the bug is.
+"""Default seeds for `--mutants`. Each mutant (a deliberately injected bug) has a scripted test that
+detects it; the random seeds only show how often random faults expose the bug.
 """
 TRACE_LINES = 40
-"""Lines of the first failed run's log that are printed."""
+"""Number of log lines to print from the first failed run."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
-"""Exit statuses (2: wrong command line)."""
+"""Exit statuses. Status 2 means an invalid command line."""
 
 
 def seeds_of(text: str) -> range:
@@ -89,7 +89,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def _add_what_happens(parser: argparse.ArgumentParser) -> None:
-    """Add the options that replace the random clients or faults."""
+    """Add the options that select other clients or faults than the random defaults."""
     parser.add_argument(
         "--workload",
         choices=(*WORKLOADS, OPERATORS, DAMAGE, MEMBERS),
@@ -117,10 +117,12 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run what the command line asks for; return the exit status."""
+    """Run the simulator with the given command line, and return the exit status."""
     options = _arguments(arguments)
-    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)  # mutants make it log errors
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # leases get lost here
+    # The injected bugs make PySyncObj log errors.
+    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
+    # Lost leases are expected in a simulation, so suppress the client's warnings.
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
     if options.list_mutants:
         return _list_mutants(options)
     if options.mutants:
@@ -205,7 +207,7 @@ def _campaign(options: argparse.Namespace) -> int:
 
 
 def _schedule_finding(name: str) -> str:
-    """Return what the mutant's schedule finds, in words; empty: nothing."""
+    """Run the mutant's scripted test, and describe the violation that it finds (empty if none)."""
     mutant = MUTANTS[name]
     found = mutant.finding in found_by_schedule(mutant)
     return f"{mutant.schedule}: {mutant.finding}" if found else ""

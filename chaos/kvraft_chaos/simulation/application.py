@@ -1,5 +1,5 @@
-"""The application above consensus in a simulated node: a small ledger, or the real replica and
-core.
+"""The two applications that a simulated node can run on top of Raft: a minimal ledger, or the real
+replica and state machine.
 """
 
 import importlib
@@ -43,12 +43,12 @@ from kvraft_chaos.simulation.applied_log import HASH_EVERY, AppliedLog
 
 # -- The ledger: registers, the order of applied operations, and the members
 #
-# It replaces the replica and the core to test consensus by itself. Its history of operation IDs
-# shows a divergence at the step in which it happens.
+# The ledger replaces the real replica and state machine, so that consensus is tested in isolation.
+# It records the IDs of applied operations, so a divergence between nodes is detected immediately.
 
 
 BLOCK_BYTES = 400
-"""Block size of an encoded state: small, so that snapshots in short runs have many blocks."""
+"""Snapshot block size. It is small so that even short runs produce snapshots with many blocks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class Command:
     """The command of a log entry."""
 
     kind: str
-    """write, cas, bootstrap or disk."""
+    """The command type: "write", "cas", "bootstrap" or "disk"."""
     identity: int = 0
     key: str = ""
     expected: str | None = None
@@ -64,13 +64,13 @@ class Command:
     members: tuple[tuple[str, int], ...] = ()
 
     def encode(self) -> bytes:
-        """Return the entry's payload."""
+        """Encode the command as the payload of a log entry."""
         fields = [self.kind, self.identity, self.key, self.expected, self.value]
         return json.dumps([*fields, self.members], separators=(",", ":")).encode()
 
 
 def decode(payload: bytes) -> Command:
-    """Return the command in an entry's payload."""
+    """Decode the payload of a log entry into a command."""
     kind, identity, key, expected, value, members = json.loads(payload)
     return Command(kind, identity, key, expected, value, tuple(map(tuple, members)))
 
@@ -86,13 +86,13 @@ class State:
     disks: dict[str, int] = field(default_factory=dict)
 
     def encode(self) -> bytes:
-        """Return the canonical encoding."""
+        """Return the canonical encoding of the state."""
         fields = [self.index, self.registers, self.history, self.cluster_id, self.disks]
         return json.dumps(fields, separators=(",", ":")).encode()
 
 
 class LedgerLoading:
-    """Loads a snapshot step by step, next to the live state."""
+    """Loads a snapshot incrementally, without touching the live state."""
 
     def __init__(self, source: SnapshotSource, slice_bytes: int) -> None:
         self._source = source
@@ -101,7 +101,9 @@ class LedgerLoading:
         self.state: State | None = None
 
     def step(self) -> bool:
-        """Read one slice; True once complete. Raises ValueError on a malformed state."""
+        """Read the next part of the snapshot, and return True when loading is complete. Raises
+        ValueError if the snapshot is malformed.
+        """
         block = self._source.read(len(self._data), self._slice_bytes)
         self._data += block
         if block:
@@ -111,7 +113,7 @@ class LedgerLoading:
 
 
 class Ledger:
-    """The `Application` of one simulated process."""
+    """A minimal state machine of registers that implements the `Application` interface."""
 
     def __init__(
         self,
@@ -119,27 +121,29 @@ class Ledger:
         after: Callable[[float, Callable[[], None]], None],
         wake: Callable[[], None],
     ) -> None:
-        """`after` runs a function later in this process; `wake` requests a tick soon."""
+        """Create a ledger. `after` schedules a callback in this process, and `wake` requests an
+        event loop iteration.
+        """
         self.name = name
         self.state = State()
         self.applied_from = 0
-        """Index of the snapshot that this process started from or installed last."""
+        """Log index of the snapshot that this process most recently loaded or installed."""
         self.leading: list[int] = []
-        """The terms for which `on_leading` was called."""
+        """The terms in which this process was the leader."""
         self.led_at: list[tuple[int, int]] = []
-        """(term, applied index) at each call of `on_leading`."""
+        """The term and the applied index at each moment when this process became leader."""
         self.join_requests = 0
         self.snapshot_every = 0
-        """Entries between snapshots; 0: none."""
+        """Number of log entries between snapshots; 0 disables automatic snapshots."""
         self.slice_bytes = 16 * BLOCK_BYTES
-        """How much of a snapshot one tick reads while loading it."""
+        """Number of snapshot bytes to load per event loop iteration."""
         self.new_cluster_id = 1
         self.version = NEWEST_VERSION
-        """The version that the cluster uses."""
+        """The cluster's protocol version."""
         self._snapshotting = False
         self._snapshots_asked: list[Callable[[int], None]] = []
         self._snapshot_index = 0
-        """Index of the last snapshot begun in this process."""
+        """Log index of the last snapshot that this process started."""
         self._after = after
         self._wake = wake
         self._engine: Consensus | None = None
@@ -150,7 +154,9 @@ class Ledger:
         self._engine = engine
 
     def members_in(self, payload: memoryview) -> tuple[dict[str, int], tuple[()]] | None:
-        """Return the disks that an entry assigns to members; their names never change here."""
+        """Return the disk IDs that a log entry assigns to members, or None for other entries. The
+        ledger never adds or removes members.
+        """
         is_disk = bytes(payload[:7]) == b'["disk"'
         return (dict(decode(bytes(payload)).members), ()) if is_disk else None
 
@@ -184,11 +190,11 @@ class Ledger:
             self._engine.set_members(self.state.cluster_id, disks, self.version)
 
     def begin_load(self, source: SnapshotSource) -> LedgerLoading:
-        """Begin to load a state from `source`."""
+        """Start loading a snapshot from `source`."""
         return LedgerLoading(source, self.slice_bytes)
 
     def adopt(self, loading: object, index: int) -> None:
-        """Replace the state by the loaded one."""
+        """Replace the current state with the loaded snapshot."""
         assert isinstance(loading, LedgerLoading)
         assert loading.state is not None
         assert loading.state.index <= index
@@ -197,7 +203,9 @@ class Ledger:
         self._tell_members()
 
     def on_leading(self, term: int) -> None:
-        """Bootstrap a new cluster once its disks have introduced themselves."""
+        """Record the term. In a new cluster, also bootstrap once the peers have reported their disk
+        IDs.
+        """
         assert self._engine is not None
         self.leading.append(term)
         self.led_at.append((term, self._engine.status().applied_index))
@@ -219,10 +227,12 @@ class Ledger:
         self.propose(bootstrap, lambda _: None)
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:
-        """Do nothing: consensus itself answers pending proposals."""
+        """Do nothing, because the consensus engine itself fails the pending proposals."""
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose the new disk of a rejoining node, once per request."""
+        """Propose a log entry that registers a rejoining node's new disk ID, unless one is
+        pending.
+        """
         del command_version
         assert self._engine is not None
         self.join_requests += 1
@@ -237,14 +247,14 @@ class Ledger:
         self.propose(Command("disk", members=((name, disk_id),)), settled)
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Propose other identities for members."""
+        """Propose a log entry that rotates the members' disk IDs."""
         self.propose(Command("disk", members=tuple(sorted(disks.items()))), lambda _: None)
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
-        """Do nothing: the ledger forwards nothing."""
+        """Do nothing, because the ledger does not forward requests between nodes."""
 
     def on_peer_lost(self, peer: str) -> None:
-        """Do nothing: the ledger forwards nothing."""
+        """Do nothing, because the ledger does not forward requests between nodes."""
 
     def propose(self, command: Command, done: ProposeDone) -> None:
         """Propose a command on this node."""
@@ -253,7 +263,7 @@ class Ledger:
         self._wake()
 
     def barrier(self, done: BarrierDone) -> None:
-        """Ask for a read barrier on this node."""
+        """Request a read barrier on this node."""
         assert self._engine is not None
         self._engine.read_barrier(done)
         self._wake()
@@ -264,7 +274,7 @@ class Ledger:
         return self.state.history
 
     def expire(self) -> None:
-        """Do nothing: the ledger has no deadlines."""
+        """Do nothing, because ledger requests have no deadlines."""
 
     def tick(self) -> None:
         """Take a snapshot if enough entries were applied since the last one."""
@@ -276,13 +286,13 @@ class Ledger:
             self.snapshot()
 
     def take_snapshot(self, deadline: float, done: Callable[[int], None]) -> None:
-        """Take a snapshot soon."""
+        """Request a snapshot in the next loop iteration."""
         del deadline
         self._snapshots_asked.append(done)
         self._wake()
 
     def snapshot(self) -> None:
-        """Write the current state block by block."""
+        """Write a snapshot of the current state, block by block."""
         assert self._engine is not None
         self._snapshotting = True
         self._snapshot_index, sink = self._engine.begin_snapshot()
@@ -299,17 +309,17 @@ class Ledger:
         sink.commit(committed)
 
 
-# -- An older release: its core applies what the present one applies beside it
+# -- An older release's state machine, run alongside the current one
 
 
 PACKAGE = "kvraft_released"
 
 
 class Release:
-    """The `kvraft.core` of an older release, imported beside the present one."""
+    """The `kvraft.core` package of an older release, imported alongside the current version."""
 
     def __init__(self, source: Path) -> None:
-        """`source`: the folder that contains its `kvraft`."""
+        """Import the release from `source`, the directory that contains its `kvraft` package."""
         files = list((source / "kvraft" / "core").glob("*.py"))
         if not files:
             raise FileNotFoundError(f"{source} contains no kvraft/core")
@@ -329,7 +339,7 @@ class Release:
                 sys.path.remove(folder)
 
     def __getattr__(self, name: str) -> Any:
-        """Return a function or class of the release."""
+        """Look up a function or class in the older release."""
         found = [vars(module)[name] for module in self._modules.values() if name in vars(module)]
         if not found:
             raise AttributeError(name)
@@ -337,39 +347,43 @@ class Release:
 
 
 def _comparable(results: Sequence[Result]) -> str:
-    """Return results as text without the class names of enums, which differ between releases."""
+    """Format results as text, omitting enum class names because they differ between releases."""
     return re.sub(r"=<\w+\.", "=<", repr(results))
 
 
 class OldCore:
-    """The state machine of an older node. It applies what the present one applies beside it."""
+    """An older release's state machine, which applies the same entries as the current version so
+    that their results can be compared.
+    """
 
     def __init__(self, release: Release, name: str, applied_log: AppliedLog) -> None:
         self._release, self._name, self._applied_log = release, name, applied_log
         self._machine = release.StateMachine()
 
     def apply(self, index: int, payload: bytes, results: Sequence[Result]) -> None:
-        """Apply an entry as it is stored, and compare what is answered."""
+        """Apply a stored log entry, and report any difference from the current version's
+        results.
+        """
         told = self._machine.apply(index, self._release.decode_entry(payload))
         if _comparable(told) != _comparable(results):
             detail = f"{self._name}, an older node, has other results at entry {index}"
             self._applied_log.report("release-divergence", detail)
 
     def load(self, machine: StateMachine) -> None:
-        """Take over a state, as the present release writes it."""
+        """Load a snapshot written by the current version into the old state machine."""
         loader = self._release.StateLoader()
         loader.feed(encoded(machine))
         self._machine = loader.finish()
 
     def compare_state(self, machine: StateMachine) -> None:
-        """Compare the bytes of a snapshot."""
+        """Check that the old and the current state machine produce identical snapshots."""
         if encoded(self._machine) != encoded(machine):
             detail = f"{self._name}, an older node, has another state at entry {machine.index}"
             self._applied_log.report("release-divergence", detail)
 
 
 def encoded(machine: Any) -> bytes:
-    """Return a state as a snapshot has it."""
+    """Serialize a state machine in the snapshot format."""
     frozen = machine.freeze()
     try:
         return b"".join(frozen.blocks())
@@ -377,16 +391,16 @@ def encoded(machine: Any) -> bytes:
         frozen.release()
 
 
-# -- The store: the real replica and core
+# -- The real replica and state machine
 
 
 PATIENCE = 2.0
-"""Deadline of a client's request, in seconds."""
+"""Timeout of a client request, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Limits that a run reduces so that a few seconds reach them."""
+    """Server limits, which a run lowers so that it reaches them within a few seconds."""
 
     apply: ApplyLimits = field(default_factory=ApplyLimits)
     replica: ReplicaLimits = field(default_factory=ReplicaLimits)
@@ -396,20 +410,20 @@ WIDE = Bounds()
 
 
 class Registers:
-    """Keys and values as text."""
+    """Read-only view of the store, with keys and values as strings."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
 
     def get(self, key: str) -> str | None:
-        """Return a key's value; None if absent."""
+        """Return a key's value, or None if the key does not exist."""
         found = self._machine.get(key.encode())
         return None if found is None else found.value.decode()
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The replicated state with the ledger's interface."""
+    """A view of the real state machine with the same attributes as the ledger's state."""
 
     history: list[int]
     registers: Registers
@@ -418,7 +432,7 @@ class View:
 
 
 class Store(Replica):
-    """The real replica and core with the interface of `Ledger`."""
+    """The real replica and state machine, adapted to the interface of `Ledger`."""
 
     def __init__(
         self,
@@ -433,8 +447,8 @@ class Store(Replica):
         bounds: Bounds = WIDE,
         release: Release | None = None,
     ) -> None:
-        """After `snapshot_bytes` of log a snapshot is due. `release`: an older one, whose core this
-        node runs too.
+        """Create the replica. It takes a snapshot after every `snapshot_bytes` of log. If `release`
+        is given, the node also runs that older release's state machine.
         """
         limits = replace(bounds.replica, snapshot_log_bytes=snapshot_bytes)
         super().__init__(
@@ -449,11 +463,11 @@ class Store(Replica):
         self.applied_from = 0
         self.leading: list[int] = []
         self.served: dict[str, object] = {}
-        """The watches of this process by client (see `watching`)."""
+        """The open watch and lock streams of this process, by name."""
 
     @property
     def state(self) -> View:
-        """The state for checks and clients."""
+        """The replicated state, as read by the invariant checks and the simulated clients."""
         disks = {name: member.disk_id for name, member in self.machine.members.items()}
         machine = self.machine
         return View(self.history, Registers(machine), machine.cluster_id, disks)
@@ -489,7 +503,9 @@ class Store(Replica):
             self._old.compare_state(self.machine)
 
     def adopt(self, loading: Loading, index: int) -> None:
-        """Take over a loaded state, with the history of whoever applied its last entry first."""
+        """Install a loaded snapshot, and restore the operation history up to the snapshot's
+        index.
+        """
         super().adopt(loading, index)
         if self._old is not None:
             self._old.load(self.machine)
@@ -501,14 +517,15 @@ class Store(Replica):
             self.compare_state()
 
     def on_leading(self, term: int) -> None:
-        """Note the term."""
+        """Record the term in which this node became leader."""
         super().on_leading(term)
         if self._leading and self._command_version < NEWEST_VERSION:
-            self._leading.upgrades.poll_at = inf  # older nodes know no upgrades
+            # Older releases never upgrade the cluster version.
+            self._leading.upgrades.poll_at = inf
         self.leading.append(term)
 
     def propose(self, command: Command, done: ProposeDone) -> None:
-        """Submit a command like a client of this node; a follower forwards it."""
+        """Submit a command as a client of this node would. A follower forwards it to the leader."""
         key, value = command.key.encode(), (command.value or "").encode()
         asked: Put | CompareAndSet = Put(key, value)
         if command.kind == "cas":
@@ -522,7 +539,7 @@ class Store(Replica):
         self.submit(asked, self.now() + PATIENCE, settled)
 
     def barrier(self, done: BarrierDone) -> None:
-        """Ask for a read barrier like a client's read."""
+        """Request a read barrier, as a linearizable client read does."""
 
         def settled(denied: Denied | None) -> None:
             done(None if denied is None else Failure.NO_QUORUM)

@@ -1,4 +1,4 @@
-"""The log of a run as it was first applied, and whether clients were told the same."""
+"""Records every log entry that a run applies, and checks client responses against that record."""
 
 from bisect import bisect_left, bisect_right
 from collections import Counter
@@ -38,54 +38,54 @@ from kvraft.core.results import (
 )
 from kvraft.replica.batcher import AppliedBatch
 
-# -- The applied log: each index with its entry, its results, and when it was first applied
+# -- The applied log: every entry with its results and the time when it was first applied
 #
-# The first node that applies an index records it; every other node must then get the same results.
-# A client's answer must be in the log, at a time between request and answer, and a read must have
-# seen everything that was applied on any node before it was sent. `model_watch` checks what they
-# say. Together that is stronger than linearizability, needs one look-up per answer instead of a
-# search, and fails at the first wrong one.
+# The first node that applies an index records the results, and every other node must get the same
+# results. Each response to a mutation must match an entry that was applied between the request and
+# the response. Each read must reflect every entry that any node applied before the read was sent.
+# `model_watch` checks the contents of the responses. Together, these checks are stronger than a
+# linearizability check, need only one lookup per response, and fail at the first wrong response.
 
 
 HASH_EVERY = 32
-"""Indexes between two hashes of the whole state, the same ones on every node."""
+"""Interval, in log entries, at which every node hashes its whole state for comparison."""
 _NUMBERED = (Put, CompareAndSet)
-"""Writes whose values are the script's operation IDs."""
+"""The write commands that carry a test operation ID as their value."""
 
 Report = Callable[[str, str], None]
 
 
 @value
 class AppliedEntry:
-    """One log index with what it changed."""
+    """An applied log entry, with its results and the changes that it made."""
 
     index: int
     moment: int
-    """When any node first applied it, as a position in the order of all events."""
+    """Logical time (event sequence number) at which the first node applied the entry."""
     time: float
-    """The same in simulated seconds."""
+    """Simulated time, in seconds, at which the first node applied the entry."""
     payload: bytes
     entry: Entry
     results: Sequence[Result]
     revisions: Sequence[int]
-    """The revision after each command."""
+    """The store's revision after each command in the entry."""
     revision: int
-    """The revision after the whole entry."""
+    """The store's revision after the whole entry."""
     changes: Sequence[Revision]
-    """The changes of keys."""
+    """The key changes that the entry made."""
     lock_changes: Sequence[LockChange]
-    """The changes of lock holders and waiters."""
+    """The changes that the entry made to lock holders and waiters."""
     cluster_time_ms: int
     identities: int
-    """The number of writes with operation IDs up to this entry, including it."""
+    """Number of writes with an operation ID in the log, up to and including this entry."""
 
 
 class AppliedLog:
-    """Written by the replicas, read by the checks."""
+    """The cluster-wide record of applied entries. Replicas write it, and the checks read it."""
 
     def __init__(self, report: Report, now: Callable[[], float], order: list[int]) -> None:
-        """`order` is the list of the invariants with the operation IDs in the order in which they
-        were applied.
+        """Create an empty record. `order` is the list of applied operation IDs that the invariant
+        checker maintains.
         """
         self.report = report
         self.now = now
@@ -93,14 +93,12 @@ class AppliedLog:
         self.at: dict[int, AppliedEntry] = {}
         self.indexes: list[int] = []
         self.applied: Counter[Command] = Counter()
-        """How often each command was applied; repeated requests answered from memory do not
-        count.
-        """
+        """Number of times that each command was applied, not counting deduplicated retries."""
         self.hash_at: dict[int, str] = {}
         self.marked: set[int] = set()
-        """Indexes at which a client asked every node for its hash."""
+        """Log indexes at which a client requested every node's state hash."""
         self.hashes = 0
-        """Hashes that were compared with another node's."""
+        """Number of state hashes that were recorded for comparison between nodes."""
         self.listeners: list[Callable[[AppliedEntry], None]] = []
         self.revision = 1
         """The newest revision on any node."""
@@ -109,12 +107,12 @@ class AppliedLog:
         self._identities = 0
 
     def moment(self) -> int:
-        """Return the number of the next event, so that events at the same time are ordered too."""
+        """Return the next logical timestamp, which also orders simultaneous events."""
         self._moment += 2
         return self._moment
 
     def entry(self, payload: bytes) -> Entry:
-        """Decode an entry, once for all nodes."""
+        """Decode a log entry, using a cache that all nodes share."""
         entry = self._decoded.get(payload)
         if entry is None:
             entry = self._decoded[payload] = decode_entry(payload)
@@ -123,7 +121,7 @@ class AppliedLog:
     def write(
         self, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
     ) -> list[int]:
-        """Record the first application of an index; return the operation IDs of its writes."""
+        """Record an entry that is applied for the first time, and return its operation IDs."""
         entry = self.entry(payload)
         identities = identities_of(entry)
         self._identities += len(identities)
@@ -160,7 +158,9 @@ class AppliedLog:
     def compare(
         self, name: str, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
     ) -> None:
-        """Check that a later node applied the same entry with the same results."""
+        """Check that a node applied the same entry, with the same results, as the first node
+        did.
+        """
         applied = self.at[index]
         if payload != applied.payload:
             self.report("state-divergence", f"{name} applied another entry {index} than others")
@@ -175,7 +175,7 @@ class AppliedLog:
             self.report("state-divergence", detail)
 
     def compare_state(self, name: str, machine: StateMachine) -> None:
-        """Hash the whole state, and compare with every node that was at this index."""
+        """Hash a node's whole state, and compare it with other nodes' hashes at the same index."""
         frozen = machine.freeze()
         *_, digest = state_hash(frozen)
         frozen.release()
@@ -183,14 +183,14 @@ class AppliedLog:
         self.compare_hash(name, machine.index, digest)
 
     def compare_hash(self, name: str, index: int, digest: str) -> None:
-        """Record a node's hash at an index, and compare it."""
+        """Record a node's state hash, and check that it equals other hashes at the same index."""
         known = self.hash_at.setdefault(index, digest)
         self.hashes += 1
         if known != digest:
             self.report("state-hash", f"{name} has another state at entry {index} than others")
 
     def check_answer(self, command: Command, index: int, result: Result, asked: int) -> None:
-        """Check that the log has a client's answer, applied after the request was sent."""
+        """Check that a response matches a log entry that was applied after the request was sent."""
         applied = self.at.get(index)
         if applied is None or (command, result) not in zip(
             applied.entry.commands, applied.results, strict=True
@@ -200,8 +200,9 @@ class AppliedLog:
             self.report("wrong-answer", f"{command} was applied at {index} before it was asked")
 
     def check_read(self, what: str, index: int, asked: int) -> int:
-        """Check that a read of the state at `index` missed nothing that was applied before it was
-        sent; return the revision of that state.
+        """Check that a read served at `index` is not stale, and return the revision at that index.
+
+        A read is stale if any node had applied a later entry before the read was sent.
         """
         at = bisect_right(self.indexes, index)
         if at < len(self.indexes) and self.at[self.indexes[at]].moment < asked:
@@ -211,7 +212,7 @@ class AppliedLog:
 
 
 def _is_repeated(command: Command, result: Result) -> bool:
-    """Whether an identified mutation got a stored answer."""
+    """Whether a mutation was deduplicated or rejected because of its request ID."""
     if not isinstance(command, Request):
         return False
     if isinstance(result, Replayed):
@@ -224,11 +225,11 @@ def _is_repeated(command: Command, result: Result) -> bool:
 
 
 def identities_of(entry: Entry) -> list[int]:
-    """Return the operation IDs that the writes of an entry have as values."""
+    """Return the operation IDs that an entry's writes carry as their values."""
     return [int(each.value) for each in entry.commands if isinstance(each, _NUMBERED)]
 
 
-# -- What clients sent and were told, compared with the log: nothing is lost, or done twice
+# -- Checks that no client mutation is lost or applied twice
 
 
 _REPEATED = (LeaseKeepAlive, Resolve, Acquire, Confirm, Release, GuardPrefix)
@@ -236,7 +237,7 @@ _REPEATED = (LeaseKeepAlive, Resolve, Acquire, Confirm, Release, GuardPrefix)
 
 @dataclass(slots=True, eq=False)
 class PendingMutation:
-    """A mutation in progress, from its first attempt on."""
+    """A mutation that a client has sent and that has no outcome yet."""
 
     command: Command
     moment: int
@@ -245,24 +246,26 @@ class PendingMutation:
 
 @dataclass(slots=True)
 class MutationTally:
-    """The mutations and answers of all clients of a run."""
+    """Counts all client mutations of a run by outcome, for comparison with the log."""
 
     applied_log: AppliedLog
     answered: list[Command] = field(default_factory=list)
     unknown: Counter[Command] = field(default_factory=Counter)
     refused: Counter[Command] = field(default_factory=Counter)
-    """Reported as NOT_APPLIED or as never applied."""
+    """Mutations whose clients were told that they had not been applied."""
     open: dict[PendingMutation, None] = field(default_factory=dict)
     done: int = 0
 
     def begin(self, command: Command, moment: int | None = None) -> PendingMutation:
-        """Note that a client sends a mutation; `moment` is given if an earlier one is repeated."""
+        """Record that a client sends a mutation. For a retry, `moment` is the logical time of the
+        first attempt.
+        """
         asked = PendingMutation(command, self.applied_log.moment() if moment is None else moment)
         self.open[asked] = None
         return asked
 
     def finish(self, asked: PendingMutation, answer: Result, index: int) -> None:
-        """Note the state machine's answer."""
+        """Record the state machine's response to a mutation."""
         self._settle(asked)
         self.done += 1
         if isinstance(answer, Refused) and answer.reason is Reason.ABANDONED:
@@ -272,19 +275,21 @@ class MutationTally:
         self.applied_log.check_answer(asked.command, index, answer, asked.moment)
 
     def fail(self, asked: PendingMutation, *, unknown: bool) -> None:
-        """Note a failure: without effect, or with an unknown outcome."""
+        """Record a failed mutation, which either had no effect or has an unknown outcome."""
         self._settle(asked)
         tally = self.unknown if unknown else self.refused
         tally[asked.command] += 1
 
     def crash(self, asked: Sequence[PendingMutation]) -> None:
-        """Note that the client process died, so the outcome stays unknown."""
+        """Mark the pending mutations of a crashed client as having an unknown outcome."""
         for each in asked:
             if not each.settled:
                 self.fail(each, unknown=True)
 
     def check_read(self, what: str, index: int, asked: int) -> int:
-        """Check that the state at `index` may answer a linearizable read; return its revision."""
+        """Check that the state at `index` is recent enough for a linearizable read, and return its
+        revision.
+        """
         self.done += 1
         return self.applied_log.check_read(what, index, asked)
 
@@ -294,11 +299,11 @@ class MutationTally:
         del self.open[asked]
 
     def check(self) -> None:
-        """Compare the counts, once no client waits any more.
+        """Compare the clients' mutations with the log, after all clients have finished.
 
-        Every answered mutation must be in the log once, refused ones never, the rest at most once.
-        Mutations that may be repeated can occur more often. With an identity, many answers count as
-        one.
+        An acknowledged mutation must be applied exactly once, a rejected mutation never, and any
+        other mutation at most once. Mutations that are safe to retry may be applied more often.
+        Several responses with the same request ID count as one.
         """
         self.crash(list(self.open))
         answered = Counter(self.answered)
@@ -322,36 +327,38 @@ class MutationTally:
             report(kind, f"{command}: {detail}")
 
     def check_durable(self, name: str, index: int) -> None:
-        """Check that a healed node has everything that was applied on any node."""
+        """Check that a recovered node has applied every entry that any other node applied."""
         indexes = self.applied_log.indexes
         if bisect_left(indexes, index) < len(indexes) - 1:
             detail = f"{name} is at {index}, {indexes[-1]} had been applied"
             self.applied_log.report("acknowledged-write-lost", detail)
 
 
-# -- Single mutations with their results, without the commands around them
+# -- Helpers that unwrap requests and transactions into single operations
 
 
 Effect = tuple[Command | Operation, Result | OperationResult]
 
 _NOTHING = (Refused, Unmet, Replayed)
-"""A constant, because Python would build `A | B` anew at every use."""
+"""Result types of commands that changed nothing. The tuple is a constant for speed."""
 
 
 def bare(command: Command) -> Command:
-    """Return the mutation of an identified request; any other command unchanged."""
+    """Strip the request ID from a command, if it has one."""
     return command.mutation if isinstance(command, Request) else command
 
 
 def first_told(result: Result) -> Result | None:
-    """Return the first answer of a replayed result; None: parts of it were too large to keep."""
+    """Return the original result of a deduplicated request, or None if it was too large to store
+    completely.
+    """
     if not isinstance(result, Replayed):
         return result
     return None if result.omitted else result.result
 
 
 def effects(command: Command, result: Result) -> list[Effect]:
-    """Return what one command of an entry changed, in order; empty if it changed nothing."""
+    """Return the operations that a command executed, in order, each with its result."""
     if isinstance(result, _NOTHING):
         return []
     return _effects(bare(command), result)

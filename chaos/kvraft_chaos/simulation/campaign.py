@@ -1,4 +1,4 @@
-"""One random run: a cluster, its clients and its faults, all from one seed."""
+"""A random simulation run, in which one seed determines the cluster, clients and faults."""
 
 import time
 import traceback
@@ -21,15 +21,15 @@ from kvraft_chaos.simulation.workload_clients import WorkloadClients, with_histo
 from kvraft_chaos.simulation.world import World
 
 HORIZON = 20.0
-"""Seconds with faults."""
+"""Duration of the fault injection phase, in seconds."""
 QUIET = 6.0
-"""Seconds after the end of all faults that the cluster gets to recover."""
+"""Time that the cluster gets to recover after the last fault, in seconds."""
 PATIENCE = 20.0
-"""Then it must accept a write, and all nodes must be equal, within this many seconds."""
+"""Seconds within which the recovered cluster must accept a write and all nodes must converge."""
 SWEEP = 0.5
-"""Seconds between checks that compare several nodes."""
+"""Interval between the invariant checks that compare several nodes, in seconds."""
 FINAL_IDENTITY = 1 << 40
-"""IDs of the final writes begin here, above those of all clients."""
+"""First operation ID of the final writes. It is higher than any ID that a client uses."""
 
 SMALL = Bounds(
     ApplyLimits(
@@ -51,14 +51,16 @@ SMALL = Bounds(
         watch_slice_revisions=8,
     ),
 )
-"""Small enough that a run reaches each limit. Idempotency keys outlive every copy of their request:
-a client sends the last one within 9.5 s, and a cut link drops messages after 10 s.
+"""Server limits that are low enough for a short run to reach them all.
+
+Idempotency keys must be retained longer than any retry can take to arrive. A client sends its last
+retry within 9.5 s, and a partitioned link drops messages after 10 s.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """The result of one seed."""
+    """The result of one simulation run."""
 
     seed: int
     size: int
@@ -74,34 +76,34 @@ class Run:
     bit_flips: int
     expired_leases: int
     compared_hashes: int
-    """Hashes of whole states that were compared with another node's at the same index."""
+    """Number of state hashes that were compared between nodes."""
     undecided_keys: int
-    """Keys whose linearizability check was given up."""
+    """Number of keys for which the linearizability checker gave up without a verdict."""
     messages: int
     trace: int
-    """Hash of all deliveries and their times."""
+    """Checksum of all delivered messages and their delivery times."""
     plan: list[Fault]
     log: list[str]
     workload: str | None = None
-    """Name of the clients' workload; None: the simulator's random mix."""
+    """Name of the client workload, or None for the default random mix of operations."""
     skipped: tuple[str, ...] = ()
-    """Faults of a real run's plan that the simulator does not have, with the reason."""
+    """Faults from a real run's plan that the simulator cannot inject, each with the reason."""
     counts: Mapping[str, int] = field(default_factory=dict)
-    """How often rare things happened, by name."""
+    """Counters of rare events, by name."""
 
     def in_figures(self) -> "Run":
-        """Return a copy without log and plan, to save memory in campaigns of many seeds."""
+        """Return a copy without the log and fault plan, to save memory when running many seeds."""
         return replace(self, log=[], plan=[])
 
     def leading_up(self, lines: int) -> list[str]:
-        """Return the last lines of the log before the first violation, or of the whole log."""
+        """Return the last log lines before the first violation, or before the end of the run."""
         end = min((each.time for each in self.violations), default=self.simulated_seconds)
         return [line for line in self.log if float(line.split(maxsplit=1)[0]) <= end][-lines:]
 
 
 def _draw_bounds(chance: Chance) -> Bounds:
-    """Draw limits: some runs keep little history, others have many entries in flight, so that long
-    tails are truncated.
+    """Choose random server limits. Some runs keep little watch history, and some allow many
+    uncommitted entries so that long log tails get truncated.
     """
     return Bounds(
         replace(SMALL.apply, history_revisions=chance.pick((10, 60))),
@@ -110,7 +112,7 @@ def _draw_bounds(chance: Chance) -> Bounds:
 
 
 def draw_settings(seed: int, switches: Switches) -> Settings:
-    """Return the settings of a run; some limits differ from seed to seed."""
+    """Return the cluster settings for a seed, including randomly chosen limits."""
     chance = Chance(seed, "settings")
     plain = Settings()
     flow = replace(
@@ -135,7 +137,7 @@ def draw_settings(seed: int, switches: Switches) -> Settings:
 
 
 class Campaign:
-    """One run, from the first start to the verdict."""
+    """One simulation run: starts the cluster, injects faults, and checks the outcome."""
 
     def __init__(
         self,
@@ -148,7 +150,9 @@ class Campaign:
         release: Release | None = None,
         horizon: float | None = None,
     ) -> None:
-        """`release`: what all nodes run at first; `horizon`: seconds with faults."""
+        """Prepare a run. `release` is an older release that all nodes run initially, and `horizon`
+        is the duration of fault injection in seconds.
+        """
         self._seed = seed
         self._horizon = HORIZON if horizon is None else horizon
         self._quiet = QUIET
@@ -177,7 +181,7 @@ class Campaign:
         self._trace = zlib.crc32(message, zlib.crc32(when, self._trace))
 
     def run(self) -> Run:
-        """Run it."""
+        """Run the simulation, and return its result."""
         begun = time.perf_counter()
         world = self._world
         nemesis = self._nemesis()
@@ -248,8 +252,8 @@ class Campaign:
         self._world.scheduler.after(SWEEP, self._sweep)
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
-        """Check what a healed cluster must provide: it accepts a write, nodes are equal, and all
-        promises were kept.
+        """Check that the recovered cluster accepts a write, that its nodes converge, and that all
+        responses to clients were correct.
         """
         world = self._world
         world.identity = FINAL_IDENTITY

@@ -1,8 +1,8 @@
-"""Reproducible random numbers: one stream for each purpose, the same in every Python version.
+"""Reproducible random number streams that are identical in every Python version.
 
-Uses only `random.Random.random()`, the one method whose sequence Python promises to keep for a seed
-(docs of `random`, "Notes on Reproducibility"). Separate streams mean that removing a fault while
-shrinking a plan does not change what other parts draw.
+This module uses only `random.Random.random()`, because Python guarantees a stable sequence only for
+that method ("Notes on Reproducibility" in the `random` documentation). Each part of the simulator
+has its own stream, so removing a fault from a plan does not change the other parts' random numbers.
 """
 
 import math
@@ -13,11 +13,11 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 SHARES: Final = (0, 1, 1, 4)
-"""Factors for weights: in each run a quarter of the options are missing, and another quarter are
-frequent.
+"""Random multipliers for option weights. On average, a run disables a quarter of the options and
+makes another quarter four times as frequent.
 """
 PIECE_BYTES: Final = 6
-"""Random bytes from one draw: a double has 53 bits."""
+"""Number of random bytes taken from one random float, which has 53 bits."""
 
 
 class Chance:
@@ -33,7 +33,7 @@ class Chance:
         return low + (high - low) * self.random()
 
     def spread(self, low: float, high: float) -> float:
-        """Return a number between the two, with every order of magnitude equally likely."""
+        """Return a log-uniform random number between `low` and `high`."""
         return low * math.exp(self.random() * math.log(high / low))
 
     def below(self, bound: int) -> int:
@@ -45,21 +45,21 @@ class Chance:
         return low + self.below(high - low + 1)
 
     def pick(self, options: Sequence[T]) -> T:
-        """Return one of `options`, all equally likely."""
+        """Return a uniformly chosen element of `options`."""
         return options[int(self.random() * len(options))]
 
     def mix(self, weights: Mapping[str, int]) -> tuple[str, ...]:
-        """Return options repeated by weight, with weights that differ from run to run.
+        """Return a tuple in which each option is repeated according to a randomly scaled weight.
 
-        With even weights, rare combinations would hardly ever occur; with uneven ones, some runs do
-        almost nothing else.
+        With fixed weights, some combinations of options would almost never occur. Random scaling
+        lets some runs concentrate on those combinations.
         """
         shares = {word: weight * self.pick(SHARES) for word, weight in weights.items()}
         words = shares if any(shares.values()) else weights
         return tuple(word for word in words for _ in range(words[word]))
 
     def sample(self, options: Sequence[T], count: int) -> list[T]:
-        """Return `count` different elements of `options`, in drawn order."""
+        """Return `count` distinct elements of `options`, in random order."""
         left = list(options)
         return [left.pop(self.below(len(left))) for _ in range(count)]
 
@@ -70,9 +70,9 @@ class Chance:
         return b"".join(self.below(bound).to_bytes(PIECE_BYTES, "big") for _ in pieces)[:count]
 
     def waiting_time(self, mean: float) -> float:
-        """Return an exponentially distributed time with this mean, for events at a steady rate."""
+        """Return an exponentially distributed waiting time with the given mean."""
         return -math.log(1.0 - self.random()) * mean
 
     def happens(self, probability: float) -> bool:
-        """Return True with this probability."""
+        """Return True with the given probability."""
         return self.random() < probability

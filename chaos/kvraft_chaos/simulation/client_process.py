@@ -1,4 +1,4 @@
-"""A client process: the real client's policy over a simulated network."""
+"""A simulated client process, which runs the real client's retry policy on a simulated network."""
 
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass, field, replace
@@ -19,35 +19,41 @@ from kvraft_client.policy.retry import Attempts, Effect, Endpoints, Failure, Out
 
 # -- The network between clients and nodes
 #
-# It behaves like gRPC over TCP as far as a client's policy can tell. An answer arrives at most
-# once. A connection that breaks ends every open call, with unknown outcomes. A machine without
-# power is silent. Messages held by a cut link arrive once it heals, even if the client has given
-# up.
+# From the client's point of view, this network behaves like gRPC over TCP. A response arrives at
+# most once. A broken connection fails all open calls with an unknown outcome. A machine without
+# power sends nothing. Messages delayed by a partition arrive when it heals, even if the client has
+# already timed out.
 
 
 T = TypeVar("T")
 
 DELAY = (0.0002, 0.002)
-"""Delay of a healthy link, in seconds."""
+"""Minimum and maximum latency of a healthy link, in seconds."""
 RESEND = 0.05
-"""Seconds between attempts to deliver over a cut link."""
+"""Retransmission interval on a partitioned link, in seconds."""
 GIVE_UP = 10.0
-"""Seconds after which a held message is dropped."""
+"""Seconds after which a partitioned link drops an undelivered message."""
 ANSWER_EARLY = (0.05, 0.1)
-"""How long before the deadline the service answers: seconds, and share of the time left."""
+"""Margin by which the server responds before the client's deadline: a number of seconds, or a
+fraction of the remaining time if that is smaller.
+"""
 SILENCE = 7.0
-"""Seconds after which a client's pings detect a machine without power (`kvraft_client.config`)."""
+"""Seconds that a client's keepalive pings need to detect a powered-off server."""
 LATE = 1.0
-"""Seconds after the deadline by which a running node must have answered."""
+"""Grace period, in seconds, within which a running node must respond after a request's deadline."""
 LOOKS = 4
-"""Number of checks within that time, at each of which the node must be running."""
+"""Number of polls during the grace period for a late response. The period restarts if a poll finds
+the node paused.
+"""
 SLOWEST = 1.02
-"""How much slower a node's clock may run than the client's."""
+"""Maximum factor by which a node's clock can be slower than a client's clock."""
 
 
 @dataclass(frozen=True, slots=True)
 class NoAnswer:
-    """No answer will come; `code` is the gRPC status that the client gets."""
+    """The outcome of a call that got no response. `code` is the gRPC status that the client
+    sees.
+    """
 
     code: str
 
@@ -56,14 +62,16 @@ TOO_LATE, BROKEN = NoAnswer("DEADLINE_EXCEEDED"), NoAnswer("UNAVAILABLE")
 
 Answering = Callable[[T], None]
 Serve = Callable[[SimulatedNode, float, Answering[T]], None]
-"""Serves a request: (node, deadline by its clock, function to call with the answer)."""
+"""A request handler. Its arguments are the node, the deadline on the node's clock, and a callback
+for the response.
+"""
 
 
 class Breakable(Protocol):
-    """Something that ends with its connection."""
+    """A stream that must be notified when its connection breaks."""
 
     def broken(self) -> None:
-        """Called when the connection has ended."""
+        """Handle the loss of the connection."""
 
 
 @dataclass(slots=True)
@@ -75,18 +83,18 @@ class ClientLink:
     delay: tuple[float, float] = DELAY
     cut: bool = False
     mute: bool = False
-    """Whether answers are held, while requests arrive."""
+    """Whether the link is partitioned in one direction: requests arrive, but responses do not."""
     loss: float = 0.0
-    """Share of the answers that are lost because the connection breaks."""
+    """Probability that the connection breaks before a response is delivered."""
     process: Process | None = None
-    """The node process that the client is connected to; None: not connected."""
+    """The node process that the client is connected to, or None if there is no connection."""
     calls: "list[Call[object]]" = field(default_factory=list)
     streams: "dict[Breakable, None]" = field(default_factory=dict)
     """Streaming calls in progress."""
 
 
 class Call(Promise[T | NoAnswer]):
-    """A request in progress, and the promise of its result."""
+    """A pending request, which the client awaits to get the result."""
 
     __slots__ = ("answers", "deadline", "limit", "link", "process", "sent_at", "serve")
 
@@ -99,7 +107,9 @@ class Call(Promise[T | NoAnswer]):
         self.limit = limit
         self.answers = 0
         self.deadline: float | None = None
-        """Simulated time by which the node must answer; None: the request has not arrived yet."""
+        """Simulated time by which the node must respond, or None until the request reaches the
+        node.
+        """
 
 
 class ClientNetwork:
@@ -119,7 +129,7 @@ class ClientNetwork:
         self._report = report
         self.links: dict[tuple[str, str], ClientLink] = {}
         self.crash_client: Callable[[str, float], None] = lambda _client, _seconds: None
-        """Kills a client, which returns after some seconds."""
+        """Callback that kills a client and restarts it after the given number of seconds."""
 
     def add_client(self, name: str) -> None:
         """Give a client a link to every node."""
@@ -131,7 +141,7 @@ class ClientNetwork:
         return self.links[client, node].process is not None
 
     def ask(self, client: str, node: str, serve: Serve[T], limit: float) -> Promise[T | NoAnswer]:
-        """Send a request; the promise gets a result within `limit` seconds."""
+        """Send a request, and return a promise that resolves within `limit` seconds."""
         link = self.links[client, node]
         call = Call(link, serve, self._scheduler.now, limit)
         link.calls.append(call)  # type: ignore[arg-type]  # a link carries calls of every kind
@@ -149,8 +159,8 @@ class ClientNetwork:
             stream.broken()
 
     def on_process_end(self, node: str, silent: bool) -> None:  # noqa: FBT001 - a callback
-        """Handle the end of a node's process: its kernel resets connections, except after a power
-        loss.
+        """Reset the client connections of a node whose process has exited. After a power loss, no
+        TCP reset is sent, so only streams notice the failure, through keepalive timeouts.
         """
         for (client, target), link in self.links.items():
             if target == node:
@@ -161,17 +171,17 @@ class ClientNetwork:
                     self._scheduler.after(SILENCE, told)
 
     def heal(self) -> None:
-        """End all faults."""
+        """Remove all faults from the client links."""
         for link in self.links.values():
             link.cut, link.mute, link.loss, link.delay = False, False, 0.0, DELAY
 
     def delay(self, link: ClientLink) -> float:
-        """Return a random delay of a message, in seconds."""
+        """Return a random message latency, in seconds."""
         low, high = link.delay
         return low + (high - low) * self._random()
 
     def loses(self, link: ClientLink) -> bool:
-        """Whether the connection breaks instead of carrying an answer."""
+        """Decide randomly whether the connection breaks before the next response is delivered."""
         return bool(link.loss) and self._chance.happens(link.loss)
 
     def _later(self, link: ClientLink, action: Callable[[], object]) -> None:
@@ -183,7 +193,7 @@ class ClientNetwork:
             self.reset(client, node)
 
     def _hold(self, call: Call[T], again: Callable[[], object]) -> None:
-        """Hold a message on a cut link."""
+        """Schedule a retransmission on a partitioned link, unless the message is too old."""
         if self._scheduler.now - call.sent_at < GIVE_UP:
             self._scheduler.after(RESEND, again)
 
@@ -208,8 +218,8 @@ class ClientNetwork:
         self._end(call, BROKEN)
 
     def _serve(self, node: SimulatedNode, call: Call[T]) -> None:
-        """Run the request on the node's loop. Like in gRPC, the time left counts from its
-        arrival.
+        """Run the request on the node's event loop. As in gRPC, the server's timeout starts when
+        the request arrives.
         """
         left = call.limit - min(ANSWER_EARLY[0], call.limit * ANSWER_EARLY[1])
         call.deadline = self._scheduler.now + left
@@ -240,7 +250,7 @@ class ClientNetwork:
         call.keep(outcome)
 
     def _expect_answer(self, call: Call[T]) -> None:
-        """Check that the node answers, even if the client is gone."""
+        """Check that the node eventually responds, even though the client has stopped waiting."""
         assert call.deadline is not None
         node, process = self._nodes[call.link.node], call.process
         awake = 0
@@ -260,38 +270,40 @@ class ClientNetwork:
         self._scheduler.after(wait * SLOWEST, look)
 
 
-# -- The client process: the steps of `kvraft_client`'s `Caller` and `Lease`, with the real policy
+# -- The client process, which mirrors `Caller` in `kvraft_client`
 #
-# The policy decides whom to ask, whether to probe first, what may be repeated, and when a lease is
-# lost.
+# The real client's policy decides which endpoint to use, whether to probe it first, which requests
+# may be retried, and when a lease counts as lost.
 
 
 QUIET = 2.0
-"""As in the real client: an endpoint silent for longer is probed before a mutation."""
+"""Seconds without a response after which the client probes an endpoint before sending a
+mutation.
+"""
 RESEND_S = 8.0
-"""Seconds for which an identity may be sent again: half the time for which the store keeps a
-key.
+"""Seconds for which a client may retry with the same request ID. This is less than half of the
+server's retention time for idempotency keys.
 """
 RETRY = RetrySettings(resend_s=RESEND_S)
 
 
-# (Not frozen, because objects created for every call would take five times as long.)
+# These dataclasses are created for every call, and frozen ones are five times slower to create.
 
 
 @dataclass(slots=True)
 class Reply(Generic[T]):
-    """An answer, with the header that every answer has."""
+    """A response value together with the standard response header."""
 
     value: T
     node: str
     term: int
     index: int
-    """Index of the entry with the command, or of the state that was read."""
+    """Log index of the command's entry or, for a read, the node's applied index."""
 
 
 @dataclass(slots=True)
 class Status:
-    """The answer to a probe."""
+    """A node's response to a status probe."""
 
     leader: str | None
     term: int
@@ -299,18 +311,18 @@ class Status:
 
 @dataclass(slots=True)
 class Answered(Generic[T]):
-    """A reply, and when its attempt was sent."""
+    """A successful response, with the time at which the request was sent."""
 
     reply: Reply[T]
     sent_at: float
-    """By the client's clock."""
+    """Send time on the client's clock."""
     sent_true: float
-    """In simulated seconds."""
+    """Send time in simulated seconds, without clock drift."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The call failed; `outcome` covers all its attempts."""
+    """A failed call. `outcome` says whether any of its attempts may have been applied."""
 
     failure: Failure
     outcome: Outcome
@@ -321,7 +333,7 @@ CallResult = Reply[T] | Denied
 
 @dataclass(slots=True)
 class MutationResult:
-    """The result of a mutation, and the store's revision after it."""
+    """The result of a mutation, with the store's revision after the mutation."""
 
     result: Result
     revision: int
@@ -337,7 +349,7 @@ class ClientProcess:
         self.chance = chance
         self.clock = NodeClock(scheduler, chance.between(0.0, 50.0), chance.between(0.99, 1.01))
         self.now = self.clock.read
-        """Monotonic seconds of this process."""
+        """The monotonic clock of this process, in seconds."""
         self._scheduler = scheduler
         self._network = network
         addresses = sorted({node for client, node in network.links if client == name})
@@ -346,13 +358,13 @@ class ClientProcess:
         self.attempts = 0
 
     def begin(self, work: Coroutine[Promise[Any], None, None]) -> None:
-        """Run a coroutine until it or the process ends."""
-        begun = Task(work)  # it may start further tasks at once
+        """Start a coroutine as a task of this process."""
+        begun = Task(work)  # The new task runs immediately, and may start other tasks.
         self._tasks = [task for task in self._tasks if not task.over]
         self._tasks.append(begun)
 
     def kill(self) -> None:
-        """Kill the process like kill -9: all tasks end where they are, and connections break."""
+        """Simulate `kill -9`: stop all tasks immediately, and break all connections."""
         for task in self._tasks:
             task.kill()
         for client, node in self._network.links:
@@ -360,7 +372,7 @@ class ClientProcess:
                 self._network.reset(client, node)
 
     def sleep(self, seconds: float) -> Promise[None]:
-        """Wait, by this process's clock."""
+        """Sleep for `seconds`, measured on this process's clock."""
         promise: Promise[None] = Promise()
         self._scheduler.after(seconds / self.clock.rate, lambda: promise.keep(None))
         return promise
@@ -372,7 +384,7 @@ class ClientProcess:
         seconds: float,
         attempt: float | None = None,
     ) -> Answered[T] | Failed:
-        """Send a request until it is answered, may not be repeated, or time is up."""
+        """Send a request with retries, until it succeeds, fails permanently, or times out."""
         settings = RETRY if attempt is None else replace(RETRY, attempt_s=attempt)
         attempts = Attempts(effect, self.now(), seconds, settings)
         while True:
@@ -386,7 +398,7 @@ class ClientProcess:
                 await self.sleep(wait)
 
     async def once(self, serve: Serve[CallResult[T]], seconds: float) -> Answered[T] | Failed:
-        """Ask any node once and without the policy, like a client in another language."""
+        """Send a request to a random node without retries, as a plain gRPC client would."""
         address = self.chance.pick(self._endpoints.addresses)
         sent_at, sent_true = self.now(), self._scheduler.now
         told = await self._network.ask(self.name, address, serve, seconds)
@@ -410,20 +422,21 @@ class ClientProcess:
             self._endpoints.answered(address, told.node, told.term, self.now())
             first = attempts.maybe_applied_at
             if attempts.effect is Effect.IDENTIFIED and first is not None:
-                # The answer may belong to that earlier copy.
+                # The response may be the stored result of an earlier attempt, so use that send
+                # time.
                 sent_true -= (sent_at - first) / self.clock.rate
                 sent_at = first
             return Answered(told, sent_at, sent_true)
         return failure_of(told, address)
 
     def send_copy(self, serve: Serve[CallResult[T]], seconds: float) -> None:
-        """Let a copy of a request reach some node, without waiting for an answer."""
+        """Send a duplicate of a request to a random node, and ignore the response."""
         self._network.ask(self.name, self.chance.pick(self._endpoints.addresses), serve, seconds)
 
     async def ask(
         self, address: str, serve: Serve[CallResult[T]], seconds: float
     ) -> Reply[T] | Failure:
-        """Ask one endpoint, once."""
+        """Send a request to one endpoint, without retries."""
         told = await self._network.ask(self.name, address, serve, seconds)
         if isinstance(told, Reply):
             self._endpoints.answered(address, told.node, told.term, self.now())
@@ -431,11 +444,11 @@ class ClientProcess:
         return failure_of(told, address)
 
     def give_up(self, attempts: Attempts, failure: Failure) -> float | None:
-        """Handle a failed attempt; return the seconds until the next, None: give up."""
+        """Handle a failed attempt. Return the retry delay in seconds, or None to give up."""
         return attempts.failed(failure, self._endpoints, self.now(), self.chance.random)
 
     async def reach(self, attempts: Attempts) -> str | Failure:
-        """Choose an endpoint; probe it first unless it is known to be up and to lead."""
+        """Choose an endpoint, and probe it first if its health or leadership is in doubt."""
         asked: set[str] = set()
         mutation = attempts.effect is not Effect.READ
         while True:
@@ -456,7 +469,7 @@ class ClientProcess:
             self._endpoints.leader_is(told.value.leader, told.value.term)
 
 
-# -- Requests as the node's service runs them
+# -- Request handlers that mirror the node's gRPC service
 
 
 def application(node: SimulatedNode) -> Store:
@@ -473,7 +486,8 @@ def _tell_status(node: SimulatedNode, deadline: float, done: Answering[Reply[Sta
     done(Reply(status, node.name, status.term, store.machine.index))
 
 
-# (Module functions behind lambdas, because inner functions evaluate their annotations each time.)
+# The handlers below are module-level functions wrapped in lambdas. Nested functions would be
+# slower, because Python evaluates their annotations on every call of the outer function.
 
 _Answer = Callable[
     [SimulatedNode, Store, Answering[CallResult[MutationResult]], Answer | Denied], None
@@ -481,7 +495,7 @@ _Answer = Callable[
 
 
 def mutate(command: Command) -> Serve[CallResult[MutationResult]]:
-    """Return a request that proposes a command."""
+    """Return a request handler that proposes a command."""
     return lambda node, deadline, done: _mutate(command, node, deadline, done, _mutated)
 
 
@@ -510,8 +524,8 @@ def _mutated(
 
 
 def identified(command: Request) -> Serve[CallResult[MutationResult]]:
-    """Return a request with an identity; as in the service, refusals of the identity are
-    failures.
+    """Return a request handler for a mutation that has a request ID. As in the real service, an
+    expired session or an overload is returned as an error.
     """
     return lambda node, deadline, done: _mutate(command, node, deadline, done, _identified)
 
@@ -530,7 +544,9 @@ def _identified(
 
 
 def view(look: Callable[[StateMachine], T]) -> Serve[CallResult[T]]:
-    """Return a linearizable read; `look` runs in the tick in which the read barrier completes."""
+    """Return a request handler for a linearizable read. `look` reads the state machine as soon as
+    the read barrier completes.
+    """
     return lambda node, deadline, done: _view(look, node, deadline, done)
 
 
@@ -577,12 +593,12 @@ _OF_THE_COPY: Mapping[Reason, StoreOutcome] = {
     Reason.SESSION_EXPIRED: StoreOutcome.UNKNOWN,
     Reason.OVERLOAD: StoreOutcome.NOT_APPLIED,
 }
-"""Refusals that say nothing about earlier copies (`service.errors.refused_error`)."""
+"""Rejections that apply to one attempt only; an earlier attempt may still have been applied."""
 
 _LOST_IN_TIME: Mapping[tuple[Reason, StoreOutcome], str] = {
     (Reason.DEADLINE, StoreOutcome.UNKNOWN): "UNKNOWN_RESULT",
 }
-"""Reasons on the wire for time that ran out after proposing (`service.errors`)."""
+"""The error reason that the real service sends when a request times out after it was proposed."""
 
 
 def failure_of(told: Denied | NoAnswer, address: str) -> Failure:

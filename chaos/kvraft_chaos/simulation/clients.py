@@ -1,4 +1,4 @@
-"""All clients of a run: their processes, deaths and returns, and the final checks."""
+"""Starts, crashes and restarts the simulated clients, and checks their results after the run."""
 
 from collections.abc import Sequence
 from functools import partial
@@ -24,19 +24,22 @@ from kvraft_chaos.simulation.workload import (
 from kvraft_chaos.simulation.world import World
 
 LEVEL = 10.0
-"""Seconds within which all nodes of an idle cluster must have applied the same index."""
+"""Seconds within which all nodes of an idle cluster must reach the same applied index."""
 
 
 class Clients:
-    """All clients of one run, and what they were told.
+    """All simulated clients of a run, and the responses that they received.
 
-    They are made before the first entry of the log, because the model has to apply all.
+    Create this object before the first log entry is applied, because its reference model must see
+    every entry.
     """
 
     def __init__(
         self, world: World, seed: int, horizon: float, names: Sequence[str] = CLIENTS
     ) -> None:
-        """`names`: those that start. Without any, the store is still compared with its model."""
+        """Prepare the clients listed in `names`. Even without clients, the store is compared with
+        the reference model.
+        """
         self._world = world
         self._names = names
         self._seed = seed
@@ -66,19 +69,19 @@ class Clients:
 
     @property
     def done(self) -> int:
-        """Number of operations that were answered."""
+        """Number of operations that received a response."""
         return self.tally.done
 
     @property
     def undecided(self) -> int:
-        """There is none: these checks never give up."""
+        """Number of keys without a verdict. It is always 0, because these checks never time out."""
         return 0
 
     def prepare(self) -> None:
         """Do nothing: these clients need no preparation."""
 
     def start(self) -> None:
-        """Start every client; they stop by themselves at the end of the faults."""
+        """Start all clients. They stop when the fault injection phase is over."""
         world = self._world
         for name in self._names:
             self._start(name)
@@ -105,7 +108,9 @@ class Clients:
         self._start_locking(name)
 
     def _start_locking(self, name: str) -> None:
-        """Start a separate process of the same client for locks, with its own random numbers."""
+        """Start a second process for the client, which runs its lock operations with a separate
+        random number stream.
+        """
         world = self._world
         chance = Chance(self._seed, f"locks {name} {self._lives}")
         process = ClientProcess(name, world.scheduler, world.front, chance)
@@ -120,7 +125,7 @@ class Clients:
         locking.start()
 
     def crash(self, name: str, seconds: float) -> None:
-        """Kill a client at any point; it returns without its memory."""
+        """Kill a client, and restart it without its in-memory state after `seconds`."""
         workload = self._running.pop(name, None)
         if workload is None:
             return
@@ -149,7 +154,7 @@ class Clients:
         self._world.scheduler.after(SAMPLE, self._look)
 
     def judge(self) -> None:
-        """Compare what the clients were told with the state of the healed cluster."""
+        """Compare the responses that clients received with the state of the recovered cluster."""
         world = self._world
         machines = level(world)
         for name, machine in machines.items():
@@ -163,7 +168,7 @@ class Clients:
         self.tally.check()
 
     def _check_watches(self) -> None:
-        """Check that every watch has delivered everything in time."""
+        """Check that every watch catches up with the latest revision within the time limit."""
         world = self._world
         marks = [self._bookmarks[name] for name in self._running]
         end = world.now + LEVEL
@@ -181,8 +186,8 @@ class Clients:
 
 
 def check_sums(model: ModelWatch, applied: AppliedEntry) -> None:
-    """Check what clients rely on, whatever the store's rules are: transfers keep the sum of all
-    accounts and overdraw none, and no increment under a lock is lost.
+    """Check the application-level invariants: transfers preserve the total balance, no account is
+    overdrawn, and no increment made under a lock is lost.
     """
     report = model.applied_log.report
     for change in applied.changes:
@@ -198,7 +203,9 @@ def check_sums(model: ModelWatch, applied: AppliedEntry) -> None:
 
 
 def level(world: World) -> dict[str, StateMachine]:
-    """Wait until all nodes have applied the same index; report if they never do."""
+    """Wait until all nodes reach the same applied index, and return their state machines. Report a
+    violation on timeout.
+    """
     end = world.now + LEVEL
     while True:
         nodes = [node for node in world.nodes.values() if node.process is not None]

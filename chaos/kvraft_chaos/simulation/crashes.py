@@ -1,5 +1,5 @@
-"""Enumerates every state in which a crash can leave a disk, and opens each with the real storage
-code.
+"""Crash-consistency tests that simulate a crash at every I/O step, and then reopen the disk with
+the real storage code.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,33 +15,32 @@ from kvraft.storage.wal import WriteAheadLog
 from kvraft_chaos.simulation.chance import Chance
 from kvraft_chaos.simulation.disk import Loss, SimulatedDisk, Step
 
-# -- The three parts of storage, each with a record of what it has promised
+# -- The storage components under test
 
 
 TERM, VOTE, DATA = 1, 2, 3
 SEGMENT_BYTES = 4_000
-"""Small, so that a few records fill a segment."""
+"""Size of a log segment. It is small so that a few records fill a segment."""
 
 
 @dataclass(slots=True)
 class LogSubject:
-    """The write-ahead log: data records, and two absolute statements that preambles repeat."""
+    """Crash test of the write-ahead log. The test writes data records, and also term and vote
+    records, whose latest values are repeated at the start of each segment.
+    """
 
     appended: dict[int, Record] = field(default_factory=dict)
     durable: int = 0
     dropped: int = 0
-    """Records below this sequence may have been removed."""
+    """Records below this sequence number may have been removed."""
 
     def copy(self) -> Self:
-        """See `Subject`."""
         return replace(self, appended=dict(self.appended))
 
     def check(self, disk: SimulatedDisk) -> None:
-        """See `Subject`."""
         self.open(disk)
 
     def work(self, disk: SimulatedDisk, chance: Chance) -> None:
-        """See `Subject`."""
         log = self.open(disk)
         for _ in range(chance.integer(3, 6)):
             for _ in range(chance.integer(1, 5)):
@@ -55,7 +54,9 @@ class LogSubject:
         log.close()
 
     def open(self, disk: SimulatedDisk) -> WriteAheadLog:
-        """Open the log, compare it with what was promised, and promise what was found."""
+        """Open the log, and check that no durable record was lost. All recovered records count as
+        durable afterwards.
+        """
         log = WriteAheadLog.open(disk, "n1/wal", segment_bytes=SEGMENT_BYTES, disk_id=77)
         found = list(log.recovered)
         assert log.sequence >= self.durable, f"lost {log.sequence + 1} to {self.durable}"
@@ -74,7 +75,7 @@ class LogSubject:
         return log
 
     def write(self, log: WriteAheadLog) -> None:
-        """Write the buffer; it counts as promised once the call returns."""
+        """Write the buffered records, which count as durable once the write returns."""
         batch = log.take()
         assert batch is not None
         for chunk in batch.chunks:
@@ -84,7 +85,7 @@ class LogSubject:
         self.durable = log.write(batch)
 
     def drop_before(self, log: WriteAheadLog, sequence: int) -> None:
-        """Allow the records before a sequence to be removed."""
+        """Allow the log to remove the records before a sequence number."""
         self.dropped = max(self.dropped, sequence)
         log.drop_before(sequence)
 
@@ -95,21 +96,18 @@ def _latest(records: list[Record], kind: int) -> bytes:
 
 @dataclass(slots=True)
 class SnapshotSubject:
-    """Snapshots and CURRENT."""
+    """Crash test of the snapshot files and the CURRENT file that points to the latest snapshot."""
 
     committed: tuple[int, bytes] | None = None
     committing: tuple[int, bytes] | None = None
 
     def copy(self) -> Self:
-        """See `Subject`."""
         return replace(self)
 
     def check(self, disk: SimulatedDisk) -> None:
-        """See `Subject`."""
         self._open(disk)
 
     def work(self, disk: SimulatedDisk, chance: Chance) -> None:
-        """See `Subject`."""
         store = self._open(disk)
         for _ in range(3):
             index = (self.committed or (0, b""))[0] + chance.integer(0, 5)
@@ -136,21 +134,18 @@ class SnapshotSubject:
 
 @dataclass(slots=True)
 class IdentitySubject:
-    """The data directory and its identity file."""
+    """Crash test of the data directory and its identity file."""
 
     saved: DirectoryIdentity | None = None
     saving: DirectoryIdentity | None = None
 
     def copy(self) -> Self:
-        """See `Subject`."""
         return replace(self)
 
     def check(self, disk: SimulatedDisk) -> None:
-        """See `Subject`."""
         self._open(disk)
 
     def work(self, disk: SimulatedDisk, chance: Chance) -> None:
-        """See `Subject`."""
         directory = self._open(disk)
         directory.ensure_ballast(chance.pick((2_000, 3_000)))
         for _ in range(3):
@@ -168,7 +163,7 @@ class IdentitySubject:
             "n1", cluster_id=0, disk_id=disk.steps + 1, rejoining=False, origin=0
         )
         if self.saved is None and self.saving is None:
-            self.saving = fresh  # promised from the moment `open` returns
+            self.saving = fresh  # The new identity must be durable as soon as `open` returns.
         directory = DataDirectory.open(disk, "n1", "n1", rejoin=False, new_disk_id=fresh.disk_id)
         acceptable = [self.saved, self.saving]
         if self.saved is None:
@@ -178,45 +173,48 @@ class IdentitySubject:
         return directory
 
 
-# -- Crash states, each reopened
+# -- Enumerating and checking crash states
 #
-# Before every I/O step of a workload the disk is copied. Each copy is killed or loses power in
-# several ways, and is opened again; what is found must match what had been promised by then. What
-# an opening reports is promised too, so the power is then cut once more. From some of the states
-# the workload continues, to test crashes during and after a recovery.
+# The disk is copied before every I/O step of a workload. Each copy suffers a process kill or one of
+# several kinds of power loss, and is then reopened. The recovered data must include everything that
+# storage had reported as durable. Recovered data must itself be durable, so a second power loss
+# follows. The workload resumes from some of the crash states, to test crashes during and after
+# recovery.
 
 
 LOSSES = (
     *(Loss.EVERYTHING, Loss.NOTHING),
     *(Loss.PREFIX,) * 3,
     *(Loss.SUBSET,) * 4,
-    *(None,) * 2,  # each file and directory its own
+    *(None,) * 2,  # None chooses a random kind of loss for each file and directory.
 )
-"""How each disk loses power; the random ways are tried several times."""
+"""The kinds of power loss to simulate. Randomized kinds are listed several times."""
 DEEPER = 0.02
-"""Share of the states from which the workload continues, at each level."""
+"""Fraction of crash states from which the workload resumes, at each recursion level."""
 
 
 class Subject(Protocol):
-    """A part of storage in use, and what it has promised."""
+    """A storage component under test, with a record of the data that it has reported as durable."""
 
     def copy(self) -> Self:
-        """Return a copy with what is promised now."""
+        """Return a copy of the current record of durable data."""
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open the storage, compare it with what was promised, and promise what was found."""
+        """Open the storage, and check that no durable data was lost. All recovered data counts as
+        durable afterwards.
+        """
 
     def work(self, disk: SimulatedDisk, chance: Chance) -> None:
-        """Run `check`, then continue to write and promise."""
+        """Run `check`, and then write more data."""
 
 
 class Violation(AssertionError):  # noqa: N818 - it is a verdict on the code under test
-    """A promise was broken, or the storage refused to open after a mere crash."""
+    """The storage lost durable data, or failed to open after an ordinary crash."""
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """A disk after a crash, how it came about, and what it must contain."""
+    """A crashed disk, the data that it must contain, and a description of the crash."""
 
     disk: SimulatedDisk
     promised: Subject
@@ -224,9 +222,7 @@ class State:
 
 
 class Explorer:
-    """Enumerates crash states; counts them in `states`, and raises Violation at the first bad
-    one.
-    """
+    """Enumerates crash states, and raises Violation for the first state that fails its check."""
 
     def __init__(self, seed: int, *, deeper: float = DEEPER) -> None:
         self._chance = Chance(seed, "crash states")
@@ -234,18 +230,18 @@ class Explorer:
         self.states = 0
 
     def explore(self, subject: Subject, *, depth: int) -> None:
-        """Explore all crash states of one workload on an empty disk; continue from some, up to
-        `depth` times.
+        """Check all crash states of a workload that starts on an empty disk. Resume the workload
+        from some of those states, recursively up to `depth` levels.
         """
         self._explore(State(SimulatedDisk(), subject, "empty disk"), depth)
 
     def fail_each_step(
         self, new_subject: Callable[[], Subject], fail: Callable[[Step], StorageError]
     ) -> None:
-        """Run one workload repeatedly, with another step failing each time.
+        """Run a workload repeatedly, injecting an I/O error at a different step each time.
 
-        The process then stops, as a node does. The next process finds the page cache intact; later
-        the power is cut.
+        The process stops after the error, as a real node does. The storage is then reopened, both
+        with the page cache intact and after a power loss.
         """
         schedule = self._chance.below(1 << 53)
         number, failed = 0, True
@@ -315,7 +311,7 @@ def _fails(
     fail: Callable[[Step], StorageError],
     chance: Chance,
 ) -> bool:
-    """Return whether the workload reached that step, and so ended with the failure."""
+    """Run the workload with an I/O error at step `number`, and return whether it got that far."""
 
     def fail_at(step: Step) -> None:
         if step.number == number:
@@ -332,7 +328,7 @@ def _fails(
 
 
 class _told:  # noqa: N801 - reads as a word at the `with`
-    """Adds the steps so far to the message of an error."""
+    """Context manager that adds the description of the crash to an error message."""
 
     def __init__(self, story: str) -> None:
         self._story = story

@@ -1,8 +1,9 @@
-"""Runs in which files rot under running nodes, besides all other faults. Nobody repairs by hand.
+"""Simulation runs that corrupt the files of running nodes, in addition to the usual faults.
 
-Any number of disks can be damaged at once. A process that ends before it has healed its disk has
-lost that disk, and only one may be lost at a time. If a second one would be, the run checks what an
-operator could salvage from all directories, and then takes that damage back.
+The nodes must repair themselves without an operator. Any number of disks can be corrupt at once. A
+node that exits before repairing its disk loses that disk, and the cluster tolerates only one lost
+disk at a time. When a second disk would be lost, the run checks that an operator could salvage the
+data from all directories, and then undoes the corruption.
 """
 
 from dataclasses import replace
@@ -23,17 +24,19 @@ from kvraft_chaos.simulation.workload_clients import WorkloadClients
 from kvraft_chaos.simulation.world import World
 
 DAMAGE: Final = "damage"
-"""Its name among the workloads."""
+"""The `--workload` name that selects runs with file corruption."""
 TIMING: Final = Timing(scrub_step_ms=20, scrub_pause_ms=400, repair_pause_ms=1_000)
-"""Scrubbing is as much faster as files are smaller."""
+"""Shorter scrubbing intervals, in proportion to the simulator's smaller files."""
 KINDS: Final = ("rot", "hidden_rot", "bad_sector")
-"""A flipped bit, one that the page cache hides, and reads that fail."""
+"""Kinds of corruption: a flipped bit, a flipped bit hidden by the page cache, and a read error."""
 BY_HAND: Final = ("bit_flip", "wipe_without_flag")
-"""Faults of other runs that need an operator."""
+"""Faults that are excluded from these runs because recovery needs an operator."""
 PAUSE: Final = 3.0
-"""Average seconds between two faults of these kinds."""
+"""Mean interval between two corruption faults, in seconds."""
 MARK_BYTES: Final = 58
-"""The first mark in the file `committed`. Bits between the marks mean nothing, and stay flipped."""
+"""Size of the first record in the commit index file. Only that record is corrupted, because nodes
+never check or repair the padding after it.
+"""
 COUNTED: Final = ("files_healed", "disks_set_aside", "salvages", "salvages_refused")
 SMALL_FILES: Final = (
     *(f"{DATA}/{name}" for name in ("identity", "standing", "terms", "committed", "cluster")),
@@ -42,7 +45,7 @@ SMALL_FILES: Final = (
 
 
 def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
-    """Return the seed's usual faults, and damage to one disk or several at once."""
+    """Return the seed's usual fault plan, plus corruption of one or several disks at a time."""
     chance = Chance(seed, "damage")
     plan = [each for each in draw_plan(seed, names, horizon) if each.kind not in BY_HAND]
     time = chance.waiting_time(PAUSE)
@@ -54,7 +57,7 @@ def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
 
 
 def damaged_files(node: SimulatedNode) -> list[str]:
-    """Return the damaged files that a start reads: not snapshots that were replaced."""
+    """Return the corrupt files that the node would read at startup, ignoring obsolete snapshots."""
     pointer = node.disk.intended(CURRENT) if node.disk.exists(CURRENT) else b""
     return [
         path
@@ -68,14 +71,14 @@ def _has_set_aside(node: SimulatedNode) -> bool:
 
 
 class DamageNemesis(Nemesis):
-    """Carries out the faults of `draw_damage`."""
+    """Injects the faults that `draw_damage` plans."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
         world.shared.process_ended.append(self._process_ended)
 
     def heal_everything(self) -> None:
-        """End every fault but the damage; nodes that refuse to start try again."""
+        """Remove all faults except file corruption, and restart any nodes that are down."""
         super().heal_everything()
         for node in self._world.nodes.values():
             self._start(node)
@@ -113,8 +116,11 @@ class DamageNemesis(Nemesis):
             node.insert(node.disk)
 
     def _check_salvage(self) -> None:
-        """Check that all directories together have every committed entry, or say that they lack
-        one: the same entry may be damaged in two of them, and not have reached the third.
+        """Check that salvaging all data directories recovers every committed entry, or fails with
+        an error.
+
+        An error is acceptable, because an entry may be corrupt on two nodes and missing on the
+        third.
         """
         world, disk = self._world, SimulatedDisk()
         for name, node in world.nodes.items():
@@ -134,7 +140,7 @@ class DamageNemesis(Nemesis):
 
 
 class DamageCampaign(Campaign):
-    """One run with damage."""
+    """A simulation run with file corruption."""
 
     def __init__(
         self, seed: int, size: int, switches: Switches, plan: list[Fault] | None = None
@@ -159,7 +165,8 @@ class DamageCampaign(Campaign):
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
         world = self._world
-        end = world.now + PATIENCE  # a step of the scrubber waits behind all work of a slow disk
+        # Allow extra time, because scrubbing waits for all other I/O on a slow disk.
+        end = world.now + PATIENCE
         while world.now < end and any(map(damaged_files, world.nodes.values())):
             world.run(0.5)
         super()._judge(clients)

@@ -11,17 +11,18 @@ from kvraft.storage.set_aside import is_set_aside
 from kvraft.storage.wal import Batch, WriteAheadLog
 from kvraft_chaos.simulation.chance import Chance
 
-# -- Files and directories: what processes see, and what survives a power loss
+# -- Files and directories, with cached and durable state
 #
-# As storage assumes: a sector is written completely or not at all, and fsync works.
+# The simulated disk makes the same assumptions as the storage code: sector writes are atomic, and a
+# successful fsync makes data durable.
 
 
 SECTOR_BYTES = 512
-"""Size that a disk writes atomically; the smallest in use, so the hardest case for the code."""
+"""Unit of atomic disk writes. The smallest common sector size is the hardest case for storage."""
 
 
 class Loss(Enum):
-    """How much of the data that was not fsynced survives a power loss."""
+    """The ways in which a power loss can affect data that was not fsynced."""
 
     EVERYTHING = "everything un-fsynced is lost"
     NOTHING = "all of it had been written back"
@@ -34,18 +35,18 @@ Choose = Callable[[], Loss]
 
 @dataclass(eq=False, slots=True)
 class FileNode:
-    """A file: its cached bytes, its durable bytes, and the writes in between."""
+    """A simulated file: its cached contents, its durable contents, and its unsynced writes."""
 
     cached: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     pending: list[tuple[int, bytes]] = field(default_factory=list)
     unreadable: int | None = None
-    """Offset of a byte that no read gets."""
+    """Offset of a byte that causes a read error, or None."""
     rotten: dict[int, int] = field(default_factory=dict)
-    """What was written at each offset where a bit has flipped since."""
+    """The original value of each corrupted byte, by offset."""
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write to the cache."""
+        """Write to the page cache."""
         _put(self.cached, offset, data)
         self.pending.append((offset, data))
         if self.rotten:
@@ -53,7 +54,7 @@ class FileNode:
             self.rotten = {at: byte for at, byte in self.rotten.items() if at not in written}
 
     def mend(self) -> None:
-        """Take all damage back."""
+        """Undo all corruption of the file."""
         for offset, byte in self.rotten.items():
             for content in (self.cached, self.durable):
                 if offset < len(content):
@@ -67,7 +68,7 @@ class FileNode:
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """Fail like Linux: pages count as clean and stay readable, but never become durable."""
+        """Simulate a failed fsync on Linux: dirty pages stay readable, but never become durable."""
         self.pending.clear()
 
     def truncate(self, size: int) -> None:
@@ -77,7 +78,7 @@ class FileNode:
         del self.durable[size:]
 
     def lose(self, chance: Chance, loss: Loss) -> None:
-        """Lose power."""
+        """Simulate a power loss."""
         if self.pending and loss is not Loss.EVERYTHING:
             if loss is Loss.PREFIX:
                 self._keep_prefix(chance)
@@ -101,7 +102,7 @@ class FileNode:
         self.pending = [write for write in kept if write[1]]
 
     def _keep_sectors(self, chance: Chance) -> None:
-        """Give every dirty sector one of its past contents, and the file one of its past sizes."""
+        """Revert each dirty sector, and the file size, to a random version since the last fsync."""
         sizes = [len(self.durable)]
         versions: dict[int, list[tuple[int, bytes]]] = {}
         for offset, data in self.pending:
@@ -118,12 +119,12 @@ class FileNode:
             kept += writes[:count]
         self.pending = [(offset, data[: size - offset]) for offset, data in kept if offset < size]
         if size > len(self.durable):
-            # The size survived, whatever happened to the bytes.
+            # The new file size became durable, even if the data did not.
             self.pending.insert(0, (size - 1, b"\0"))
 
 
 class DirectoryNode:
-    """A directory: the names that processes see, the durable ones, and the changes in between."""
+    """A simulated directory: its visible entries, its durable entries, and its unsynced changes."""
 
     def __init__(self) -> None:
         self.cached: dict[str, Node] = {}
@@ -131,7 +132,9 @@ class DirectoryNode:
         self.pending: list[dict[str, Node | None]] = []
 
     def bind(self, change: dict[str, "Node | None"]) -> None:
-        """Add, replace or (None) remove names in one atomic change."""
+        """Atomically add, replace or remove directory entries. A value of None removes the
+        entry.
+        """
         _bind(self.cached, change)
         self.pending.append(change)
 
@@ -142,7 +145,7 @@ class DirectoryNode:
         self.pending.clear()
 
     def lose(self, chance: Chance, choose: Choose) -> None:
-        """Lose power, including everything below."""
+        """Simulate a power loss for this directory and everything in it."""
         loss = choose()
         if loss is Loss.NOTHING:
             kept = self.pending
@@ -162,7 +165,7 @@ class DirectoryNode:
                 node.lose(chance, choose())
 
     def copy(self, copies: "dict[Node, Node]") -> "DirectoryNode":
-        """Return an independent copy; with `copies`, a file with two names stays one file."""
+        """Return a deep copy. `copies` ensures that a file with two names is copied only once."""
         twin = DirectoryNode()
         twin.cached = {name: _copy(node, copies) for name, node in self.cached.items()}
         twin.durable = {name: _copy(node, copies) for name, node in self.durable.items()}
@@ -209,9 +212,9 @@ def _by_sector(offset: int, data: bytes) -> list[tuple[int, bytes]]:
 
 # -- The disk: in memory, deterministic, with the faults of real disks
 #
-# `on_step` is called before every I/O step and may raise `Crash` (the process or machine stops
-# there) or a `StorageError` (the step fails; a failed fsync loses the dirty pages, as on Linux).
-# After a crash, call `kill` (the cache survives) or `power_loss`, and open everything again.
+# `on_step` is called before every I/O step. It may raise `Crash` to stop the process at that step,
+# or `StorageError` to fail the step. As on Linux, a failed fsync loses the dirty pages. After a
+# crash, call `kill` (which keeps the page cache) or `power_loss`, and then reopen all files.
 
 
 UNLIMITED_BYTES = 1 << 50
@@ -227,11 +230,13 @@ class Step:
     operation: str
     path: str
     data: bytes = b""
-    """For a write."""
+    """The data to write, if the step is a write."""
 
 
 class Crash(BaseException):
-    """The process ends during a step; `written` bytes of a write are still done."""
+    """Simulates a process crash during an I/O step. A write stores only its first `written`
+    bytes.
+    """
 
     def __init__(self, written: int = 0) -> None:
         super().__init__(written)
@@ -244,27 +249,29 @@ class SimulatedDisk:
     def __init__(self, capacity_bytes: int = UNLIMITED_BYTES) -> None:
         self.capacity_bytes = capacity_bytes
         self.on_step: Callable[[Step], None] | None = None
-        """Called before every I/O step; None: no faults."""
+        """Fault injection hook that is called before every I/O step."""
         self.steps = 0
         self.boot = 0
-        """Number of crashes; files opened before the last one are invalid."""
+        """Number of crashes so far. A crash invalidates all open files."""
         self.damaged = False
-        """Whether bits were ever flipped on it, or reads made to fail."""
+        """Whether a bit flip or read error was ever injected on this disk."""
         self._root = DirectoryNode()
         self._locks: dict[str, SimulatedLock] = {}
 
     def kill(self) -> None:
-        """Simulate kill -9: locks and open files are gone, the page cache stays."""
+        """Simulate `kill -9`: release locks and open files, but keep the page cache."""
         self.boot += 1
         self._locks.clear()
 
     def power_loss(self, chance: Chance, loss: Loss | None = None) -> None:
-        """Simulate a power loss: unsynced bytes and names are lost as `loss` says, or randomly."""
+        """Simulate a power loss. `loss` selects which unsynced data is lost; the default is
+        random.
+        """
         self.kill()
         self._root.lose(chance, lambda: loss or chance.pick(tuple(Loss)))
 
     def flip_bit(self, path: str, offset: int, bit: int, *, cached: bool = True) -> None:
-        """Simulate a corrupted bit; if not `cached` too, the page cache hides it."""
+        """Flip a bit in a file. If `cached` is false, the page cache keeps the correct value."""
         self.damaged = True
         node = self._file(path)
         if offset < len(node.cached):
@@ -274,36 +281,36 @@ class SimulatedDisk:
                 content[offset] ^= 1 << bit
 
     def fail_reads(self, path: str, offset: int) -> None:
-        """Simulate a bad sector: reads of this byte fail for as long as the file exists."""
+        """Simulate a bad sector: reads that include `offset` fail until the file is removed."""
         self.damaged = True
         self._file(path).unreadable = offset
 
     def rotten(self) -> list[str]:
-        """Return the damaged files, but for those that a node has set aside."""
+        """Return the paths of corrupt files, except for files that the node has quarantined."""
         files = _files(self._root, "") if self.damaged else ()
         return [path for path, node in files if node.rotten or node.unreadable is not None]
 
     def mend(self) -> None:
-        """Take the damage of these files back."""
+        """Undo the corruption of all files that are not quarantined."""
         for path in self.rotten():
             self._file(path).mend()
 
     def intended(self, path: str) -> bytes:
-        """Return a file as it was written."""
+        """Return a file's contents without the injected corruption."""
         twin = self._file(path).copy()
         twin.mend()
         return bytes(twin.cached)
 
     def mount(self, name: str, other: "SimulatedDisk") -> None:
-        """Show another disk as a directory of this one."""
+        """Mount another disk as a directory of this disk."""
         self._root.bind({name: other._root})  # noqa: SLF001 - of this class
 
     def fill(self, *, left: int) -> None:
-        """Fill the disk up to `left` free bytes."""
+        """Shrink the disk's capacity so that only `left` bytes are free."""
         self.capacity_bytes = _used(self._root) + left
 
     def clone(self) -> "SimulatedDisk":
-        """Return an independent copy, as after `kill`."""
+        """Return a copy of the disk without locks or open files."""
         twin = SimulatedDisk(self.capacity_bytes)
         twin._root, twin.damaged = self._root.copy({}), self.damaged
         return twin
@@ -314,7 +321,6 @@ class SimulatedDisk:
         self._root = DirectoryNode()
 
     def makedirs(self, path: str) -> None:
-        """See `Disk`."""
         parts = _parts(path)
         for depth in range(len(parts)):
             parent = self._resolve(parts[:depth], DirectoryNode)
@@ -325,16 +331,14 @@ class SimulatedDisk:
                 depth + 1 < len(parts)
                 and parts[depth + 1] in self._resolve(parts[: depth + 1], DirectoryNode).cached
             ):
-                continue  # only the last existing directory may not be durable yet
+                continue  # Only the deepest existing directory can still need an fsync.
             self._step("sync_dir", "/".join(parts[:depth]))
             parent.sync()
 
     def listdir(self, path: str) -> list[str]:
-        """See `Disk`."""
         return sorted(self._resolve(_parts(path), DirectoryNode).cached)
 
     def exists(self, path: str) -> bool:
-        """See `Disk`."""
         try:
             parent, name = self._parent(path)
         except DiskFailed:
@@ -342,16 +346,14 @@ class SimulatedDisk:
         return name in parent.cached
 
     def size(self, path: str) -> int:
-        """See `Disk`."""
         return len(self._file(path).cached)
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        """See `Disk`."""
         node = self._file(path)
         return _piece(node, path, node.cached, offset, size)
 
     def read_uncached(self, path: str, offset: int, size: int) -> bytes:
-        """See `Disk`. What was written and is not durable yet counts too."""
+        """Read a file as direct I/O would: bypass the page cache, but include unsynced writes."""
         node = self._file(path)
         content = bytearray(node.durable)
         for at, data in node.pending:
@@ -359,7 +361,6 @@ class SimulatedDisk:
         return _piece(node, path, content, offset, size)
 
     def create(self, path: str) -> "SimulatedFile":
-        """See `Disk`."""
         parent, name = self._parent(path)
         if name in parent.cached:
             raise DiskFailed(path, "create", "File exists")
@@ -369,30 +370,25 @@ class SimulatedDisk:
         return SimulatedFile(self, path, node)
 
     def append(self, path: str) -> "SimulatedFile":
-        """See `Disk`."""
         return SimulatedFile(self, path, self._file(path))
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
-        """See `Disk`."""
         node = self._file(path)
         self.write_node(node, path, offset, data, operation="rewrite")
         if sync:
             self.sync_node(node, path)
 
     def truncate(self, path: str, size: int) -> None:
-        """See `Disk`."""
         node = self._file(path)
         self._step("truncate", path)
         node.truncate(size)
 
     def allocate(self, path: str, size: int) -> None:
-        """See `Disk`."""
         file = self.create(path)
         file.write(bytes(size))
         file.sync()
 
     def rename(self, src: str, dst: str) -> None:
-        """See `Disk`."""
         parent, name = self._parent(src)
         target, new_name = self._parent(dst)
         if name not in parent.cached:
@@ -404,28 +400,24 @@ class SimulatedDisk:
             return
         for directory, change in (target, {new_name: node}), (parent, {name: None}):
             directory.bind(dict(change))
-            directory.sync()  # as a journal commits both changes, or neither
+            directory.sync()  # A journaling file system commits both directory changes atomically.
 
     def remove(self, path: str) -> None:
-        """See `Disk`."""
         parent, name = self._parent(path)
         self._file(path)
         self._step("remove", path)
         parent.bind({name: None})
 
     def sync_dir(self, path: str) -> None:
-        """See `Disk`."""
         node = self._resolve(_parts(path), DirectoryNode)
         self._step("sync_dir", path)
         node.sync()
 
     def free_bytes(self, path: str) -> int:
-        """See `Disk`."""
         self._resolve(_parts(path), DirectoryNode)
         return max(0, self.capacity_bytes - _used(self._root))
 
     def lock(self, path: str) -> "SimulatedLock":
-        """See `Disk`."""
         if path in self._locks:
             raise AlreadyLocked(f"{path} is locked by another process")
         if not self.exists(path):
@@ -436,7 +428,7 @@ class SimulatedDisk:
     def write_node(
         self, node: FileNode, path: str, offset: int, data: bytes, *, operation: str = "write"
     ) -> None:
-        """Run a write step: completely, or up to a crash or a full disk."""
+        """Write data to a file. A crash or a full disk can leave the write incomplete."""
         try:
             self._step(operation, path, data)
         except Crash as crash:
@@ -450,7 +442,7 @@ class SimulatedDisk:
         node.write(offset, data)
 
     def sync_node(self, node: FileNode, path: str) -> None:
-        """Run an fsync step."""
+        """Fsync a file, unless an injected fault makes the call fail."""
         try:
             self._step("sync", path)
         except StorageError:
@@ -490,21 +482,17 @@ class SimulatedFile:
 
     @property
     def size(self) -> int:
-        """See `File`."""
         return len(self._node.cached)
 
     def write(self, data: bytes) -> None:
-        """See `File`."""
         self._check()
         self._disk.write_node(self._node, self._path, self.size, data)
 
     def sync(self) -> None:
-        """See `File`."""
         self._check()
         self._disk.sync_node(self._node, self._path)
 
     def close(self) -> None:
-        """See `Closeable`."""
         self._boot = -1
 
     def _check(self) -> None:
@@ -519,7 +507,6 @@ class SimulatedLock:
         self._path = path
 
     def close(self) -> None:
-        """See `Closeable`."""
         if self._locks.get(self._path) is self:
             del self._locks[self._path]
 
@@ -550,10 +537,10 @@ def _used(directory: DirectoryNode) -> int:
     )
 
 
-# -- The log writer, with simulated waits for the disk
+# -- The log writer, with simulated disk latency
 #
-# A batch is written when its event is due. A crash before that leaves any part of it, by running
-# the real code up to a random I/O step.
+# A batch of log records is written when its simulated latency has passed. If the process crashes
+# earlier, the real write code runs up to a random I/O step, which leaves a partial batch on disk.
 
 
 _T = TypeVar("_T")
@@ -567,13 +554,13 @@ class DiskSpeed:
 
     fsync: tuple[float, float] = (0.001, 0.001)
     task: tuple[float, float] = (0.002, 0.002)
-    """Time for a block or the commit of a snapshot."""
+    """Latency range for writing a snapshot block or committing a snapshot."""
     stall: float = 0.0
-    """Longest extra pause, which one fsync in a hundred has."""
+    """Maximum duration of a disk stall. One operation in a hundred stalls."""
     extra: float = 0.0
-    """A fault: added to every fsync."""
+    """Injected latency that is added to every disk operation."""
     hangs: bool = False
-    """A fault: no fsync that begins now ever returns."""
+    """Injected fault: while this flag is set, a new fsync never returns."""
 
     def draw(self, chance: Chance, bounds: tuple[float, float]) -> float:
         """Return a random duration."""
@@ -596,7 +583,7 @@ class SimulatedWriter:
         on_durable: Callable[[int], None],
         on_error: Callable[[StorageError], None],
     ) -> None:
-        """`after` runs a function later in the same process."""
+        """Create a writer. `after` schedules a callback in the same simulated process."""
         self._wal = wal
         self._speed = speed
         self._chance = chance
@@ -608,7 +595,7 @@ class SimulatedWriter:
         self._results: deque[tuple[Callable[[object], None], object]] = deque()
 
     def kick(self) -> None:
-        """Write the buffer, at once if the disk is idle, else after the current batch."""
+        """Write the buffered records now if the disk is idle, or else after the current batch."""
         if self._batch is not None:
             return
         self._batch = self._wal.take()
@@ -616,13 +603,15 @@ class SimulatedWriter:
             self._after(self._speed.draw(self._chance, self._speed.fsync), self._write)
 
     def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
-        """Run `fn` on the second thread, in order of submission, then `done(result)`."""
+        """Run `fn` on the simulated background thread, in FIFO order, and then call
+        `done(result)`.
+        """
         self._tasks.append((fn, done))  # type: ignore[arg-type]  # the pair belongs together
         if len(self._tasks) == 1:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)
 
     def crash(self, disk: SimulatedDisk) -> None:
-        """Simulate a crash of the process, with a random number of the pending I/O steps done."""
+        """Simulate a process crash after a random number of the pending I/O steps."""
         if self._batch is not None and self._chance.happens(0.6):
             batch = self._batch
             _half_done(disk, self._chance, lambda: self._wal.write(batch))
@@ -635,11 +624,12 @@ class SimulatedWriter:
         try:
             durable = self._wal.write(batch)
         except StorageError as error:
-            self._batch = None  # all its steps were done, so the crash that follows adds nothing
+            # Clear the failed batch, so that the crash that follows does not write it again.
+            self._batch = None
             self._on_error(error)
             return
         self._batch = None
-        self.kick()  # before the callbacks, so that the disk is not idle meanwhile
+        self.kick()  # Start the next batch before running callbacks, to keep the disk busy.
         self._on_durable(durable)
 
     def _run_task(self) -> None:
@@ -657,13 +647,15 @@ class SimulatedWriter:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)
 
     def _tell_result(self) -> None:
-        """Tell the loop of a finished task in a later tick; the thread may be far ahead by then."""
+        """Deliver a background task's result to the event loop. The background thread may have run
+        further tasks in the meantime.
+        """
         done, result = self._results.popleft()
         done(result)
 
 
 def crash_at(steps: int, written: int) -> Callable[[Step], None]:
-    """Return an `on_step` that ends the process at the `steps`th step from now."""
+    """Return an `on_step` hook that crashes the process after `steps` more I/O steps."""
     left = steps
 
     def on_step(step: Step) -> None:

@@ -1,4 +1,4 @@
-"""An asyncio event loop in simulated time, which ends with its simulated process."""
+"""An asyncio event loop that runs in simulated time and belongs to one simulated process."""
 
 import asyncio
 import contextlib
@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 After = Callable[[float, Callable[[], object]], object]
-"""Runs a function after so many seconds by the process's clock."""
+"""Schedules a callback after a delay in seconds, measured on the process's clock."""
 
 
 class SimulatedLoop:
-    """What coroutines, futures and tasks need of a loop: no files, sockets or threads."""
+    """A minimal event loop for coroutines, futures and tasks, without files, sockets or threads."""
 
     def __init__(
         self,
@@ -22,12 +22,12 @@ class SimulatedLoop:
         after: After,
         report: Callable[[str], None],
     ) -> None:
-        """`report` is called with exceptions that nobody handled."""
+        """Create a loop. `report` is called for each unhandled exception."""
         self._now, self._after, self._report = now, after, report
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._is_over = False
         self._backlog: list[asyncio.Handle] | None = None
-        """What became due while the process was paused; None: it is not."""
+        """Callbacks that became due while the process was paused, or None if it is not paused."""
 
     def time(self) -> float:
         return self._now()
@@ -64,7 +64,7 @@ class SimulatedLoop:
         return self.call_later(when - self._now(), callback, *args, context=context)
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Do nothing: the cancelled timer stays with the scheduler and has no effect."""
+        """Do nothing. A cancelled timer stays in the scheduler, and is skipped when it is due."""
 
     def create_future(self) -> "asyncio.Future[Any]":
         loop: Any = self
@@ -78,7 +78,7 @@ class SimulatedLoop:
         context: Context | None = None,
     ) -> "asyncio.Task[T]":
         if self._is_over:
-            coro.close()  # what a dying process still begins does not run
+            coro.close()  # A killed process must not start new tasks.
         loop: Any = self
         task: asyncio.Task[T] = asyncio.Task(coro, loop=loop, name=name, context=context)
         self._tasks[task] = None
@@ -99,7 +99,7 @@ class SimulatedLoop:
             self._report(f"{context.get('message')}: {context.get('exception')!r}")
 
     def run(self, action: Callable[[], T]) -> T:
-        """Run code of the process, and everything that becomes ready in this tick."""
+        """Call `action` with this loop installed as asyncio's running loop."""
         before = asyncio._get_running_loop()  # noqa: SLF001 - as every loop does
         loop: Any = self
         asyncio._set_running_loop(loop)  # noqa: SLF001
@@ -109,9 +109,9 @@ class SimulatedLoop:
             asyncio._set_running_loop(before)  # noqa: SLF001
 
     def end(self) -> None:
-        """End the process like kill -9."""
+        """Stop the process immediately, as `kill -9` does."""
         self._is_over = True
-        # Otherwise Python would close them later, and warn about each.
+        # Close the coroutines now, or the garbage collector would close them later with warnings.
         for task in list(self._tasks):
             coroutine = task.get_coro()
             if coroutine is not None:
@@ -120,11 +120,11 @@ class SimulatedLoop:
         self._tasks.clear()
 
     def pause(self) -> None:
-        """Suspend the process like SIGSTOP."""
+        """Suspend the process, as SIGSTOP does."""
         self._backlog = self._backlog or []
 
     def resume(self) -> None:
-        """Continue the process, which did not notice, but time has passed."""
+        """Resume the process, and run the callbacks that became due during the pause."""
         backlog, self._backlog = self._backlog, None
         for handle in backlog or ():
             self._after(0.0, partial(self._run, handle))

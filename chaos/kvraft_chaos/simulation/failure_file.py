@@ -1,8 +1,8 @@
-"""Failure files: seed, fault plan, versions, the shrunk plan and a readable trace.
+"""Failure files, which record a failed run's seed, fault plan, minimized plan, versions and log.
 
-`--replay` repeats one. With the code that wrote it, the trace hash must be the same, otherwise the
-simulator is not deterministic. With newer code the file is a regression test: its plans must cause
-no violation.
+`--replay` reruns a failure file. With the code that wrote the file, the trace checksum must match;
+a mismatch means that the simulator is not deterministic. With newer code, the file serves as a
+regression test, and its fault plans must cause no violation.
 """
 
 import hashlib
@@ -22,25 +22,28 @@ from kvraft_chaos.simulation.campaign import Run
 from kvraft_chaos.simulation.nemesis import Fault
 from kvraft_chaos.simulation.runs import run_seed
 
-# -- Delta debugging: the fewest faults that still cause the same kind of violation
+# -- Minimizing a fault plan with delta debugging
 #
-# Zeller and Hildebrandt, Simplifying and Isolating Failure-Inducing Input, TSE 2002 (ddmin). It
-# works because each part of a run has its own stream of random numbers, so removing a fault does
-# not change the rest.
+# This is the ddmin algorithm (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing
+# Input", TSE 2002). It works here because each part of a run has its own random number stream, so
+# removing one fault does not change the other parts.
 
 
 T = TypeVar("T")
 
 RUNS_MAX = 60
-"""Runs spent on shrinking one failure. Most plans have a dozen faults, and need about thirty."""
+"""Maximum number of runs for minimizing a fault plan. A typical plan of 12 faults needs about
+30.
+"""
 
 
 def ddmin(
     items: Sequence[T], fails: Callable[[list[T]], bool], runs_max: int = RUNS_MAX
 ) -> list[T]:
-    """Return a subsequence of `items` for which `fails` is true; it must be true for `items`.
+    """Return a minimal subsequence of `items` for which `fails` is true.
 
-    No single item can be removed from the result, unless `runs_max` calls of `fails` were too few.
+    `fails(items)` must be true. The result may not be minimal if the search reaches its limit of
+    `runs_max` calls to `fails`.
     """
     kept, parts, runs = list(items), 2, 0
     if runs_max and fails([]):
@@ -64,43 +67,43 @@ def ddmin(
 
 FORMAT = 1
 TRACE_LINES = 200
-"""Lines kept of the shrunk run's log, up to its violation."""
+"""Number of log lines before the violation that are stored in a failure file."""
 
 
 class FailureFileError(Exception):
-    """The file cannot be replayed by this version."""
+    """The failure file is invalid, or has a format that this version cannot read."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A failed run, and the smallest plan that still fails."""
+    """A failed run, with the smallest fault plan that still reproduces the failure."""
 
     seed: int
     size: int
     mutant: str | None
-    """The mutant that was active; None: the code was unchanged."""
+    """Name of the injected bug (mutant), or None if the run used unmodified code."""
     kinds: list[str]
-    """Kinds of the violations in the shrunk run."""
+    """The kinds of violation that the minimized plan causes."""
     details: list[str]
     plan: list[Fault]
     shrunk: list[Fault]
     trace: int
-    """Hash of all deliveries in the run of `plan`."""
+    """Checksum of all message deliveries under the original fault plan."""
     shrunk_trace: int
-    """Hash of all deliveries in the run of `shrunk`."""
+    """Checksum of all message deliveries under the minimized fault plan."""
     log: list[str]
-    """Readable log of the shrunk run up to the violation."""
+    """Log of the minimized run, up to the violation."""
     note: str = ""
-    """What the bug was, once it is fixed."""
+    """Description of the bug, added after the bug is fixed."""
     versions: dict[str, str] = field(default_factory=dict)
     workload: str | None = None
-    """The clients' workload; None: the simulator's random mix."""
+    """Name of the client workload, or None for the default random mix of operations."""
 
 
 @cache
 def versions() -> dict[str, str]:
-    """Return the versions that a repetition depends on; `code` is a hash of product and
-    simulator.
+    """Return the versions that an exact replay depends on. `code` is a hash of the server and
+    simulator sources.
     """
     digest = hashlib.sha256()
     for package in (kvraft, kvraft_chaos):
@@ -117,7 +120,7 @@ def versions() -> dict[str, str]:
 def describe(
     run: Run, mutant: str | None = None, note: str = "", *, runs_max: int = RUNS_MAX
 ) -> Failure:
-    """Shrink the plan of a failed run, and collect everything in a Failure."""
+    """Minimize the fault plan of a failed run, and return the contents of its failure file."""
     wanted = run.violations[0].kind
 
     def fails(plan: list[Fault]) -> bool:
@@ -144,12 +147,12 @@ def describe(
 
 
 def _again(like: Run | Failure, plan: list[Fault], mutant: str | None) -> Run:
-    """Run the same seed with other faults."""
+    """Rerun the same seed with a different fault plan."""
     return run_seed(like.seed, size=like.size, mutant=mutant, plan=plan, workload=like.workload)
 
 
 def save(failure: Failure, directory: Path) -> Path:
-    """Write it as `DIRECTORY/NAME-SEED.json`; return the path."""
+    """Write a failure file as `DIRECTORY/NAME-SEED.json`, and return its path."""
     directory.mkdir(parents=True, exist_ok=True)
     name = failure.mutant or failure.kinds[0]
     if failure.workload is not None:
@@ -162,7 +165,7 @@ def save(failure: Failure, directory: Path) -> Path:
 
 
 def load(path: Path) -> Failure:
-    """Read a file; FailureFileError says what is wrong with it."""
+    """Read a failure file. Raises FailureFileError if the file is unreadable or invalid."""
     try:
         content = json.loads(path.read_text())
         found = content.pop("format")
@@ -176,17 +179,19 @@ def load(path: Path) -> Failure:
 
 
 def replay(failure: Failure) -> list[Run]:
-    """Run its plan and its shrunk plan."""
+    """Rerun a failure with both its original and its minimized fault plan."""
     return [_again(failure, plan, failure.mutant) for plan in (failure.plan, failure.shrunk)]
 
 
 def same_code(failure: Failure) -> bool:
-    """Whether this code wrote the file, so that a repetition must be exact."""
+    """Whether the current code wrote the failure file, in which case a replay must match
+    exactly.
+    """
     return failure.versions == versions()
 
 
 def repeats(failure: Failure, runs: Sequence[Run]) -> bool:
-    """Whether both runs delivered exactly the same as then."""
+    """Whether both replayed runs have the trace checksums that the failure file recorded."""
     return [run.trace for run in runs] == [failure.trace, failure.shrunk_trace]
 
 

@@ -1,8 +1,8 @@
 """Raft's safety properties, checked after every step of every node.
 
-Strong invariants find a bug much more often than waiting for the data loss it can cause: "a
-committed entry is on a majority of disks" failed in 66 of 100 seeds in which a lost acknowledged
-write showed in 2.
+Checking internal invariants finds bugs much more often than waiting for visible data loss. For one
+bug, the invariant "a committed entry is on a majority of disks" failed in 66 of 100 seeds, whereas
+only 2 seeds lost an acknowledged write.
 """
 
 from collections import OrderedDict
@@ -12,19 +12,19 @@ from itertools import combinations
 from typing import Protocol
 
 MATCHING_WINDOW = 200
-"""How many of the last common entries of two logs are compared; earlier ones were compared
-before.
+"""Number of recent entries that the log matching check compares. Earlier checks covered the
+rest.
 """
 RETENTION_WINDOW = 8
-"""How many of the newest committed entries have their copies counted each time."""
+"""Number of recent committed entries whose replicas are counted in each periodic check."""
 
 
 class LogView(Protocol):
-    """What the checks need of a node's log."""
+    """The view of a node's log that the invariant checks use."""
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry kept; earlier ones are in a snapshot."""
+        """Index of the oldest retained entry. Earlier entries were compacted into a snapshot."""
         ...
 
     @property
@@ -38,54 +38,56 @@ class LogView(Protocol):
         ...
 
     def entry(self, index: int) -> tuple[int, bytes] | None:
-        """Return (term, command) of an entry; None: it is not in the log."""
+        """Return the term and command of an entry, or None if the log does not contain it."""
         ...
 
     def between(self, first: int, last: int) -> Sequence[object]:
-        """Return entries `first` to `last`, which must exist, in a form that can be compared with
-        another log's.
+        """Return the entries from `first` to `last`, in a form that can be compared between logs.
+        The entries must exist.
         """
         ...
 
 
 class Observed(Protocol):
-    """What the checks need of a node."""
+    """The view of a node that the invariant checks use."""
 
     name: str
 
     @property
     def leads(self) -> bool:
-        """Whether it considers itself leader."""
+        """Whether the node considers itself the leader."""
         ...
 
     @property
     def term(self) -> int:
-        """Its current term."""
+        """The node's current term."""
         ...
 
     @property
     def commit_index(self) -> int:
-        """The highest index that it knows to be committed."""
+        """The highest index that the node knows to be committed."""
         ...
 
     @property
     def log(self) -> LogView:
-        """Its log; if it is down, the log that a restart would find."""
+        """The node's log. For a stopped node, this is the log that a restart would recover."""
         ...
 
     @property
     def applied(self) -> list[int]:
-        """The IDs of the operations it applied, in order."""
+        """The IDs of the operations that the node has applied, in order."""
         ...
 
     @property
     def voters(self) -> set[str]:
-        """The voters by its log; empty: all nodes, as they never change."""
+        """The voters according to the node's log. An empty set means that all nodes are voters."""
         ...
 
     @property
     def disk_lost(self) -> bool:
-        """Whether its disk is damaged, or was lost and it is not a voter again yet."""
+        """Whether the node's disk is corrupt, or was lost and the node has not yet become a voter
+        again.
+        """
         ...
 
 
@@ -100,7 +102,7 @@ class Violation:
 
 @dataclass(slots=True)
 class _Seen:
-    """What was already checked for one process."""
+    """The progress of the invariant checks for one node process."""
 
     term_led: int = 0
     commit: int = 0
@@ -109,7 +111,7 @@ class _Seen:
 
 
 class Invariants:
-    """The promises of the whole cluster so far, and checks that every node keeps them."""
+    """Tracks the cluster's leaders and committed entries, and checks each node against them."""
 
     def __init__(self, now: Callable[[], float] = lambda: 0.0) -> None:
         self._now = now
@@ -117,9 +119,11 @@ class Invariants:
         self.leaders: dict[int, str] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
         self.committed_in: dict[int, int] = {}
-        """By index: the term in which the entry was committed, which can be later than its own."""
+        """The term in which each log index was committed, which can be later than the entry's
+        term.
+        """
         self._voters: set[str] = set()
-        """Those of the node that has committed the newest entry."""
+        """The voters according to the node that committed the newest entry."""
         self.max_committed = 0
         self.order: list[int] = []
         """Operations in the order in which they were first applied."""
@@ -132,7 +136,7 @@ class Invariants:
             self.violations[kind] = Violation(kind, round(self._now(), 4), detail)
 
     def process_started(self, name: str) -> None:
-        """Note that a new process of this node will apply entries again."""
+        """Reset the checks for a restarted node, which will apply its entries again."""
         self._seen[name] = _Seen()
 
     def observe(self, node: Observed, nodes: Mapping[str, Observed]) -> None:
@@ -147,7 +151,7 @@ class Invariants:
             self._applies(node, seen)
 
     def cut(self, node: Observed, index: int) -> None:
-        """Check that a node may truncate its log from `index` on."""
+        """Check that truncating a node's log from `index` removes no committed entry."""
         for each in range(index, min(node.log.last_index, self.max_committed) + 1):
             entry = node.log.entry(each)
             if entry is not None and entry == self.committed.get(each):
@@ -156,7 +160,7 @@ class Invariants:
                 return
 
     def sweep(self, nodes: Mapping[str, Observed]) -> None:
-        """Check what concerns several nodes: copies of committed entries, and log matching."""
+        """Check log matching, and that recently committed entries are stored on enough nodes."""
         for index in range(max(1, self.max_committed - RETENTION_WINDOW), self.max_committed + 1):
             self._retained(index, nodes)
         for one, other in combinations(nodes.values(), 2):
@@ -169,8 +173,8 @@ class Invariants:
             self.report("election-safety", f"term {term}: {other} and {node.name} both lead")
         for index in range(max(1, self.max_committed - 50), self.max_committed + 1):
             wanted = self.committed.get(index)
-            # Winning a past term late is harmless: only entries committed in earlier terms must be
-            # in the log.
+            # A node may win an old term's election late, so its log only needs to contain the
+            # entries that were committed in earlier terms.
             if wanted is None or self.committed_in[index] >= term or index <= node.log.first_index:
                 continue
             entry = node.log.entry(index)
@@ -204,7 +208,7 @@ class Invariants:
             return
         voters = [each for each in nodes.values() if each.name in self._voters or not self._voters]
         holders = [each.name for each in voters if _holds(each, index, wanted)]
-        if 2 * len(holders) < len(voters):  # then there is a majority without it
+        if 2 * len(holders) < len(voters):  # A majority of the voters lacks the entry.
             detail = f"committed entry {index} of term {wanted[0]} is on {holders} alone"
             self.report("quorum-retention", detail)
 
@@ -223,11 +227,11 @@ class Invariants:
 
     def _matching(self, one: Observed, other: Observed) -> None:
         last = min(one.log.last_index, other.log.last_index)
-        # The first entry of a log may stand for a snapshot, and then has no real command.
+        # Skip each log's first entry, which may be a placeholder for a snapshot.
         first = max(one.log.first_index, other.log.first_index) + 1
         first = max(first, last - MATCHING_WINDOW)
         if one.log.between(first, last) == other.log.between(first, last):
-            return  # the usual case
+            return  # Fast path: the logs are equal.
         equal_above = False
         for index in range(last, first - 1, -1):
             mine, theirs = one.log.entry(index), other.log.entry(index)
@@ -243,7 +247,7 @@ class Invariants:
 
 def _holds(node: Observed, index: int, wanted: tuple[int, bytes]) -> bool:
     if node.disk_lost:
-        return True  # the promise concerns surviving disks, so a lost one does not count
+        return True  # Raft's guarantee assumes intact disks, so a lost disk is not a violation.
     log = node.log
     if index <= log.first_index:
         return True

@@ -1,7 +1,7 @@
-"""Checks that leases and waits end in time, by the true time: never early, and late by a bound.
+"""Checks that leases and lock waits never expire early, and expire late only within a bound.
 
-The model tells what ends and when by cluster time; here it is measured in simulated time, whatever
-the nodes' clocks did.
+The reference model determines which leases expire, using cluster time. This module measures those
+expirations in true simulated time, independently of the nodes' clocks.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,29 +16,29 @@ from kvraft_chaos.simulation.applied_log import AppliedEntry, AppliedLog
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_client.policy.progress import LeaseClock, LeaseState
 
-# -- The published bound of how late a lease may end, computed in simulated time
+# -- The documented bound on late lease expiry
 #
-# For each change of leader min(smallest TTL / 4, 10 s) and a commit, plus the time without a
-# leader, stalls, and the time in which proposals wait for a leadership transfer. In doubt, time
-# counts as without a leader, because the check must have no false alarms.
+# Each leader change may delay expiry by min(smallest TTL / 4, 10 s) plus one commit. Expiry may
+# also be delayed by time without a leader, by stalls, and by leadership transfers. To avoid false
+# alarms, any doubtful interval counts as time without a leader.
 
 
 SAMPLE = 0.1
-"""Seconds between samples; a shorter outage delays no lease by more."""
+"""Interval between availability samples, in seconds. Shorter outages can go unnoticed."""
 COMMIT = 0.25
-"""Seconds for a commit on a working cluster: the slowest normal fsync and two samples."""
+"""Seconds allowed for a commit on a healthy cluster: the slowest normal fsync plus two samples."""
 TICK_MAX = 10.0
-"""The longest pause between timestamps, as published."""
+"""The documented maximum interval between entry timestamps, in seconds."""
 
 
 class Availability:
-    """Sums up the time by which leases may be late."""
+    """Accumulates the cluster's downtime, by which lease expiry is allowed to be late."""
 
     def __init__(self, nodes: Mapping[str, SimulatedNode]) -> None:
         self._nodes = nodes
         self.excused = 0.0
-        """Seconds since the start. A lease renewed at time `a` may be late by what was added since
-        `a`.
+        """Total allowed delay since the run started, in seconds. A lease may expire late by the
+        amount that was added since its last renewal.
         """
         self._before = 0.0
         self._worked = False
@@ -46,7 +46,7 @@ class Availability:
         self._commit = 0
 
     def look(self, now: float) -> None:
-        """Take a sample of the cluster; call it every `SAMPLE` seconds."""
+        """Sample the cluster's availability. Call this method every `SAMPLE` seconds."""
         leader = self._leading()
         works = leader is not None and not leader.holds and not self._stuck(leader)
         if not (works and self._worked):
@@ -79,26 +79,30 @@ def _period(leader: SimulatedNode) -> float:
     return TICK_MAX if smallest_ms is None else min(smallest_ms / 4000.0, TICK_MAX)
 
 
-# -- The check of leases
+# -- Checking lease expiry times
 
 
 RATE_ERROR = 0.01
-"""Largest clock rate error that is allowed."""
+"""Maximum allowed clock drift, as a fraction of elapsed time."""
 ROUNDING = 0.005
-"""Seconds: timestamps are whole milliseconds, and reading a simulated clock takes time."""
+"""Tolerance in seconds for millisecond rounding of timestamps and for the latency of clock
+reads.
+"""
 SLACK = 0.5
-"""Seconds added to the bound for committing the end of the lease, and for entries before it."""
+"""Extra seconds allowed for committing a lease's expiry and the log entries ahead of it."""
 
 
 @dataclass(slots=True)
 class Timed:
-    """Something that must end within a time."""
+    """A lease or lock wait that must expire within a time limit."""
 
     limit_ms: int
     begun: float
-    """Simulated time at which its newest renewal was first applied."""
+    """Simulated time at which the lease's latest renewal, or the lock request, was first
+    applied.
+    """
     excused: float
-    """What was excused before."""
+    """The value of `Availability.excused` when the timer started."""
 
 
 @dataclass(slots=True)
@@ -112,7 +116,7 @@ class Ended:
 
 @dataclass(slots=True)
 class Holder:
-    """A client that relies on a lease, and its clock."""
+    """A client that relies on a lease, with the client's own view of the time."""
 
     clock: LeaseClock
     now: Callable[[], float]
@@ -129,27 +133,29 @@ class Acked:
 
 @dataclass(slots=True)
 class LeaseWatch:
-    """Looks at the model after every entry."""
+    """Checks the timing of leases and lock waits after every applied log entry."""
 
     applied_log: AppliedLog
     availability: Availability
     model: Model
     live: dict[int, tuple[Lease, Timed]] = field(default_factory=dict)
     waiting: dict[int, Timed] = field(default_factory=dict)
-    """By place: the waits for locks that have a limit."""
+    """The lock waits that have a timeout, by lock request ID."""
     ended: dict[int, list[Ended]] = field(default_factory=dict)
     holders: dict[int, Holder] = field(default_factory=dict)
     acked: dict[int, list[Acked]] = field(default_factory=dict)
     expired: int = 0
 
     def told(self, lease_id: int, ttl_ms: int, sent_true: float, index: int) -> None:
-        """Note that a client was told that its lease holds, in answer to a request sent at
-        `sent_true`.
+        """Record that a client's lease grant or renewal was acknowledged. `sent_true` is the
+        simulated time at which the request was sent.
         """
         self.acked.setdefault(lease_id, []).append(Acked(ttl_ms, sent_true, index))
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        """Check what has ended, and note what has begun or was renewed."""
+        """Check the leases and lock waits that an entry expired, and start timers for new or
+        renewed ones.
+        """
         for lease_id in self.model.expired:
             self.expired += 1
             self._check_end(lease_id, applied)
@@ -181,7 +187,7 @@ class LeaseWatch:
             self.applied_log.report("lease-lost-while-held", detail)
 
     def _check_late(self, kind: str, name: object, timed: Timed) -> None:
-        """Check that something that has not ended before now is not overdue."""
+        """Report a violation if a lease or lock wait has lasted longer than its bound allows."""
         allowed = timed.limit_ms / 1000.0 / (1.0 - RATE_ERROR) + SLACK
         allowed += self.availability.excused - timed.excused
         lasted = self.applied_log.now() - timed.begun
@@ -190,8 +196,8 @@ class LeaseWatch:
             self.applied_log.report(kind, f"{detail}, at most {allowed:.3f} s are promised")
 
     def judge(self) -> None:
-        """Check at the end that nothing is overdue, and compare every end of a lease with all
-        earlier acknowledgements.
+        """Check at the end of the run that no lease or lock wait is overdue, and that no lease
+        expired before its acknowledged TTL.
         """
         for lease_id, (_, timed) in self.live.items():
             self._check_late("lease-late", lease_id, timed)
@@ -201,7 +207,7 @@ class LeaseWatch:
             for acked in self.acked.get(lease_id, ()):
                 end = next((each for each in endings if each.index > acked.index), None)
                 earliest = acked.sent_true + acked.ttl_ms / 1000.0 * (1.0 - RATE_ERROR) - ROUNDING
-                # With another TTL it is a later lease, which got the ID of a revoked one.
+                # A different TTL means that a newer lease reused the ID of a revoked lease.
                 if end is not None and end.ttl_ms == acked.ttl_ms and end.time < earliest:
                     detail = f"lease {lease_id} ended {end.time - acked.sent_true:.3f} s after the"
                     detail += f" sending of an acknowledged renewal of {acked.ttl_ms} ms"

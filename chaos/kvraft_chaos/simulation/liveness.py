@@ -1,6 +1,6 @@
-"""Runs in which the faults outside a majority never heal, while the majority must serve.
+"""Liveness tests, in which a minority stays faulty while the majority must keep serving clients.
 
-Faults that all heal hide a cluster that only makes progress once everything is well again.
+Runs in which every fault heals would not detect a cluster that needs all nodes to make progress.
 """
 
 from collections.abc import Callable
@@ -17,17 +17,15 @@ from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.workload_clients import WorkloadClients
 
 ALONE = 16.0
-"""Seconds for which a majority is all that works."""
+"""Duration of the phase in which only a majority of the nodes is healthy, in seconds."""
 LOOK = 0.25
-"""Seconds between two looks whether clients were served, and whether the rest is still broken."""
+"""Interval, in seconds, for checking client progress and reapplying the minority's faults."""
 SLOW_SYNC = 1.5
 SLOW_LINK = (0.0, 1.2)
 
 
 class LivenessCampaign(Campaign):
-    """First the faults of the seed, then a majority without any, and the others with one that
-    lasts.
-    """
+    """A run that injects the seed's usual faults, and then heals only a majority of the nodes."""
 
     def __init__(
         self,
@@ -59,13 +57,17 @@ class LivenessCampaign(Campaign):
                 return
 
     def _outsiders(self) -> list[SimulatedNode]:
-        """Return a minority; nodes without their data first, as a majority needs its disks."""
+        """Choose the faulty minority. Nodes that lost their disks are chosen first, because the
+        majority needs intact disks.
+        """
         nodes = self._lasting.sample(list(self._world.nodes.values()), len(self._world.nodes))
         nodes.sort(key=lambda node: not node.disk_lost)
         return nodes[: (len(nodes) - 1) // 2]
 
     def _spoiler(self, node: SimulatedNode) -> Callable[[], None]:
-        """Return a function that breaks a node, and does so again if something has healed it."""
+        """Return a function that injects a random fault into a node, and can be called again to
+        renew the fault.
+        """
         spoilers: dict[str, Callable[[], None]] = {
             "is down": partial(self._down, node),
             "is paused": node.pause,

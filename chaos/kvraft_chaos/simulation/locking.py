@@ -1,4 +1,4 @@
-"""How simulated clients use locks, correctly and incorrectly."""
+"""Simulated clients that use locks, both correctly and incorrectly."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -50,20 +50,20 @@ from kvraft_client.policy.progress import (
 from kvraft_client.policy.progress import Standing as ClientState
 from kvraft_client.policy.retry import Effect
 
-# -- An acquisition stream between a client and the node's real lock hub
+# -- A lock acquisition stream between a client and a node
 #
-# A client that hangs up or is silent for long closes the stream, as a broken connection does.
+# The stream closes when the client cancels it or stops polling, as if the connection had broken.
 
 
 SILENCE_S = 2.5
-"""Seconds of silence after which a client's connection counts as broken."""
+"""Seconds without a poll after which a client's connection counts as broken."""
 
 News = AcquireResult | Refused | None
-"""The state of an acquisition; None: no news."""
+"""An update on the state of a lock request, or None if nothing has changed."""
 
 
 class ServedAcquisition:
-    """The node's side of one stream."""
+    """The server side of one lock acquisition stream."""
 
     def __init__(self, node: SimulatedNode, name: str) -> None:
         self._node = node
@@ -74,7 +74,7 @@ class ServedAcquisition:
         self.waiter: Waiter | None = None
 
     def next(self, deadline: float, done: Answering[CallResult[News]]) -> None:
-        """Answer with the next news, or with nothing at the deadline."""
+        """Respond with the lock request's next update, or with None at the deadline."""
         node, self._done = self._node, done
         self._asked += 1
         self.on_news()
@@ -85,7 +85,7 @@ class ServedAcquisition:
         node.after(node.process, SILENCE_S, partial(self._silent, self._asked))
 
     def on_news(self) -> None:
-        """Send news if the client is waiting for it."""
+        """Send the lock request's latest update, if the client is waiting for one."""
         waiter = self.waiter
         if waiter is None or self._done is None:
             return
@@ -104,7 +104,7 @@ class ServedAcquisition:
             self._answer(waiter.ended)
 
     def close(self) -> None:
-        """End the stream."""
+        """Close the stream."""
         if self._store.served.get(self._name) is self:
             del self._store.served[self._name]
         if self.waiter is not None:
@@ -128,7 +128,9 @@ class ServedAcquisition:
 
 
 def acquiring(command: Acquire) -> Serve[CallResult[News]]:
-    """Return a request that acquires locks and gets the first answer."""
+    """Return a request handler that opens a lock acquisition stream and sends its first
+    response.
+    """
     return partial(_acquire, command)
 
 
@@ -150,7 +152,7 @@ def _acquire(
 
 
 def following(command: Acquire) -> Serve[CallResult[News]]:
-    """Return a request for further news of an acquisition."""
+    """Return a request handler that waits for the next update on a lock acquisition stream."""
     return partial(_follow, command)
 
 
@@ -165,7 +167,7 @@ def _follow(
 
 
 def hanging_up(command: Acquire) -> Serve[CallResult[News]]:
-    """Return a request that ends the stream, as a cancelled call does."""
+    """Return a request handler that closes the stream, as cancelling the gRPC call would."""
     return partial(_hang_up, command)
 
 
@@ -185,21 +187,21 @@ def _name(command: Acquire) -> str:
 
 # -- Acquiring and releasing locks, with the client's real policy
 #
-# Acquisitions are written to a notebook, so that a client that dies while waiting or holding can
-# return with the same key.
+# A client records its lock requests in storage that survives a crash. After a restart, the client
+# can resume a request with the same idempotency key.
 
 
 ATTEMPT_S = 1.5
 """Time limit of one request, in seconds."""
 AGAIN = (0.1, 0.5)
-"""Seconds between two requests of a client that does not use a stream."""
+"""Range of polling intervals, in seconds, for a client that waits for a lock without a stream."""
 KEEP_LOOK_S = 0.3
-"""Longest time until the task that renews a lease notices that it is no longer wanted."""
+"""Maximum delay, in seconds, until a keepalive task notices that its lease is no longer needed."""
 
 
 @dataclass(slots=True)
 class LockNotebook:
-    """What a client stores on disk: acquisitions that it has not released."""
+    """A client's unreleased lock requests. This record survives a crash of the client."""
 
     open: dict[bytes, Acquire] = field(default_factory=dict)
 
@@ -229,18 +231,20 @@ class LockHolder:
         self._model, self._leases = watches
         self._kept: dict[int, None] = {}
         self._earlier = frozenset(notebook.open)
-        """Keys from earlier processes: it is unknown since when their leases run."""
+        """Idempotency keys from before the last restart. The start times of their leases are
+        unknown.
+        """
         self._now: Callable[[], float] = process.now
 
     def crash(self) -> None:
-        """Stop everything, because the process dies."""
+        """Stop tracking this client's leases, because its process has crashed."""
         for lease_id in self._kept:
             self._leases.holders.pop(lease_id, None)
         self._kept.clear()
 
     async def acquire(self, command: Acquire, patience: float, *, streamed: bool) -> Held | None:
-        """Request locks until they are held, refused or ended, or `patience` seconds have
-        passed.
+        """Request locks, and wait until the request is granted, rejected or cancelled, or until
+        `patience` seconds have passed.
         """
         self._notebook.open[command.key] = command
         begun = self._now()
@@ -281,8 +285,8 @@ class LockHolder:
     async def _ask_on_stream(
         self, command: Acquire, begun: float, until: float, policy: Acquisition
     ) -> AcquireResult | Refused | None:
-        """Wait on a stream for the first answer and then the last; if the stream breaks, return
-        None.
+        """Follow a lock request on a stream until it is no longer queued. Return None if the stream
+        breaks or the wait times out.
         """
         serve, limit = acquiring(command), max(0.1, min(ATTEMPT_S, until - self._now()))
         came = await self.process.call(Effect.REPEATABLE, serve, limit)
@@ -305,7 +309,9 @@ class LockHolder:
         return said
 
     async def confirm(self, held: Held) -> bool:
-        """Confirm a grant; return whether it still stands."""
+        """Confirm a lock grant, and return False if the server reports that the lock is no longer
+        held.
+        """
         confirm = Confirm(held.command.key)
         sent = await self._sending.without_identity(confirm, Effect.REPEATABLE, ATTEMPT_S)
         if sent is None:
@@ -314,7 +320,9 @@ class LockHolder:
         return isinstance(told, AcquireResult) and told.standing is LockRequestState.GRANTED
 
     async def release(self, command: Acquire, *, by: Fence | None = None) -> bool:
-        """Release the locks or cancel the wait, and end the lock's own lease. False: no answer."""
+        """Release the locks or cancel the wait, and revoke the lease if the request created one.
+        Return False if the server did not respond.
+        """
         end_lease = command.ttl_ms is not None
         release = Release(None if by else command.key, by, end_lease)
         sent = await self._sending.without_identity(release, Effect.REPEATABLE, ATTEMPT_S)
@@ -323,7 +331,7 @@ class LockHolder:
         return sent is not None
 
     def keeps(self, lease_id: int) -> bool:
-        """Whether a lease is being renewed, as far as this client knows."""
+        """Whether this client is still renewing the lease."""
         return lease_id in self._kept
 
     def stop_renewing(self, lease_id: int) -> None:
@@ -332,7 +340,7 @@ class LockHolder:
         self._leases.holders.pop(lease_id, None)
 
     async def grant(self, ttl_ms: int) -> int | None:
-        """Grant a lease for any number of locks, and renew it."""
+        """Create a lease that several locks can share, and start renewing it."""
         sent = await self._sending.without_identity(LeaseGrant(ttl_ms), Effect.MUTATION, ATTEMPT_S)
         if sent is None or not isinstance(sent.result, LeaseResult):
             return None
@@ -388,7 +396,9 @@ class LockHolder:
             clock.ended()
 
     async def write(self, mutation: Mutation, fences: tuple[Fence, ...]) -> Sent | None:
-        """Write with fences: in a session, with an idempotency key, or without identity."""
+        """Send a write with fencing tokens, randomly using a session, an idempotency key or no
+        request ID.
+        """
         chance = self.process.chance
         seconds = chance.between(0.5, 3.0)
         match chance.below(4):
@@ -401,12 +411,12 @@ class LockHolder:
                 return await self._sending.in_session(mutation, None, seconds, fences)
 
     def unreleased(self) -> list[Acquire]:
-        """Return the acquisitions of earlier processes."""
+        """Return the unreleased lock requests, including requests made before the last restart."""
         return list(self._notebook.open.values())
 
 
 def _word(said: AcquireResult) -> ClientState:
-    """Convert the store's answer for the client's policy."""
+    """Convert a lock response from the server's type to the client library's type."""
     if said.standing is LockRequestState.QUEUED:
         return Queued(said.place, said.position, said.holders, said.lease_id)
     if said.standing is LockRequestState.GRANTED:
@@ -423,17 +433,19 @@ LOCKS = (b"lock/0", b"lock/1", b"lock/2")
 COUNTED, CAPACITY = b"lock/n", 2
 COUNTER, COUNTER_LOCK = b"f/0", b"lock/f"
 GUARDED = (b"p/0", b"p/1")
-"""Keys that each need their own lock."""
+"""Keys that can be written only while holding the lock of the same name."""
 GUARDS = (GuardPrefix(b"f/", COUNTER_LOCK), GuardPrefix(b"p/", per_key=True))
-"""Clients never change these guards."""
+"""The guarded prefixes, which stay the same for the whole run."""
 TASKS = 2
-"""Concurrent tasks of one client; each is an owner."""
+"""Number of concurrent tasks per client. Each task is a separate lock owner."""
 PAUSE = (0.2, 1.5)
 """Seconds between two actions of a task."""
 TTL_MS = (1_000, 3_000)
 WAIT_MS = (200, 2_500)
 PATIENCE = (0.5, 4.0)
-"""Seconds that a client waits, whatever limit it told the store."""
+"""Range of client-side timeouts for a lock wait, in seconds. It is independent of the wait limit
+sent to the server.
+"""
 HOLD = (0.0, 0.6)
 """Seconds for which a lock is held."""
 MIX: dict[str, int] = {
@@ -450,15 +462,17 @@ MIX: dict[str, int] = {
     "borrowed": 1,
 }
 NO_OWNER, TRIES, SHARED_LEASE, STREAMED, FORGETFUL = 0.2, 0.15, 0.4, 0.5, 0.12
-"""Shares of the acquisitions; a forgetful client neither confirms nor releases."""
+"""Probabilities of lock request variants. A "forgetful" client neither confirms nor releases its
+lock.
+"""
 
 
 class Locking:
     """All lock activity of one client process."""
 
     def __init__(self, holder: LockHolder, life: int, kinds: Sequence[str]) -> None:
-        """`life` is a number that no other process ever had; `kinds` are the words of `MIX` to
-        choose from.
+        """Prepare the lock tasks. `life` is a unique process number, and `kinds` lists the action
+        names from `MIX` to choose from.
         """
         self._holder = holder
         self._process = holder.process
@@ -473,7 +487,7 @@ class Locking:
         }
 
     def start(self) -> None:
-        """Start the tasks."""
+        """Resume unreleased lock requests, and start the lock tasks."""
         for command in self._holder.unreleased():
             self._process.begin(self._come_back(command))
         for number in range(TASKS):
@@ -484,7 +498,7 @@ class Locking:
         self._stopped = True
 
     def crash(self) -> None:
-        """Stop at once, like kill -9."""
+        """Stop immediately, as after `kill -9`."""
         self._process.kill()
         self._holder.crash()
 
@@ -497,12 +511,16 @@ class Locking:
             await self._doings[chance.pick(self._kinds)](owner)
 
     async def _guard(self) -> bool:
-        """Set the guard before anybody increments the counter."""
+        """Create the guarded prefixes, which must exist before any client increments the
+        counter.
+        """
         told = [await self._holder.write(each, ()) for each in GUARDS]
         return all(each is not None and isinstance(each.result, GuardResult) for each in told)
 
     async def _come_back(self, command: Acquire) -> None:
-        """Request an earlier process's acquisition again with its key, then release it."""
+        """Resume a lock request from before the restart, using its idempotency key, and then
+        release it.
+        """
         held = await self._holder.acquire(command, self._patience(), streamed=self._draw(STREAMED))
         if held is not None:
             await self._hold(held)
@@ -531,7 +549,7 @@ class Locking:
             await self._hold(held)
 
     async def _cancelled(self, owner: bytes) -> None:
-        """Cancel a wait; the release may overtake the request."""
+        """Request a lock and cancel the request. The cancellation may reach the server first."""
         command = await self._command((self._chance.pick(LOCKS),), owner)
         self._process.begin(self._ignore(command))
         await self._process.sleep(self._chance.spread(0.0001, 0.3))
@@ -541,7 +559,7 @@ class Locking:
         await self._holder.acquire(command, 0.5, streamed=self._draw(STREAMED))
 
     async def _per_key(self, owner: bytes) -> None:
-        """Write a key that needs its own lock, alone or in a transaction with another key."""
+        """Write a lock-guarded key, either alone or in a transaction with another guarded key."""
         key = self._chance.pick(GUARDED)
         held = await self._take((key,), owner)
         if held is None:
@@ -555,18 +573,21 @@ class Locking:
         await self._holder.write(Put(self._chance.pick((COUNTER, *GUARDED)), b"-1"), ())
 
     async def _stale(self, owner: bytes) -> None:
-        """Write with a shared or released lock, which must be refused."""
+        """Write with the fencing token of a shared or released lock. The server must reject the
+        write.
+        """
         mode = self._chance.pick((LockMode.SHARED, LockMode.EXCLUSIVE))
         held = await self._take((COUNTER_LOCK,), owner, mode)
         if held is None:
             return
         is_over = mode is LockMode.SHARED or await self._holder.release(held.command)
-        if is_over:  # if the release got no answer, the lock may still be held
+        # Skip the write if the release got no response, because the lock may still be held.
+        if is_over:
             await self._holder.write(Put(COUNTER, b"-1"), held.fences)
         await self._let_go(held)
 
     async def _borrowed(self, owner: bytes) -> None:
-        """Write with a valid token of another lock."""
+        """Write with a fencing token that belongs to a different lock."""
         held = await self._take((self._chance.pick(LOCKS),), owner)
         if held is not None:
             fences = tuple(Fence(COUNTER_LOCK, each.token) for each in held.fences)
@@ -574,8 +595,8 @@ class Locking:
             await self._let_go(held)
 
     async def _count(self, owner: bytes) -> None:
-        """Read the counter, pause, and write it back plus one, which is only correct without other
-        writers.
+        """Increment the counter with a read, a pause and a write, which is correct only if the lock
+        excludes other writers.
         """
         held = await self._take((COUNTER_LOCK,), owner)
         if held is None:

@@ -1,7 +1,8 @@
-"""Runs in which an operator adds, removes, replaces and moves members, besides all other faults.
+"""Simulation runs in which an operator adds, removes, replaces and moves members during faults.
 
-The operator does not wait for a quiet moment, asks any node, and makes mistakes. It only keeps to
-what the manual demands: one lost disk at a time, and a node that moves knows where a member is.
+The simulated operator acts at any time, sends requests to any node, and makes mistakes. The
+operator follows only two rules from the manual: at most one disk is lost at a time, and a node that
+changes its address knows the address of another member.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -28,28 +29,32 @@ from kvraft_chaos.simulation.workload_clients import WorkloadClients
 from kvraft_chaos.simulation.world import World
 
 MEMBERS: Final = "members"
-"""Its name among the workloads."""
+"""The `--workload` name that selects runs with membership changes."""
 MACHINES: Final = 7
 COUNTED: Final = ("learners_added", "promotions", "removals", "moves", "removed_nodes_told")
 WITH_CLIENTS: Final = 16
-"""One seed in so many has all clients."""
+"""One in this many seeds runs the full client workload; the other seeds use a light load."""
 PROBE_S: Final = 0.1
-"""Average pause between two requests in the others."""
+"""Mean interval between requests of the light load, in seconds."""
 LIGHT_HORIZON: Final = 12.0
-"""Their seconds with faults."""
+"""Duration of fault injection in runs with the light load, in seconds."""
 Change = Callable[[Configure], Configure | Refused]
 
 
 class Cluster:
-    """The nodes of a world as an operator sets them up, and what the log says of them."""
+    """The operator's view of a simulated cluster: its machines and the membership recorded in the
+    log.
+    """
 
     def __init__(self, world: World, first: Sequence[str]) -> None:
-        """`first`: the members that it begins with. Other machines stay off until they `join`."""
+        """Configure the initial members listed in `first`. Other machines stay off until they
+        join.
+        """
         self.world = world
         self.in_use = set(first)
-        """Machines whose node is started again when it ends."""
+        """The machines whose nodes are restarted after they exit."""
         self.listed = Configure(0, ())
-        """The newest configuration that was applied."""
+        """The newest membership configuration that any node has applied."""
         self._first = tuple(first)
         self._numbers = count(1)
         addresses = {name: self.new_address(name) for name in world.names}
@@ -60,17 +65,17 @@ class Cluster:
         world.shared.applied_log.listeners.append(self._on_applied)
 
     def new_address(self, name: str) -> str:
-        """Return an address that nobody has had."""
+        """Return an address that has never been used."""
         return f"{name.lower()}{next(self._numbers)}:4380"
 
     @property
     def members(self) -> list[str]:
-        """Voters and learners."""
+        """The names of all voters and learners."""
         return [peer.name for peer in self.listed.peers] or [*self._first]
 
     @property
     def voters(self) -> set[str]:
-        """The voters."""
+        """The names of the voters."""
         return voters(self.listed) or {*self._first}
 
     def _on_applied(self, applied: AppliedEntry) -> None:
@@ -94,14 +99,16 @@ class Cluster:
                 shared.count(what)
 
     def boot(self) -> None:
-        """Start the first members; wait until all have data, and their addresses are recorded."""
+        """Start the initial members, and wait until they have bootstrapped and recorded their
+        addresses.
+        """
         for name in self._first:
             self.world[name].start()
         self.world.until(lambda: all(self.world[it].ledger.state.cluster_id for it in self._first))
         self.world.until(lambda: self.listed.generation)
 
     def join(self, name: str, member: str) -> str:
-        """Set a machine up anew, with an empty disk and `--join`; return its address."""
+        """Reset a machine to an empty disk, configure `--join`, and return its new address."""
         node = self.world[name]
         self.world.wipe(name)
         node.peers, node.rejoin = (), True
@@ -110,7 +117,7 @@ class Cluster:
         return node.addresses.own
 
     def ask(self, at: str, change: Change) -> list[Answer | Denied | Refused]:
-        """Ask a node for a change, once; the list gets the outcome."""
+        """Send one membership change request to a node. The returned list receives the outcome."""
         node, outcomes = self.world[at], list[Answer | Denied | Refused]()
 
         def submit() -> None:
@@ -126,16 +133,16 @@ class Cluster:
         return outcomes
 
     def add(self, at: str, *names: str) -> list[Answer | Denied | Refused]:
-        """Ask a node to add these machines."""
+        """Ask node `at` to add the named machines as learners."""
         addresses = {name: self.world[name].addresses.own for name in names}
         return self.ask(at, partial(with_learners, addresses=addresses))
 
     def remove(self, at: str, name: str) -> list[Answer | Denied | Refused]:
-        """Ask a node to remove a member, even if one voter is left."""
+        """Ask node `at` to remove a member, even if only one voter would remain."""
         return self.ask(at, partial(without, name=name, allow_single=True))
 
     def insist(self, ask: Callable[[str], object], done: Callable[[], object]) -> None:
-        """Ask whoever leads until it is done."""
+        """Repeat a request on the current leader until `done()` is true."""
         world = self.world
         end = world.now + PATIENCE
         while not done():
@@ -145,7 +152,7 @@ class Cluster:
             world.run(0.05)
 
     def grow(self, *names: str) -> None:
-        """Start new members, add them, and wait until they vote."""
+        """Start new nodes, add them to the cluster, and wait until they are voters."""
         for name in names:
             self.join(name, self.world.leader() or min(self.voters))
             self.world[name].start()
@@ -156,28 +163,32 @@ class Cluster:
         self.insist(lambda at: self.remove(at, name), lambda: name not in self.members)
 
     def is_recorded(self, names: Collection[str]) -> bool:
-        """Return whether the log has the addresses at which these members are."""
+        """Return whether the log contains the current addresses of the named members."""
         wanted = (peer for peer in self.listed.peers if peer.name in names)
         return all(peer.address == self.world[peer.name].addresses.own for peer in wanted)
 
 
 class MemberNemesis(Nemesis):
-    """The usual faults, aimed at who is in use, and the operator."""
+    """Injects the usual faults into the machines in use, and simulates the operator."""
 
     def __init__(self, world: World, cluster: Cluster, seed: int) -> None:
         super().__init__(world)
         self._cluster = cluster
         self._machines = dict(world.nodes)
-        """All; at the end, the world keeps only the members."""
+        """All machines, including the non-members that are removed from the world at the end of the
+        run.
+        """
         self._chance = Chance(seed, "operator")
         self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
         self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
-        """The operator adds more often below so many members."""
+        """Target cluster size. Up to this size, the operator adds members more often than it
+        removes them.
+        """
         self._removed_at = float("-inf")
 
     # -- faults
     def schedule(self, plan: Sequence[Fault]) -> None:
-        """Schedule the faults, and let the operator begin."""
+        """Schedule the faults, and start the simulated operator."""
         super().schedule(plan)
         self._operate()
 
@@ -201,7 +212,9 @@ class MemberNemesis(Nemesis):
             super()._start(node)
 
     def _may_lose_a_disk(self) -> bool:
-        """Whether all members are well, and no removal can be under way."""
+        """Whether a disk may be lost now: all members are healthy, and no removal is in
+        progress.
+        """
         nodes = [self._world[name] for name in self._cluster.members]
         is_quiet = self._world.now > self._removed_at + 2 * DEADLINE
         return (
@@ -221,11 +234,13 @@ class MemberNemesis(Nemesis):
         super()._rejoin(node)
 
     def _wipe_without_flag(self, fault: Fault) -> None:
-        """`--join` implies the flag."""
+        """Wipe the disk and rejoin, because `--join` always implies `--rejoin`."""
         self._wipe_and_rejoin(fault)
 
     def _point_to_a_member(self, node: SimulatedNode) -> None:
-        """Give a node `--join`, unless its `--peers` still leads to a voter."""
+        """Configure `--join` on a node, unless its `--peers` still contains a voter's current
+        address.
+        """
         others = sorted(self._cluster.voters - {node.name})
         given = node.addresses.peers
         if others and not any(given.get(it) == self._world[it].addresses.own for it in others):
@@ -248,13 +263,17 @@ class MemberNemesis(Nemesis):
         return self._chance.pick(self._cluster.members)
 
     def _is_settled(self) -> bool:
-        """Return whether every voter has its disk, and is where the log says."""
+        """Return whether every voter has an intact disk and is at the address recorded in the
+        log.
+        """
         cluster = self._cluster
         is_whole = not any(self._world[name].disk_lost for name in cluster.voters)
         return is_whole and cluster.is_recorded(cluster.voters)
 
     def _add(self) -> None:
-        """Add one or two: with an empty disk or an old one, at once, later, or never started."""
+        """Add one or two members, with empty or old disks. The new nodes may start late or
+        never.
+        """
         cluster, chance = self._cluster, self._chance
         free = [name for name in self._world.names if name not in cluster.members]
         names = chance.sample(free, min(len(free), chance.pick((1, 1, 2))))
@@ -274,20 +293,22 @@ class MemberNemesis(Nemesis):
             self._cluster.remove(self._anybody(), name)
 
     def _move(self) -> None:
-        """Start a member at another address, which no other node is told."""
+        """Restart a member at a new address, without reconfiguring the other nodes."""
         node = self._world[self._chance.pick(self._cluster.members)]
         if self._is_settled() and self._world.now > self._removed_at + 2 * DEADLINE:
             self._relocate(node)
             self._point_to_a_member(node)
 
     def _move_all_now_and_then(self) -> None:
-        """Start all at other addresses; each has the new `--peers`, or `--join` to one voter."""
+        """Occasionally restart all members at new addresses, with an updated `--peers` or
+        `--join`.
+        """
         world, chance = self._world, self._chance
         leader = world.leader()
         if leader is None or not self._is_settled() or chance.happens(0.6):
             return
         if leader not in self._cluster.members:
-            return  # it was removed while it was cut off
+            return  # The leader was removed from the cluster while it was partitioned.
         nodes = [world[name] for name in self._cluster.members]
         for node in nodes:
             self._relocate(node)
@@ -306,7 +327,7 @@ class MemberNemesis(Nemesis):
         self._after(self._chance.between(0.01, 1.0), partial(self._start, node))
 
     def heal_everything(self) -> None:
-        """End every fault; machines that are not in use stay off."""
+        """Remove all faults. Machines that are not in use stay off."""
         for name in self._machines.keys() - self._cluster.in_use:
             del self._world.nodes[name]
         super().heal_everything()
@@ -315,14 +336,16 @@ class MemberNemesis(Nemesis):
 
 
 class Probe:
-    """A light load in place of clients: writes and linearizable reads at random nodes."""
+    """A light load of writes and linearizable reads on random nodes, used instead of full
+    clients.
+    """
 
     def __init__(self, world: World, seed: int) -> None:
         self._world = world
         self._chance = Chance(seed, "probe")
 
     def go_on(self, until: float) -> None:
-        """Send a request, and more until then."""
+        """Send requests at random intervals until the simulated time `until`."""
         world = self._world
         running = world.running()
         if running:
@@ -343,14 +366,18 @@ class Probe:
 
 
 class MembersCampaign(Campaign):
-    """One run: with all clients or, to take less time, with a light load."""
+    """A run with membership changes, under either the full client workload or a faster, light
+    load.
+    """
 
     def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
         self._is_light = bool(seed % WITH_CLIENTS)
         horizon = LIGHT_HORIZON if self._is_light else None
         super().__init__(seed, MACHINES, switches, plan, MEMBERS, horizon=horizon)
         if self._is_light:
-            self._quiet = DEADLINE  # for the operator's last request; `_judge` waits for the rest
+            # Wait only for the operator's last request here; `_judge` waits for the cluster to
+            # recover.
+            self._quiet = DEADLINE
         first = self._world.names[: Chance(seed, "size").pick((1, 3, 3, 3, 5))]
         self._cluster = Cluster(self._world, first)
 
@@ -377,7 +404,9 @@ class MembersCampaign(Campaign):
                 self._world.invariants.report("other-voters", detail)
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
-        """Learners that run become voters, all are where the log says, and removed nodes end."""
+        """Check that running learners become voters and that the log has every member's address.
+        Then stop the non-members, and run the usual final checks.
+        """
         world, cluster = self._world, self._cluster
         end = world.now + PATIENCE
         while world.now < end and self._left_to_do():
@@ -406,12 +435,15 @@ class MembersCampaign(Campaign):
         return node.process is not None and bool(node.ledger.state.cluster_id)
 
     def _tidy_up(self) -> None:
-        """Set up anew the learners that cannot come: marked, or with settings that lead nowhere."""
+        """Remove learners that cannot join, and correct the `--join` address of empty members that
+        cannot reach a voter.
+        """
         world, cluster = self._world, self._cluster
         leader = world.leader()
         for peer in cluster.listed.peers:
             node = world[peer.name]
-            join = node.addresses.join  # an empty node believes only this one, if it is given
+            # If `--join` is set, an empty node trusts only that address.
+            join = node.addresses.join
             seeds = {join} if join else {*node.addresses.peers.values()}
             is_led = any(world[name].addresses.own in seeds for name in cluster.voters)
             if leader is None or leader == peer.name:

@@ -1,4 +1,4 @@
-"""Compares the store with its model (`kvraft_chaos.model`): every applied entry, and every read."""
+"""Compares every applied entry and every read with the reference model, `kvraft_chaos.model`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -11,30 +11,32 @@ from kvraft_chaos.model.store import Model, without_messages
 from kvraft_chaos.simulation.applied_log import AppliedEntry, AppliedLog
 
 ALL = 1 << 20
-"""More of anything than a run has."""
+"""A page size that is large enough to list all keys or leases of a run."""
 
 
 @dataclass(slots=True)
 class ModelWatch:
-    """Applies the log to a model too; the first listener, because others look at the model."""
+    """Applies each log entry to the reference model. This listener must run first, because other
+    listeners read the model.
+    """
 
     applied_log: AppliedLog
     model: Model = field(default_factory=Model)
     granted: dict[bytes, tuple[int, ...]] = field(default_factory=dict)
-    """The tokens of all acquisitions that were ever granted, by key."""
+    """The fencing tokens of every granted lock request, by idempotency key."""
 
     @property
     def changes(self) -> Sequence[Revision]:
-        """All changes of keys, the oldest first."""
+        """All key changes, oldest first."""
         return self.model.history
 
     @property
     def newest(self) -> int:
-        """The newest revision that changed keys; 0: none did."""
+        """The newest revision that changed a key, or 0 if no key has changed."""
         return self.changes[-1].revision if self.changes else 0
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        """Compare everything that an entry told and changed."""
+        """Compare an entry's results and changes with those of the reference model."""
         model, commands = self.model, applied.entry.commands
         told = model.apply(applied.index, applied.entry)
         came = map(without_messages, applied.results)
@@ -50,27 +52,29 @@ class ModelWatch:
                 self.granted[change.key] = change.tokens
 
     def check_read(self, key: bytes, revision: int, seen: KeyValue | None) -> None:
-        """Check what a client has read of a revision."""
+        """Check a value that a client read against the reference model at the same revision."""
         stood = self.model.entries_at(revision).get(key)
         if seen != stood:
             detail = f"{key!r} at revision {revision}: {seen} was read, {stood} stood"
             self.applied_log.report("wrong-read", detail)
 
     def check_forgotten(self, revision: int) -> None:
-        """Check a refusal to go back to a revision because it is no longer kept."""
+        """Check that a revision which the server reported as compacted really is compacted."""
         oldest = self.model.compacted
         if revision >= oldest:
             detail = f"revision {revision} is gone, all from {oldest} on are kept"
             self.applied_log.report("history-lost", detail)
 
     def check_tokens(self, key: bytes, tokens: tuple[int, ...]) -> None:
-        """Check the tokens with which a client was told that it holds its locks."""
+        """Check that the fencing tokens returned to a client match the grant in the log."""
         if self.granted.get(key) != tokens:
             detail = f"{key!r}: a client was told {tokens}, the log has {self.granted.get(key)}"
             self.applied_log.report("wrong-tokens", detail)
 
     def check_state(self, machine: StateMachine) -> None:
-        """Compare what exists at the end, in case something changed without a trace."""
+        """Compare the final state with the reference model, to detect changes that produced no
+        event.
+        """
         model = self.model
         entries = machine.page(b"", None, limit=ALL, max_bytes=1 << 40).entries
         leases = [each.lease_id for each in machine.list_leases(0, ALL)[0]]

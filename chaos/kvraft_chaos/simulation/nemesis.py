@@ -1,4 +1,4 @@
-"""Faults in the simulation: plans of faults, and the code that carries them out."""
+"""Generates random fault plans, and injects their faults into a simulated cluster."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -15,25 +15,25 @@ from kvraft_chaos.simulation.world import World
 
 # -- Fault plans: lists of (time, kind, nodes, duration)
 #
-# A plan can be printed, stored, repeated and shrunk. Every fault ends by itself, and at the end
-# everything is healed, so that the cluster must recover.
+# A fault plan can be printed, stored, replayed and minimized. Every fault has a limited duration.
+# All faults are removed at the end of the run, and the cluster must then recover.
 
 
 class Fault(NamedTuple):
-    """One fault; `seconds` is its duration (0: it is instantaneous)."""
+    """One planned fault. `seconds` is its duration, or 0 for an instantaneous fault."""
 
     time: float
     kind: str
     nodes: tuple[str, ...]
     seconds: float
     amount: float = 0.0
-    """The kind's own number: seconds of delay, bytes per second, free bytes, messages that survive,
-    a share of answers, or seconds until the next step.
+    """A parameter whose meaning depends on the kind of fault: latency, bandwidth, free disk space,
+    number of messages still delivered, loss probability, or delay before the fault's next step.
     """
 
 
 CLIENTS = ("c1", "c2", "c3", "c4")
-"""The clients of a campaign; faults named `client_*` affect one of them and one node."""
+"""The names of the simulated clients. A `client_*` fault affects one client and one node."""
 
 WEIGHTS: dict[str, int] = {
     "kill": 18,
@@ -97,15 +97,17 @@ _AMOUNT: dict[str, tuple[float, float]] = {
 }
 
 PAUSES = (0.7, 1.2, 2.0)
-"""Average seconds between faults, chosen for each run: faults overlap."""
+"""Mean intervals between faults, in seconds. Each run picks one value, and faults may overlap."""
 AT_ONCE, AT_ONCE_SECONDS = 0.4, (0.001, 0.3)
-"""Share of the faults that follow another one quickly, and within how many seconds."""
+"""Probability that a fault closely follows the previous fault, and the range of that gap in
+seconds.
+"""
 SAME_NODE = 0.6
-"""Share of those that affect the same node."""
+"""Probability that two closely spaced faults hit the same node."""
 
 
 def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
-    """Return the fault plan of a seed; all faults begin before `horizon`."""
+    """Return the fault plan for a seed. All faults start within `horizon` seconds."""
     chance = Chance(seed, "faults")
     kinds = chance.mix(WEIGHTS)
     plan: list[Fault] = []
@@ -132,8 +134,8 @@ def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
 
 
 def _draw(chance: Chance, bounds: tuple[float, float]) -> float:
-    """Draw a duration: half of them uniformly, half with every order of magnitude equally
-    likely.
+    """Return a random value within `bounds`, from either a uniform or a log-uniform
+    distribution.
     """
     low, _ = bounds
     if low > 0.0 and chance.happens(0.5):
@@ -141,10 +143,10 @@ def _draw(chance: Chance, bounds: tuple[float, float]) -> float:
     return chance.between(*bounds)
 
 
-# -- Where a flipped bit must be detected: in data known to be durable, and in snapshots
+# -- Locations where corruption must be detected: durable log records and snapshots
 #
-# Corruption in the last batch cannot be distinguished from a torn write
-# (`kvraft.storage.recovery`), so it is left out, as the documentation of the log says.
+# Bits are never flipped in the last batch of the log, because recovery cannot distinguish
+# corruption there from a torn write (see `kvraft.storage.recovery`).
 
 
 WAL = f"{DATA}/wal"
@@ -154,7 +156,7 @@ CURRENT = f"{SNAPSHOTS}/CURRENT"
 
 
 def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
-    """Return (path, offset) of data that checksums protect in any case."""
+    """Return (path, length) for each file prefix in which the node must detect any corruption."""
     spots = []
     firsts = segment_names(disk.listdir(WAL))
     for first in firsts:
@@ -164,7 +166,8 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
             segment = read_segment(memoryview(disk.read(path)), path, first, disk_id)
             size = _proven(segment.starts, segment.durable)
         spots.append((path, size))
-    # After a crash between writing a snapshot and changing CURRENT, the new file is removed unread.
+    # Use only the snapshot that CURRENT names, because a restart deletes other snapshot files
+    # unread.
     current = disk.read(CURRENT) if disk.exists(CURRENT) else b""
     names = [name for name in disk.listdir(SNAPSHOTS) if name.endswith(SNAPSHOT)]
     used = [f"{SNAPSHOTS}/{name}" for name in names if name.encode() in current]
@@ -178,7 +181,9 @@ def _proven(starts: list[tuple[int, int]], durable: int) -> int:
 
 
 def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
-    """Flip one bit that must be detected; return where, or None if there is no such bit."""
+    """Flip a bit that the node must detect. Return its location, or None if there is no such
+    bit.
+    """
     spots = guarded_spots(disk, disk_id)
     if not spots:
         return None
@@ -188,24 +193,32 @@ def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
     return f"{path}:{offset}"
 
 
-# -- Carrying out the faults
+# -- Injecting the faults
 
 
 WHOLE_SECONDS = 3.0
-"""If a link is slow for longer, everything that its source sends is slow."""
+"""A `slow_link` fault that lasts longer than this many seconds slows all outgoing links of the
+node.
+"""
 WHOLE_CLIENT_SECONDS = 4.0
-"""A longer fault of a client affects its links to all nodes."""
+"""A client fault that lasts longer than this many seconds affects the client's links to all
+nodes.
+"""
 STOP_SECONDS = (1.0, 2.0)
-"""As in `kvraft.node.server`: time limits to transfer leadership, and to finish requests."""
+"""Shutdown timeouts for transferring leadership and for finishing requests, as in the real
+server.
+"""
 STOP_LOOK_SECONDS = 0.01
 AGAIN_SECONDS = 0.1
-"""Seconds until a killed process is running again if it is restarted at once."""
+"""Downtime of a process that is restarted immediately, in seconds."""
 FLAP_SECONDS = 0.15
-"""Half a period of a flapping link: shorter than an election, longer than a reconnect."""
+"""Seconds that a flapping link stays up or down: longer than a reconnect, but shorter than an
+election timeout.
+"""
 
 
 class Nemesis:
-    """Carries out a fault plan; each fault has its own random numbers."""
+    """Injects the faults of a plan into a simulated cluster."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -217,12 +230,12 @@ class Nemesis:
         self._is_over = False
 
     def schedule(self, plan: Sequence[Fault]) -> None:
-        """Schedule the plan, with times counted from now."""
+        """Schedule the plan's faults, with times relative to now."""
         for fault in plan:
             self._world.scheduler.after(fault.time, partial(self._begin, fault))
 
     def heal_everything(self) -> None:
-        """End every fault, and start every node that is down."""
+        """Remove all faults, and start every node that is down."""
         self._is_over = True
         world = self._world
         world.heal()
@@ -259,7 +272,7 @@ class Nemesis:
             node.crash(power=power, keep=keep)
 
     def _start(self, node: SimulatedNode) -> None:
-        """Start a node that is down; sometimes it dies again while it recovers."""
+        """Start a stopped node, and occasionally crash it again during recovery."""
         if node.process is not None:
             return
         chance = node.disk_chance
@@ -272,8 +285,8 @@ class Nemesis:
         self._after(fault.seconds, partial(self._start, self._node(fault)))
 
     def _stop(self, fault: Fault) -> None:
-        """Stop a node like SIGTERM: refuse new requests, transfer leadership, finish requests,
-        end.
+        """Shut a node down as SIGTERM does: reject new requests, transfer leadership, finish
+        pending requests, and exit.
         """
         node = self._node(fault)
         process = node.process
@@ -325,7 +338,8 @@ class Nemesis:
         node.pause()
         self._after(fault.seconds, node.resume)
 
-    _suspend = _pause  # for longer than any TTL of the campaigns
+    # A suspension is a pause that usually outlasts the TTLs of the clients' leases.
+    _suspend = _pause
 
     def _clock_rate(self, fault: Fault) -> None:
         clock = self._node(fault).clock
@@ -358,7 +372,7 @@ class Nemesis:
         self._after(fault.seconds, partial(self._start, node))
 
     def _disk_full(self, fault: Fault) -> None:
-        """Leave a number of free bytes. The leader must refuse writes that need space, or the node
+        """Fill a node's disk. The leader must reject writes that need space, or else the node
         stops.
         """
         disk = self._node(fault).disk
@@ -371,8 +385,8 @@ class Nemesis:
         self._after(fault.seconds, end)
 
     def _bit_flip(self, fault: Fault) -> None:
-        """Flip a bit. The node must refuse to start, and then returns with an empty disk and
-        --rejoin.
+        """Flip a bit on disk, and check that the node refuses to start. The node later rejoins with
+        an empty disk.
         """
         node = self._node(fault)
         if not self._may_lose_a_disk() or node.process is None:
@@ -391,9 +405,7 @@ class Nemesis:
         self._after(fault.seconds, partial(self._rejoin, node))
 
     def _may_lose_a_disk(self) -> bool:
-        """Whether a disk may be lost: one at a time, because promises require a majority of
-        disks.
-        """
+        """Whether a disk may be lost now. The cluster tolerates only one lost disk at a time."""
         nodes = self._world.nodes.values()
         return all(n.process is not None and n.process.is_member() for n in nodes)
 
@@ -407,14 +419,15 @@ class Nemesis:
         if self._may_lose_a_disk():
             node = self._node(fault)
             self._lose_disk(node)
-            node.rejoin = False  # as a node may have been started before
+            node.rejoin = False  # Clear the flag, which an earlier fault may have set.
             self._start(node)
             self._after(fault.seconds, partial(self._rejoin, node))
 
     def _rejoin_in_lag(self, fault: Fault) -> None:
-        """Let a node rejoin while the only up-to-date node is isolated.
+        """Let a node rejoin with an empty disk while the only up-to-date node is isolated.
 
-        The lagging node and the one that lost its disk are a majority, but must not act as one.
+        The lagging node and the rejoining node are a numerical majority, but must not form a
+        quorum.
         """
         late, wiped = fault.nodes
         half = fault.seconds / 2
@@ -437,7 +450,7 @@ class Nemesis:
         node.wipe()
 
     def _rejoin(self, node: SimulatedNode) -> None:
-        """Do what the refusal tells the operator: start with an empty directory and --rejoin."""
+        """Restart a node with an empty directory and `--rejoin`, as its error message advises."""
         if node.process is not None:
             node.crash()
         node.wipe()
@@ -496,10 +509,11 @@ class Nemesis:
         self._after(fault.seconds, end)
 
     def _snapshot_in_lag(self, fault: Fault) -> None:
-        """Isolate a node while the others take snapshots and truncate the log entries it needs.
+        """Isolate a node while the other nodes take snapshots and compact the log entries that it
+        needs.
 
-        Soon after it returns it restarts, with the snapshot it received and what is left of its
-        log.
+        Shortly after the partition heals, the node restarts from the snapshot that it received and
+        the rest of its log.
         """
         self._split(fault.nodes[:1], fault.seconds)
 
@@ -526,7 +540,9 @@ class Nemesis:
         self._after(fault.seconds, end)
 
     def _client_links(self, fault: Fault) -> list[ClientLink]:
-        """Return the affected links of the client: to one node, or to all."""
+        """Return the client links that a fault affects: the link to one node, or the links to all
+        nodes.
+        """
         client, node = fault.nodes
         every = fault.seconds > WHOLE_CLIENT_SECONDS
         links = self._world.front.links

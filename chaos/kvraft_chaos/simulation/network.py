@@ -1,4 +1,4 @@
-"""The simulated network: directed links, a connection on each, and the bytes in flight."""
+"""The simulated network between nodes: directed links, their connections, and data in flight."""
 
 from collections import deque
 from collections.abc import Callable
@@ -16,37 +16,42 @@ from kvraft_chaos.simulation.scheduler import Scheduler
 
 
 class Reach(Enum):
-    """What a connection attempt finds at a node."""
+    """The state of a node, as seen by an incoming connection attempt."""
 
     SERVING = auto()
     REFUSING = auto()
-    """The process is gone, and the machine refuses the connection."""
+    """The node's process is not running, so its machine refuses the connection."""
     SILENT = auto()
-    """The machine is down, so nothing answers."""
+    """The machine is down, so the connection attempt gets no response."""
 
 
 class NodeHost(Protocol):
-    """A node on the network, running or not."""
+    """The interface through which the network accesses a node, whether or not the node is
+    running.
+    """
 
     name: str
 
     def dials(self, target: str) -> bool:
-        """Whether its process keeps a connection to that node."""
+        """Whether this node maintains a connection to `target`."""
         ...
 
     def address_of(self, target: str) -> str:
-        """Return where its process dials a peer, or with its own name, where it listens.
+        """Return the address at which this node dials `target`, or its listen address if `target`
+        is the node itself.
 
-        An address in capitals is an alias of the one in small letters.
+        An uppercase address is an alias of the same address in lowercase.
         """
         ...
 
     def resolve(self, target: str) -> str:
-        """Return which node a new connection reaches, where it has dialled `target` before."""
+        """Return the node that a new connection to `target` actually reaches, as a DNS lookup
+        would.
+        """
         ...
 
     def reach(self) -> Reach:
-        """Return what a connection attempt finds now."""
+        """Return how this node currently responds to a connection attempt."""
         ...
 
     def engine(self) -> LinkListener:
@@ -54,8 +59,8 @@ class NodeHost(Protocol):
         ...
 
     def post(self, action: Callable[[], object]) -> None:
-        """Run `action` on the node's loop: later if it is paused, never if the process ends
-        first.
+        """Run `action` on the node's event loop. A paused node runs it after resuming, and a
+        stopped node drops it.
         """
         ...
 
@@ -65,22 +70,22 @@ class NodeHost(Protocol):
 
 
 class NodeNetwork(Protocol):
-    """What a node needs of the network; see `Network`."""
+    """The interface through which a node uses the network. `Network` implements it."""
 
     def start(self, name: str) -> None:
-        """Note that a process of this node has started."""
+        """Connect a node's newly started process to its peers."""
         ...
 
     def connect(self, source: str, target: str) -> None:
-        """Begin to dial a peer that is new to the process."""
+        """Start dialing a newly discovered peer."""
         ...
 
     def node_up(self, name: str) -> None:
-        """Note that the node's machine is running again."""
+        """Notify the network that a node's machine has started."""
         ...
 
     def node_down(self, name: str, *, silent: bool, keep: int = 0) -> None:
-        """Note that the node's process has ended."""
+        """Notify the network that a node's process has exited."""
         ...
 
     def send(self, source: str, target: str, message: bytes, *, bulk: bool) -> bool:
@@ -88,11 +93,11 @@ class NodeNetwork(Protocol):
         ...
 
     def dial_now(self, source: str, target: str) -> None:
-        """Skip the pause before the next connection attempt."""
+        """Skip the backoff delay before the next connection attempt."""
         ...
 
     def is_whole(self, one: str, other: str) -> bool:
-        """Whether neither direction between two nodes is cut."""
+        """Whether the link between two nodes works in both directions."""
         ...
 
     def close(self, name: str, peer: str) -> None:
@@ -102,25 +107,25 @@ class NodeNetwork(Protocol):
 
 # -- Connections: a TCP stream from the node that connected to the one that accepted
 #
-# Both ends use the real framing of `kvraft.consensus.transport.framing`. Bytes arrive in order
-# and are held while the link is cut. If the connection breaks, bytes in flight are lost, except for
-# a prefix.
+# Both ends use the real message framing from `kvraft.consensus.transport.framing`. Bytes arrive in
+# order, and are delayed while the link is partitioned. When a connection breaks, only a prefix of
+# the bytes in flight is delivered.
 
 
 SOCKET_BYTES = 256 << 10
-"""Size of both kernels' socket buffers; beyond it the sender's own queue fills up."""
+"""Combined size of both ends' socket buffers. Further data waits in the sender's queue."""
 
 UNLIMITED = float("inf")
 
 
 @dataclass(slots=True)
 class Link:
-    """The path from one node to another, independent of the current connection."""
+    """The one-way network path between two nodes, which outlives individual connections."""
 
     source: str
     target: str
     delay: tuple[float, float]
-    """Shortest and longest delay in seconds."""
+    """Minimum and maximum latency, in seconds."""
     bytes_per_second: float = UNLIMITED
     cut: bool = False
 
@@ -132,23 +137,25 @@ class Connection:
     link: Link
     flow: Flow
     address: str = ""
-    """Where the source dials, if nodes have addresses."""
+    """The address that the source node dialed, or empty in runs without addresses."""
     sender: LinkSender = field(init=False)
     receiver: LinkReceiver = field(init=False)
     source_open: bool = True
     is_up: bool = False
-    """The handshake is complete and the source has not seen the end, so it may send."""
+    """Whether the source node may send: the handshake is complete, and the source has not seen a
+    close.
+    """
     target_open: bool = False
-    """The acceptor has accepted the HELLO and has not seen the end."""
+    """Whether the target node has accepted the HELLO message and has not seen a close."""
     pipe: deque[bytes] = field(default_factory=deque)
     """Data in flight, in order."""
     pipe_bytes: int = 0
     last_due: float = 0.0
-    """When the last data arrives; later data must not overtake it."""
+    """Arrival time of the last data in flight. Later data must not arrive earlier."""
     busy_until: float = 0.0
-    """When all data will have been sent, on a link with limited bandwidth."""
+    """Time at which a link with limited bandwidth finishes transmitting the data in flight."""
     stalled: int = 0
-    """Arrivals that found the link cut."""
+    """Number of chunks whose delivery is postponed because the link is partitioned."""
     pumping: bool = False
     up_since: float = 0.0
 
@@ -162,8 +169,8 @@ class Connection:
         return self.source_open and not self.is_up
 
     def next_departure(self, now: float, delay: float) -> float | None:
-        """Put some of the waiting data in flight; return when it arrives, or None if there is no
-        room.
+        """Send one chunk of queued data. Return its arrival time, or None if the socket buffer is
+        full.
         """
         if self.pipe_bytes >= SOCKET_BYTES:
             return None
@@ -176,7 +183,7 @@ class Connection:
         return self.last_due
 
     def take(self) -> bytes | None:
-        """Remove and return the data that arrives next; None: nothing is in flight."""
+        """Remove and return the next chunk in flight, or None if there is none."""
         if not self.pipe:
             return None
         data = self.pipe.popleft()
@@ -190,20 +197,22 @@ class Connection:
         self.stalled = 0
 
     def messages_in_flight(self) -> list[bytes]:
-        """Return the complete messages in flight; only valid if the next data begins a message."""
+        """Return the complete messages in flight. The next chunk must start at a message
+        boundary.
+        """
         reader = LinkReceiver(self.flow)
         reader.pieces = self.receiver.pieces
         return [message for data in self.pipe for message in reader.feed(data)]
 
 
-# -- Data in flight: from the sender's queue through the socket to the receiver's loop
+# -- Delivering data from the sender's queue to the receiver's event loop
 
 
 Tap = Callable[[str, str, bytes], None]
 
 
 class Streams:
-    """Moves the data of every connection."""
+    """Delivers data on all connections, simulating latency, bandwidth and socket buffers."""
 
     def __init__(
         self, scheduler: Scheduler, chance: Chance, on_malformed: Callable[[Connection], None]
@@ -213,34 +222,34 @@ class Streams:
         self._on_malformed = on_malformed
         self.hosts: dict[str, NodeHost] = {}
         self.taps: list[Tap] = []
-        """Called with each message that arrives."""
+        """Callbacks that are called for each delivered message."""
         self.delivered = 0
         self.malformed = 0
 
     def delay(self, link: Link) -> float:
-        """Return a random delay of this link, in seconds."""
+        """Return a random latency for the link, in seconds."""
         low, high = link.delay
         return low if low == high else low + (high - low) * self._random()
 
     def later(self, connection: Connection, action: Callable[[], None]) -> None:
-        """Run `action` after a delay of the connection's link."""
+        """Run `action` after the latency of the connection's link."""
         self._scheduler.after(self.delay(connection.link), action)
 
     def release(self, connection: Connection) -> None:
-        """Deliver the data that was held, because the link is healed."""
+        """Deliver the data that a partition delayed, now that the partition has healed."""
         stalled, connection.stalled = connection.stalled, 0
         for _ in range(stalled):
             self.later(connection, partial(self._arrive, connection))
 
     def hand_over(self, connection: Connection, data: bytes) -> None:
-        """Deliver `data` to the receiver's loop."""
+        """Deliver `data` to the receiving node's event loop."""
         host = self.hosts[connection.link.target]
         host.post(lambda: self._on_bytes(connection, host, data))
 
     def pump(self, connection: Connection) -> None:
-        """Send as much of the waiting data as the socket accepts.
+        """Send as much queued data as the socket buffer accepts.
 
-        With limited bandwidth, that is one portion at a time.
+        A link with limited bandwidth sends one chunk at a time.
         """
         link, scheduler = connection.link, self._scheduler
         now = scheduler.now
@@ -299,7 +308,7 @@ class Streams:
             self._on_malformed(connection)
 
     def _go_on(self, connection: Connection) -> None:
-        """Continue to send, because there is room again."""
+        """Resume sending after buffer space has become available."""
         if connection.sender:
             self.pump(connection)
         if connection.sender.take_writable():
@@ -310,9 +319,10 @@ class Streams:
 
 # -- Links and their connections
 #
-# Node A connects to B, and only A's messages use that connection; B's messages use its own
-# connection to A, so either can break alone. A cut link holds data; a reset drops it, except for a
-# prefix. A machine without power is silent, a killed process refuses connections.
+# Two nodes A and B use two connections: A sends on its connection to B, and B sends on its
+# connection to A. Either connection can break independently. A partition delays data, whereas a
+# reset drops all but a prefix of it. A powered-off machine does not respond, whereas the machine of
+# a killed process refuses connections.
 
 
 class Network:
@@ -334,15 +344,17 @@ class Network:
         self._flow = flow
         self.links = {(a, b): Link(a, b, delay) for a in names for b in names if a != b}
         self._open: dict[tuple[str, str], Connection] = {}
-        """The connection that the source of a link uses or is opening."""
+        """For each link, the connection that the source node is using or opening."""
         self._accepted: dict[tuple[str, str], Connection] = {}
-        """The connection that the target of a link has accepted."""
+        """For each link, the connection that the target node has accepted."""
         self._waiting: dict[tuple[str, str], int] = {}
-        """Links whose source pauses before it connects again, with the number of that pause."""
+        """The links that are in reconnect backoff, each with the serial number of its backoff
+        timer.
+        """
         self._urgent: set[tuple[str, str]] = set()
-        """Links whose source skips its next pause."""
+        """The links that will skip their next reconnect backoff."""
         self._boots: dict[tuple[str, str], int] = {}
-        """By (node, peer): the newest boot of the peer that this process knows of."""
+        """The newest boot ID that each node has seen from each peer, by (node, peer)."""
         self._cuts: dict[tuple[str, str], int] = {}
         self._serial = 0
         self.streams = Streams(
@@ -356,7 +368,7 @@ class Network:
 
     @property
     def now(self) -> float:
-        """Seconds since the start."""
+        """Simulated seconds since the start of the run."""
         return self._scheduler.now
 
     def start(self, name: str) -> None:
@@ -368,14 +380,16 @@ class Network:
                 self._dial(*key)
 
     def connect(self, source: str, target: str) -> None:
-        """Begin to dial a peer that is new to the process."""
+        """Start dialing a newly discovered peer."""
         if target == ANY_MEMBER:
             self._introduce(source)
         else:
             self._dial(source, target)
 
     def _introduce(self, source: str) -> None:
-        """Ask the node of `--join` for its HELLO, until the process wants none any more."""
+        """Request a HELLO message from the `--join` address, and retry until the node no longer
+        needs it.
+        """
         host = self.hosts[source]
         if not host.dials(ANY_MEMBER):
             return
@@ -405,7 +419,7 @@ class Network:
         self._scheduler.after(delay, lambda: host.post(arrive))
 
     def dial_now(self, source: str, target: str) -> None:
-        """Skip the current pause before connecting, or the next one if there is none now."""
+        """Skip the current reconnect backoff, or the next one if the link is not in backoff."""
         key = (source, target)
         if key in self._waiting:
             self._dial(source, target)
@@ -413,13 +427,13 @@ class Network:
             self._urgent.add(key)
 
     def _dial(self, source: str, target: str) -> None:
-        """Open the connection of a link, unless it exists already."""
+        """Open a connection on a link, unless one already exists."""
         if (source, target) in self._open:
             return
         self._waiting.pop((source, target), None)
         address = self.hosts[source].address_of(target)
         if not address and self.hosts[source].address_of(source):
-            return  # it has forgotten this peer
+            return  # The source node no longer has an address for this peer.
         key = (source, self.hosts[source].resolve(target))
         if key in self._open:
             return
@@ -432,33 +446,33 @@ class Network:
         self.streams.later(connection, partial(self._on_dial_arrives, connection, hello))
 
     def send(self, source: str, target: str, message: bytes, *, bulk: bool) -> bool:
-        """Send a message on the link's connection; False: it is down or has no room."""
+        """Send a message. Return False if the connection is down or its queue is full."""
         connection = self._open.get((source, target))
         if connection is None or not connection.is_up:
             return False
         if connection.sender.push(message, bulk=bulk):
             self.streams.pump(connection)
             return True
-        if not bulk:  # the peer does not read; the real transport would close the connection
+        if not bulk:  # The peer is not reading, so close the connection as the real transport does.
             self._scheduler.after(0.0, partial(self._end, connection, by=source))
         return False
 
     def close(self, name: str, peer: str) -> None:
-        """Close both connections of node `name` with `peer`, which notices it."""
+        """Close both connections between `name` and `peer`, and notify the peer."""
         for key in ((name, peer), (peer, name)):
             for connection in self._both(key):
                 self._end(connection, by=name)
 
     def hang_up(self, source: str, target: str, by: str) -> None:
-        """Close one end of a connection; the other side notices it."""
+        """Close the connection at node `by`, and notify the other end."""
         for connection in self._both((source, target)):
             self._end(connection, by=by)
 
     def cut(self, source: str, target: str, *, noticed: bool = True) -> None:
-        """Hold everything on this link; TCP closes its connection after `unacknowledged_ms`.
+        """Partition a link in one direction. TCP closes the connection after `unacknowledged_ms`.
 
-        With `noticed` False a proxy holds the data, so both ends can still reach the proxy and
-        notice nothing.
+        If `noticed` is false, the data is stuck in a proxy that still acknowledges it, so the
+        connection never times out.
         """
         key = (source, target)
         self.links[key].cut = True
@@ -473,7 +487,7 @@ class Network:
             self._scheduler.after(self._timing.unacknowledged_ms / 1000.0, give_up)
 
     def heal(self, source: str, target: str) -> None:
-        """Deliver what was held."""
+        """Heal a partitioned link, and deliver the delayed data."""
         key = (source, target)
         if self._cuts.pop(key, None) is None:
             return
@@ -482,13 +496,13 @@ class Network:
             self.streams.release(connection)
 
     def reset(self, source: str, target: str, keep: int = 0) -> None:
-        """Break a link's connection; the first `keep` messages in flight still arrive."""
+        """Reset a link's connection. The first `keep` messages in flight are still delivered."""
         for connection in self._both((source, target)):
             self._break(connection, keep)
 
     def deliver_old_hello(self, hello: Hello, target: str) -> None:
-        """Deliver the HELLO of a process that has ended; it was held by a proxy, or by a paused
-        node.
+        """Deliver a late HELLO message from a process that has already exited. A proxy or a paused
+        node can cause such a delay.
         """
         connection = Connection(self.links[hello.name, target], self._flow)
 
@@ -503,8 +517,8 @@ class Network:
         self.hosts[target].post(arrive)
 
     def node_down(self, name: str, *, silent: bool, keep: int = 0) -> None:
-        """Handle the end of a process. If the machine is silent, its peers get no reset and notice
-        nothing.
+        """Break the connections of a process that has exited. If `silent` is true, the machine
+        sends no reset, so its peers notice only after a timeout.
         """
         for key in self.links:
             if name not in key:
@@ -523,27 +537,27 @@ class Network:
         self._scheduler.after(limit, lambda: self._break(connection, 0))
 
     def node_up(self, name: str) -> None:
-        """Handle the start of a machine: connections from before get a reset."""
+        """Reset all old connections of a machine that has just started."""
         for key in self.links:
             if name in key:
                 for connection in self._both(key):
                     self._break(connection, 0)
 
     def is_whole(self, one: str, other: str) -> bool:
-        """Whether neither direction between two nodes is cut."""
+        """Whether the link between two nodes works in both directions."""
         return not (self.links[one, other].cut or self.links[other, one].cut)
 
     def is_open(self, source: str, target: str) -> bool:
-        """Whether the source has a connection, or waits for one."""
+        """Whether the source node has a connection to the target, or is opening one."""
         return (source, target) in self._open
 
     def dialled(self, source: str, target: str) -> str:
-        """Return the address of the connection that the source has or waits for; empty: none."""
+        """Return the address of the source's open or pending connection, or "" if there is none."""
         connection = self._open.get((source, target))
         return "" if connection is None else connection.address
 
     def is_up(self, source: str, target: str) -> bool:
-        """Whether the source may send."""
+        """Whether the source node has an established connection to the target."""
         connection = self._open.get((source, target))
         return connection is not None and connection.is_up
 
@@ -553,7 +567,9 @@ class Network:
         return [] if connection is None else connection.messages_in_flight()
 
     def _both(self, key: tuple[str, str]) -> list[Connection]:
-        """Return the connections of a link; there are two if its ends disagree."""
+        """Return a link's connections. There are two if the source and target use different
+        connections.
+        """
         found = [each for each in (self._open.get(key), self._accepted.get(key)) if each]
         return found[:1] if len(found) == 2 and found[0] is found[1] else found
 
@@ -563,9 +579,10 @@ class Network:
             return
         target = self.hosts[link.target]
         reach = target.reach()
-        if connection.address.lower() != target.address_of(link.target):  # it has moved
+        # The target has moved to another address.
+        if connection.address.lower() != target.address_of(link.target):
             reach = Reach.SILENT if self._chance.happens(0.5) else Reach.REFUSING
-        if link.cut or reach is Reach.SILENT:  # retried, as TCP repeats its SYN
+        if link.cut or reach is Reach.SILENT:  # Retry later, as TCP retransmits its SYN.
             again = partial(self._on_dial_arrives, connection, hello)
             self._scheduler.after(self._timing.redial_ms / 1000.0, again)
         elif reach is Reach.REFUSING:
@@ -587,7 +604,7 @@ class Network:
             return
         key = (link.source, link.target)
         before = self._accepted.get(key)
-        if before is not None:  # the peer connects again, so it has given up the old connection
+        if before is not None:  # The peer has reconnected, so its old connection is obsolete.
             self._drop_end(before, link.target)
             target.engine().on_inbound_down(link.source)
         self._boot_seen(link.target, link.source, hello)
@@ -623,7 +640,9 @@ class Network:
         source.engine().on_outbound_up(link.target, answer, connection.address)
 
     def _boot_seen(self, name: str, peer: str, hello: Hello) -> None:
-        """Note a newer process of `peer`, and ignore everything from the older one."""
+        """Record a peer's boot ID. If the peer has restarted, close the connections to its old
+        process.
+        """
         before = self._boots.get((name, peer))
         self._boots[name, peer] = hello.boot_id
         if before is None or before == hello.boot_id:
@@ -648,7 +667,9 @@ class Network:
         refused: bool = False,
         told: Problem | None = None,
     ) -> None:
-        """Handle a failed connection attempt; `told`: the refusal that the peer has sent."""
+        """Handle a failed connection attempt. `told` is the rejection that the peer sent, if
+        any.
+        """
         if not connection.is_dialling:
             return
         link = connection.link
@@ -661,7 +682,7 @@ class Network:
         self._redial(link, timing.refused_redial_ms if refused else timing.redial_ms)
 
     def _redial(self, link: Link, pause_ms: int) -> None:
-        """Connect again after a pause, like the real transport."""
+        """Reconnect after a backoff delay, as the real transport does."""
         key = (link.source, link.target)
         if key in self._urgent:
             self._urgent.discard(key)
@@ -679,7 +700,7 @@ class Network:
             self._dial(*key)
 
     def _drop_end(self, connection: Connection, name: str) -> None:
-        """Close the end of `name` without telling anybody."""
+        """Close node `name`'s end of a connection, without notifying either node."""
         link = connection.link
         key = (link.source, link.target)
         if name == link.source and connection.source_open:
@@ -693,7 +714,9 @@ class Network:
                 del self._accepted[key]
 
     def _end(self, connection: Connection, by: str) -> None:
-        """Close the connection: `by` is told at once, the other side when the news arrives."""
+        """Close a connection. Node `by` is notified immediately, and the other node after the link
+        latency.
+        """
         link = connection.link
         self._tell(connection, by)
         other = link.target if by == link.source else link.source
@@ -707,7 +730,7 @@ class Network:
             self.streams.later(connection, partial(self._tell, connection, other))
 
     def _break(self, connection: Connection, keep: int) -> None:
-        """Break the connection at both ends; `keep` messages in flight arrive first."""
+        """Reset a connection at both ends, after delivering the first `keep` messages in flight."""
         while keep > 0 and connection.target_open and (data := connection.take()) is not None:
             self.streams.hand_over(connection, data)
             keep -= 1
@@ -715,7 +738,7 @@ class Network:
         self._tell(connection, connection.link.target)
 
     def _tell(self, connection: Connection, name: str) -> None:
-        """Close the end of `name`, and tell its process."""
+        """Close node `name`'s end of a connection, and notify that node."""
         link = connection.link
         host = self.hosts[name]
         if name == link.source and connection.source_open:
@@ -745,7 +768,7 @@ class Network:
 
 
 def _as_received(refusal: Problem, hello: Hello) -> Problem | None:
-    """Return what the sender of a HELLO reads of its refusal; None: it gets no answer."""
+    """Return a HELLO rejection as the dialing node decodes it, or None if no response is sent."""
     if refusal.code is Code.NAME_CONTESTED:
         return None
     read = HelloReader(answer=True).feed(encode_refused(refusal, with_code=hello.reads_codes))

@@ -61,18 +61,19 @@ from kvraft_chaos.simulation.scheduler import NodeClock, Scheduler
 
 # -- Time and random numbers in PySyncObj
 #
-# Our own code gets both as arguments. PySyncObj uses the globals `syncobj.monotonicTime` and
-# `syncobj.random`, so these are replaced by those of the node whose code is running.
+# The kvraft code receives its clock and random source as arguments. PySyncObj uses the globals
+# `syncobj.monotonicTime` and `syncobj.random` instead, so the simulator replaces those globals
+# whenever it switches to another node.
 
 
 T = TypeVar("T")
 
 
 class Running(Protocol):
-    """The node whose code is running."""
+    """The clock and random source of the node whose code is currently executing."""
 
     local_time: Callable[[], float]
-    """Monotonic seconds of this node."""
+    """Returns the node's monotonic time, in seconds."""
     random: Callable[[], float]
     """Returns this node's next random number in [0, 1)."""
 
@@ -82,7 +83,7 @@ def _nobody() -> float:
 
 
 class _Nobody:
-    """Stands for the running node while none runs."""
+    """A placeholder that fails if PySyncObj uses the clock or random source outside of a node."""
 
     def __init__(self) -> None:
         self.local_time: Callable[[], float] = _nobody
@@ -90,7 +91,7 @@ class _Nobody:
 
 
 _globals = vars(syncobj)
-"""Changed at every step of a node; setting a module's attribute would take longer."""
+"""PySyncObj's module globals. Updating this dict on every node step is faster than `setattr`."""
 
 
 @contextmanager
@@ -105,7 +106,7 @@ def world_of_nodes() -> Iterator[None]:
 
 
 def run_as(node: Running, action: Callable[[], T]) -> T:
-    """Run `action` as code of `node`, then restore the previous node."""
+    """Run `action` while PySyncObj uses the clock and random source of `node`."""
     seen = _globals
     before = seen["random"]
     seen["monotonicTime"], seen["random"] = node.local_time, node
@@ -126,30 +127,29 @@ class LiveLog:
     """The log of a running process."""
 
     def __init__(self, journal: Journal, stored_index: Callable[[], int] = lambda: 0) -> None:
-        """`stored_index` looks at the disk itself."""
+        """Wrap a journal. `stored_index` reads the last durable index directly from the disk."""
         self._journal = journal
         self._stored_index = stored_index
 
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry kept."""
         return self._journal.first_index
 
     @property
     def last_index(self) -> int:
-        """Index of the newest entry."""
         return self._journal.last_index
 
     @property
     def durable_index(self) -> int:
         """Index up to which the log would survive a power loss."""
         journal = self._journal
-        # While a repair writes entries again, the journal does not count their first records.
+        # While a repair is rewriting entries, the journal ignores their older copies on disk, so
+        # read the disk directly.
         is_rewritten = journal._sequences[0] > journal.durable_sequence  # noqa: SLF001 - a check
         return max(journal.durable_index, self._stored_index() if is_rewritten else 0)
 
     def entry(self, index: int) -> tuple[int, bytes] | None:
-        """Return (term, command) of an entry; None: it is not in the log, or damaged."""
+        """Return the term and command of an entry, or None if the entry is missing or corrupt."""
         entries = self._journal.entries
         at = index - entries[0].log_index
         if not 0 <= at < len(entries):
@@ -163,7 +163,7 @@ class LiveLog:
         return term, command
 
     def between(self, first: int, last: int) -> list[Entry]:
-        """Return entries `first` to `last`, which must exist; none if one is damaged."""
+        """Return the entries from `first` to `last`, or an empty list if any of them is corrupt."""
         below = self._journal.first_index
         try:
             return list(self._journal.whole(first - below, last + 1 - below))
@@ -182,7 +182,7 @@ def stored_log(disk: SimulatedDisk, name: str) -> LiveLog:
         journal = Journal(log)
         snapshot = SnapshotStore.open(twin, directory.snapshot_path).current
     except StorageError:
-        return stored_log(SimulatedDisk(), name)  # a restart could use nothing
+        return stored_log(SimulatedDisk(), name)  # Recovery failed, so treat the log as empty.
     if snapshot is not None:
         journal.align(snapshot.index, snapshot.term)
         journal.on_durable(log.sequence)
@@ -193,51 +193,51 @@ def stored_log(disk: SimulatedDisk, name: str) -> LiveLog:
 
 
 ENTRY_BYTES = 300
-"""Approximate size of an entry in campaigns, for the replica's own accounting."""
+"""Approximate size of a log entry, used to convert the snapshot interval to bytes."""
 _COUNTING = (AppendAck, HeartbeatAck, PreVoteAnswer, VoteAnswer)
-"""Messages that decide who leads, what is committed, and what may be read."""
+"""Message types that count towards a quorum for an election, a commit or a read."""
 _READ_ASK = wire.encode(ReadAsk(0, 0))[0]
 LEAVE_S = 0.05
 _ID_BITS = 1 << 52
-"""IDs come from one random double, which has 53 bits."""
+"""Upper bound of random IDs, which must fit in the 53 bits of one random float."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings of a run. The defaults are for scripts: nothing is random."""
+    """The settings of a run. The defaults have no randomness, which suits scripted tests."""
 
     timing: Timing = field(default_factory=lambda: Timing(scrub_pause_ms=3_600_000))
-    """Files are scrubbed only in runs that damage them."""
+    """Timeouts and intervals. By default, scrubbing is too infrequent to occur during a run."""
     flow: Flow = field(default_factory=lambda: Flow(snapshot_chunk_bytes=512))
-    """Tiny chunks, so that snapshots of short histories have many."""
+    """Flow control limits. Snapshot chunks are tiny so that small snapshots need many chunks."""
     switches: Switches = field(default_factory=Switches)
     delay: tuple[float, float] = (0.001, 0.001)
-    """Shortest and longest delay of a link, in seconds."""
+    """Minimum and maximum latency of a link, in seconds."""
     tick_delay: float = 0.0
-    """Longest pause between an event and the following tick."""
+    """Maximum delay between an event and the loop iteration that handles it, in seconds."""
     tick_jitter: float = 0.0
-    """How much longer than `tick_ms` a tick may take, as a fraction."""
+    """Maximum random extension of the polling interval, as a fraction of `tick_ms`."""
     snapshot_every: int = 0
-    """Entries between snapshots; 0: only when a script asks for one."""
+    """Number of log entries between snapshots; 0 disables automatic snapshots."""
     bounds: Bounds = WIDE
     replica: bool = False
-    """Whether to use the real replica and core instead of the small ledger."""
+    """Whether nodes run the real replica and state machine instead of the minimal ledger."""
     segment_bytes: int = 16 << 10
-    """Segment size of the log, so that short runs have several."""
+    """Size of a log segment. It is small so that short runs create several segments."""
 
 
 class FatalError(BaseException):
-    """The node stopped itself. Not derived from Exception, so that no code of the node can catch
-    it.
+    """Raised when a node stops on a fatal error. It derives from BaseException so that the node's
+    own code does not catch it.
     """
 
 
 class StartsAgainError(BaseException):
-    """The node replaces its own process, like FatalError."""
+    """Raised when a node restarts its own process. The node's own code must not catch it."""
 
 
 class _WatchedDisk(NodeDisk):
-    """The simulated disk; reports the snapshot files that are begun."""
+    """A node's storage, with a callback that is called whenever a snapshot file is created."""
 
     def __init__(
         self,
@@ -251,23 +251,22 @@ class _WatchedDisk(NodeDisk):
         self._begun = begun
 
     def create(self, index: int, term: int) -> QueuedSnapshot:
-        """Begin a snapshot file."""
         self._begun()
         return super().create(index, term)
 
 
 class Process:
-    """One process from start to end; also the `Runtime` of its engine."""
+    """One simulated node process, which also serves as the consensus engine's `Runtime`."""
 
     def __init__(self, node: "SimulatedNode", settings: Settings) -> None:
-        """Open the data. StorageError, FatalError: the real node would refuse to start too."""
+        """Open the data directory, or raise StorageError or FatalError as a real node would."""
         self._node = node
         self.now = node.local_time
-        """Monotonic seconds. The clock's own method, because it is called all the time."""
+        """Returns monotonic seconds. The clock's method is bound directly for speed."""
         self.random = node.random
         """Returns a uniform random number in [0, 1)."""
         self.wake = node.wake
-        """Requests a tick soon."""
+        """Requests an event loop iteration."""
         self._network = node.shared.network
         self._seen_commit = self._seen_term_led = self._seen_length = -1
         self._seen_history: object = None
@@ -276,9 +275,9 @@ class Process:
         self.disk_failed = False
         self._damaged_files = 0
         self.events: list[str] = []
-        """Readable log lines."""
+        """The log messages of this process."""
         self.book: dict[str, str] = {}
-        """Where it dials each peer, if its node has addresses."""
+        """The address at which this process dials each peer, if the run uses addresses."""
         chance = node.chance
         new_disk_id = chance.below(_ID_BITS) | 1
         self.directory = DataDirectory.open(
@@ -306,7 +305,7 @@ class Process:
         self.engine.start()
 
     def _stored_index(self) -> int:
-        """Return where the log of a disk that was damaged would end after a power loss."""
+        """Return the last log index that would survive a power loss (0 on an undamaged disk)."""
         if not self._node.disk.damaged:
             return 0
         twin = self._node.disk.clone()
@@ -314,7 +313,7 @@ class Process:
         return stored_log(twin, self._node.name).last_index
 
     def _housekeeping(self) -> Callable[[], None]:
-        """Return what to do once a second."""
+        """Return the housekeeping function that the event loop calls once a second."""
         if isinstance(self.ledger, Ledger):
             return lambda: None
         self._keeper = Housekeeping(self.ledger, self, self.memory_limit())
@@ -384,24 +383,22 @@ class Process:
         )
         return self.engine
 
-    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a door
-        """Save the cluster that this disk belongs to."""
+    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - an interface
+        """Save the cluster ID and the rejoin flag in the identity file."""
         mine = replace(self.directory.identity, cluster_id=cluster_id, rejoining=rejoining)
         self._save(lambda: self.directory.save_identity(mine))
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
-        """Save whether this disk may vote."""
         self._save(lambda: self.directory.facts.save(metadata))
 
     def save_name(self, name: str) -> None:
-        """Save the cluster's name."""
         self._save(lambda: self.directory.save_name(name))
 
     def _save(self, action: Callable[[], None]) -> None:
         try:
             action()
         except StorageError:
-            self.disk_failed = True  # now the node is right to stop
+            self.disk_failed = True  # After a disk failure, a fatal stop is not a violation.
             raise
 
     def _after(self, seconds: float, action: Callable[[], None]) -> None:
@@ -409,36 +406,35 @@ class Process:
 
     def _snapshot_begun(self) -> None:
         self._node.shared.count("snapshots")
-        # Another node that loads the snapshot must get the same state.
+        # Record the state hash, so that any node that loads this snapshot is compared with it.
         if isinstance(self.ledger, Store):
             self.ledger.compare_state()
 
     # -- `Host`: the machine's disk and memory
     def free_disk_bytes(self) -> int:
-        """Return the free disk space, without counting it on an unlimited disk."""
+        """Return the free disk space in bytes. An unlimited disk skips the calculation."""
         disk = self._node.disk
         limited = disk.capacity_bytes < UNLIMITED_BYTES
         return disk.free_bytes("/") if limited else UNLIMITED_BYTES
 
     def memory_limit(self) -> int:
-        """Return the bytes of memory that this process may use; 0: unknown."""
+        """Return the memory limit of this process in bytes, or 0 if it is unknown."""
         return self._node.memory_limit
 
     def memory_used(self) -> int:
-        """Return the bytes of memory that this process uses."""
         return self._node.memory_used
 
     def start_again(self) -> NoReturn:
-        """Replace this process by a new one with the same data."""
+        """Restart this process with the same data directory."""
         self._node.own_restarts += 1
         raise StartsAgainError
 
     def begin(self) -> None:
-        """Run the first tick."""
+        """Run the consensus engine's first tick."""
         self.engine.tick()
 
     def crash(self) -> None:
-        """End the process; pending disk writes are partly done."""
+        """Crash the process, leaving its pending disk writes partially complete."""
         self.writer.crash(self._node.disk)
 
     def _durable(self, sequence: int) -> None:
@@ -449,7 +445,6 @@ class Process:
         self.fatal(str(error))
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Send a message."""
         if self.fatal_reason is not None:
             return False
         if self._node.wiped or message[0] == _READ_ASK:
@@ -457,56 +452,57 @@ class Process:
         return self._network.send(self._node.name, peer, message, bulk=bulk)
 
     def _check(self, message: bytes) -> None:
-        """Check for messages that a node must never send, even if they rarely cause harm."""
+        """Report outgoing messages that violate the protocol, even if they are rarely harmful."""
         node, said = self._node, wire.decode(message)
         if isinstance(said, ReadAsk):
             if said.nonce in node.asked:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
-        # A node that rejoins with another disk must not take part in decisions yet. One that has
-        # joined can lose its place again while an ack waits for its disk.
+        # A node that rejoins with a new disk must not vote or acknowledge yet. A node that has
+        # already rejoined is exempt, because its disk ID can be replaced while an acknowledgement
+        # waits for an fsync.
         is_outside = self.engine._membership.facts.must_join  # noqa: SLF001 - as `_inside`
         if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
 
     def flush(self) -> None:
-        """Do nothing: messages are sent at once."""
+        """Do nothing, because the simulated transport does not buffer messages."""
 
     def dial_at(self, peer: str, address: str) -> None:
-        """Keep a connection to a peer, at this address from the next dial on."""
+        """Maintain a connection to a peer, using `address` for future connection attempts."""
         is_new = peer not in self.book
         self.book[peer] = address
         if is_new:
             self._after(0.0, lambda: self._network.connect(self._node.name, peer))
 
     def forget(self, peer: str) -> None:
-        """Dial a peer no more, and close both connections in a later tick."""
+        """Stop dialing a peer, and close both connections in a later loop iteration."""
         self.book.pop(peer, None)
         self._after(0.0, lambda: self._network.close(self._node.name, peer))
 
     def leave(self) -> None:
-        """End soon, as a removed node does."""
+        """Exit after a short delay, as a node does when it is removed from the cluster."""
         self._node.shared.count("removed_nodes_told")
         self._after(LEAVE_S, self._node.crash)
 
     def dial_now(self, peer: str) -> None:
-        """Connect without a pause."""
+        """Connect to a peer without waiting for the backoff delay."""
         self._node.shared.network.dial_now(self._node.name, peer)
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
-        """Close both connections; callbacks run in a later tick."""
+        """Close both connections to a peer in a later loop iteration."""
         del warning
         self._node.note(f"resets {peer}: {reason}")
         name, network = self._node.name, self._node.shared.network
         self._after(0.0, lambda: network.close(name, peer))
 
     def wake_in(self, seconds: float) -> None:
-        """Request a tick soon. Work takes no simulated time, so its pauses take none either."""
+        """Request a loop iteration now. Simulated work takes no time, so it needs no delay."""
         del seconds
         self.wake()
 
     def event(self, text: str, *, warning: bool = False) -> None:
-        """Add a line to the readable log."""
+        """Log a message, and report a violation if the node claims corruption on a healthy disk."""
         self.events.append(text)
         self._node.note(text)
         if warning and self.counted("damaged_files") > self._damaged_files:
@@ -516,55 +512,51 @@ class Process:
                 self._node.shared.invariants.report("false-damage", f"{self._node.name}: {text}")
 
     def fatal(self, reason: str) -> NoReturn:
-        """Stop the node."""
         self.fatal_reason = reason
         raise FatalError(reason)
 
     def counters(self) -> Mapping[str, int]:
-        """Return the disk's counters."""
         return {"fsyncs": self.wal.fsyncs}
 
     def open_backup(self) -> BackupReader:
-        """Open the CURRENT snapshot."""
+        """Open the current snapshot for a backup."""
         return Backup(self._store)
 
     @property
     def leads(self) -> bool:
-        """Whether it considers itself leader."""
+        """Whether the node considers itself the leader."""
         return self._inside.syncobj.state == LEADER
 
     @property
     def receives_snapshot(self) -> bool:
-        """Whether a snapshot from a peer is arriving."""
+        """Whether the node is receiving a snapshot from a peer."""
         return self.engine._receiver.incoming is not None  # noqa: SLF001 - as `_inside`
 
     def counted(self, counter: str) -> int:
-        """Return one of the counters of its consensus engine."""
+        """Return a counter of the consensus engine."""
         return self._inside.counters[counter]
 
     @property
     def holds(self) -> bool:
-        """Whether its proposals wait for a leadership transfer."""
+        """Whether the node is holding back proposals during a leadership transfer."""
         leader = self.engine._leadership.current  # noqa: SLF001 - as `_inside`
         return leader is not None and leader.proposals.holding
 
     @property
     def role(self) -> Role:
-        """Its Raft role."""
         return self.engine.status().role
 
     @property
     def term(self) -> int:
-        """Its current term."""
         return self._inside.term
 
     @property
     def commit_index(self) -> int:
-        """The highest index that it knows to be committed."""
+        """The highest index that the node knows to be committed."""
         return self._inside.syncobj.commit
 
     def has_moved(self) -> bool:
-        """Whether anything changed that the invariants check."""
+        """Whether the commit index, applied state or leadership changed since the last call."""
         journal, history = self._journal, self.ledger.history
         if (
             journal.commit == self._seen_commit
@@ -579,11 +571,11 @@ class Process:
         return True
 
     def watch_cuts(self, on_cut: Callable[[int], None]) -> None:
-        """Call `on_cut(index)` before the log is truncated from there on."""
+        """Call `on_cut` with the first removed index before each log truncation."""
         self._inside.journal.on_cut = on_cut
 
     def is_member(self) -> bool:
-        """Whether it is a voter with its current disk."""
+        """Whether the node has finished joining and its current disk ID is in the member table."""
         voter = self.role is not Role.REJOINING
         return voter and self.engine.hello().is_disk(self.ledger.state.disks.get(self._node.name))
 
@@ -592,12 +584,12 @@ class Process:
 
 
 CLOCK_STEP = 1e-9
-"""Times that differ by less are equal; a wait must move the clock forward."""
+"""Tolerance for comparing times, in seconds. It ensures that every wait advances the clock."""
 
 
 @dataclass(slots=True)
 class ClusterEnvironment:
-    """What all nodes of a cluster share."""
+    """The scheduler, network, settings and checks that all nodes of a simulated cluster share."""
 
     scheduler: Scheduler
     network: NodeNetwork
@@ -610,15 +602,14 @@ class ClusterEnvironment:
     applied_log: AppliedLog
     counters: dict[str, int] = field(default_factory=dict)
     process_ended: list[Callable[[str, bool], None]] = field(default_factory=list)
-    """Called with (node, whether the power was lost) when a process ends."""
+    """Callbacks for a process exit, called with the node name and whether power was lost."""
 
     def count(self, what: str) -> None:
-        """Increment a counter of the run."""
         self.counters[what] = self.counters.get(what, 0) + 1
 
 
 class SimulatedNode:
-    """A machine and, if it is running, its process."""
+    """A simulated machine with a disk, a clock and at most one node process."""
 
     def __init__(self, name: str, shared: ClusterEnvironment) -> None:
         self.name = name
@@ -635,30 +626,31 @@ class SimulatedNode:
         self.powered = True
         self.paused = False
         self.peers: Collection[str] = shared.members
-        """The names in its --peers."""
+        """The member names in the node's `--peers` setting."""
         self.addresses = Addresses()
-        """Those in its settings; without an own one, names lead to nodes by themselves."""
+        """The node's configured addresses. Without them, connections are routed by node name."""
         self.cluster_name = ""
-        """The name of its cluster in its settings."""
+        """The cluster name in the node's settings."""
         self.rejoin = False
-        """Start with --rejoin."""
+        """Whether the node starts with `--rejoin`."""
         self.wiped = False
-        """Whether its disk was lost and it is not a voter again yet."""
+        """Whether the node lost its disk and has not yet become a voter again."""
         self.replaced = False
-        """Whether another node may have its place."""
+        """Whether another process may have taken over this node's membership."""
         self.command_version = NEWEST_VERSION
-        """The newest version that its next process knows."""
+        """The newest protocol version that the node supports after its next start."""
         self.release: Release | None = None
-        """The older release whose core its next process runs too."""
+        """An older release whose state machine the node also runs after its next start."""
         self.memory_limit = self.memory_used = 0
-        """Bytes of memory that its process may use (0: unknown), and uses."""
+        """The simulated memory limit (0 if unknown) and memory usage, in bytes."""
         self.asked: set[int] = set()
-        """IDs of the read requests that its processes sent to leaders."""
+        """IDs of all read index requests that this node has sent to leaders, across restarts."""
         self.own_restarts = 0
-        """How often one of its processes has replaced itself."""
+        """Number of times that the node has restarted itself."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
-        self._refused_with = NodeMetadata()  # the node metadata on the disk at that time
+        # Node metadata on disk when `refusal` was set.
+        self._refused_with = NodeMetadata()
         settings = shared.settings
         self.switches = settings.switches
         self._poll_pause, self._poll_jitter = settings.timing.tick_ms / 1000.0, settings.tick_jitter
@@ -669,25 +661,25 @@ class SimulatedNode:
         self._ticked_at = 0.0
 
     def reach(self) -> Reach:
-        """Return what a connection attempt finds now."""
+        """Return how this node currently responds to a connection attempt."""
         if not self.powered:
             return Reach.SILENT
         return Reach.SERVING if self.process else Reach.REFUSING
 
     def dials(self, target: str) -> bool:
-        """Whether its process keeps a connection to that node."""
+        """Whether this node maintains a connection to `target`."""
         if self.addresses.own:
             return self.process is not None and target in self.process.book
         return target in self.peers
 
     def address_of(self, target: str) -> str:
-        """Return where its process dials a peer, or with its own name, where it listens."""
+        """Return the address that this node dials for `target`, or its own listen address."""
         if target == self.name or self.process is None:
             return self.addresses.own
         return self.process.book.get(target, "")
 
     def resolve(self, target: str) -> str:
-        """Return which node a new connection reaches: here each name belongs to one."""
+        """Return `target` unchanged, because each name resolves to exactly one node here."""
         return target
 
     def engine(self) -> Consensus:
@@ -700,9 +692,7 @@ class SimulatedNode:
         self.shared.trace(f"{self.name} {text}")
 
     def post(self, action: Callable[[], object]) -> None:
-        """Run `action` on this node's loop: later if it is paused, never if the process ends
-        first.
-        """
+        """Run `action` on the node's event loop. A pause delays it, and a crash drops it."""
         if self.process is None:
             return
         if self.paused:
@@ -711,7 +701,7 @@ class SimulatedNode:
         self.run(action)
 
     def run(self, action: Callable[[], object]) -> None:
-        """Run code of the process and check the result; afterwards it ticks soon if it asked to."""
+        """Run `action` in the node's process, handle fatal errors, and check the invariants."""
         process = self.process
         assert process is not None
         try:
@@ -738,7 +728,7 @@ class SimulatedNode:
             self.post(action)
 
     def wake(self) -> None:
-        """Schedule a tick after the current event."""
+        """Schedule a loop iteration after the current event."""
         if self._tick_due or self.process is None:
             return
         self._tick_due = True
@@ -752,7 +742,7 @@ class SimulatedNode:
             self.run(process.turn.take)
 
     def _poll(self, process: Process) -> None:
-        """Poll at least this often; a recent tick counts as a poll."""
+        """Run the periodic poll and schedule the next. A recent loop iteration counts as one."""
         if self.process is not process:
             return
         scheduler, pause = self._scheduler, self._poll_pause
@@ -763,16 +753,16 @@ class SimulatedNode:
             self._ticked_at, since = scheduler.now, 0.0
             self.run(process.turn.poll)
         else:
-            self.run(process.turn.check_timers)  # it has just taken a turn
+            self.run(process.turn.check_timers)  # A full loop iteration ran recently.
         jitter = 1.0 + self._poll_jitter * self.random()
         scheduler.after(pause * jitter - since, lambda: self._poll(process))
 
     def problems(self) -> Sequence[Problem]:
-        """Return the warnings of its consensus engine; none while it is down."""
+        """Return the consensus engine's warnings. A stopped node has none."""
         return () if self.process is None else self.process.engine.status().problems
 
     def refused_by(self, peer: str | None) -> Code | None:
-        """Return the code with which a peer refuses this node, if it does."""
+        """Return the code with which `peer` rejects this node, or None if there is no rejection."""
         codes = {
             it.fields["refused_by"]: it.code for it in self.problems() if "refused_by" in it.fields
         }
@@ -785,16 +775,16 @@ class SimulatedNode:
 
     @property
     def is_removed(self) -> bool:
-        """Whether it refuses to run because it was removed from its cluster."""
+        """Whether the node refuses to run because it was removed from its cluster."""
         return self.refusal is not None and self._refused_with.is_removed
 
     @property
     def is_diverged(self) -> bool:
-        """Whether it refuses to run because another node contradicts its committed entries."""
+        """Whether the node stopped because a peer's log contradicts its committed entries."""
         return self.refusal is not None and bool(self._refused_with.stopped)
 
     def _stopped_itself(self, reason: str) -> None:
-        """Handle a process that stopped itself, which is allowed only after a fault."""
+        """Handle a fatal error, and report a violation unless a disk failure caused it."""
         self.note(f"stops: {reason}")
         self._refuse(reason)
         self.shared.count("stops")
@@ -810,9 +800,7 @@ class SimulatedNode:
         self.shared.invariants.report("assertion", f"{self.name}: {error}")
 
     def start(self, *, crash_after_steps: int | None = None) -> bool:
-        """Start a process with the data on disk; False: it refused to start or died while
-        starting.
-        """
+        """Start the node. Return False if it refused to start or crashed during startup."""
         assert self.process is None
         self.powered = True
         self.paused = False
@@ -836,7 +824,7 @@ class SimulatedNode:
             self.disk.on_step = None
         self.process = process
         self._tick_due = False
-        self._ticked_at = -1.0  # so that the first tick comes at once
+        self._ticked_at = -1.0  # Make the first poll run immediately.
         self.shared.invariants.process_started(self.name)
         process.watch_cuts(lambda index: self.shared.invariants.cut(self, index))
         self.shared.network.start(self.name)
@@ -845,7 +833,7 @@ class SimulatedNode:
         return True
 
     def _open(self) -> Process:
-        """Make a process; as in `kvraft.node.server`, damaged data is set aside if safe."""
+        """Create the process. Like the real server, quarantine corrupt data if that is safe."""
         try:
             return Process(self, self.shared.settings)
         except (DamagedFile, JournalError) as error:
@@ -864,7 +852,7 @@ class SimulatedNode:
         return Process(self, self.shared.settings)
 
     def _roll_call(self) -> dict[str, Hello]:
-        """Return the HELLO of every node that would answer a dial."""
+        """Return the HELLO message of every node that is currently reachable."""
         network = self.shared.network
         return {
             name: node.engine().hello()
@@ -873,12 +861,11 @@ class SimulatedNode:
         }
 
     def crash(self, *, power: bool = False, keep: int = 0, loss: Loss | None = None) -> None:
-        """Kill the process, or (`power`) cut the machine's power, so that unsynced data is lost and
-        peers notice nothing.
+        """Kill the node's process. With `power`, also lose unsynced data and send no TCP resets.
 
-        The first `keep` portions in flight on each connection still arrive. `loss` says how much
-        unsynced data survives, and that no pending disk write had begun; by default both are
-        random.
+        The first `keep` chunks in flight on each connection are still delivered. By default,
+        pending disk writes partially complete, and a power loss drops random unsynced data. If
+        `loss` is given, pending writes are dropped, and `loss` selects the lost data.
         """
         process, self.process = self.process, None
         self._backlog.clear()
@@ -890,20 +877,21 @@ class SimulatedNode:
             self.disk.power_loss(self.disk_chance, loss)
         else:
             self.disk.kill()
-        self._keep_stored()  # first: others may commit by what still arrives
+        # Update the stored log first, because messages still in flight may let other nodes commit.
+        self._keep_stored()
         self.shared.network.node_down(self.name, silent=power, keep=keep)
         for told in self.shared.process_ended:
             told(self.name, power)
 
     def wipe(self) -> None:
-        """Put an empty disk into a machine that is down."""
+        """Replace the disk of a stopped node with an empty disk."""
         assert self.process is None
         self.disk.wipe()
         self.wiped = True
         self._keep_stored()
 
     def insert(self, disk: SimulatedDisk) -> SimulatedDisk:
-        """Put another disk into a machine that is down; return the old one."""
+        """Replace the disk of a stopped node, and return the old disk."""
         assert self.process is None
         before, self.disk = self.disk, disk
         self._keep_stored()
@@ -914,7 +902,7 @@ class SimulatedNode:
         self.paused = self.process is not None
 
     def resume(self) -> None:
-        """Continue the process (SIGCONT), which then handles everything that arrived."""
+        """Resume the process (SIGCONT), and handle the events that arrived during the pause."""
         self.paused = False
         backlog, self._backlog = self._backlog, []
         for action in backlog:
@@ -925,27 +913,26 @@ class SimulatedNode:
 
     @property
     def leads(self) -> bool:
-        """Whether it considers itself leader."""
+        """Whether the node considers itself the leader."""
         return self.process is not None and self.process.leads
 
     @property
     def holds(self) -> bool:
-        """Whether its proposals wait for a leadership transfer."""
+        """Whether the node is holding back proposals during a leadership transfer."""
         return self.process is not None and self.process.holds
 
     @property
     def term(self) -> int:
-        """Its current term."""
         return self.process.term if self.process else 0
 
     @property
     def commit_index(self) -> int:
-        """The highest index that it knows to be committed."""
+        """The highest index that the node knows to be committed."""
         return self.process.commit_index if self.process else 0
 
     @property
     def log(self) -> LogView:
-        """Its log; if it is down, the log that a restart would find."""
+        """The node's log. For a stopped node, this is the log that a restart would recover."""
         return self.process.log if self.process else self._stored
 
     @property
@@ -956,12 +943,12 @@ class SimulatedNode:
 
     @property
     def applied(self) -> list[int]:
-        """The IDs of the operations it applied."""
+        """The IDs of the operations that the node has applied."""
         return self.process.ledger.history if self.process else []
 
     @property
     def voters(self) -> set[str]:
-        """The voters by the newest configuration in its log, without asking its engine."""
+        """The voters in the log's newest configuration, computed independently of the engine."""
         if self.process is None or not self.addresses.own:
             return set()
         assert isinstance(self.ledger, Store)
@@ -975,7 +962,7 @@ class SimulatedNode:
 
     @property
     def disk_lost(self) -> bool:
-        """Whether its disk is damaged, or was lost and it is not a voter again yet."""
+        """Whether the node's disk is corrupt, or was lost and the node is not yet a voter again."""
         if self.wiped and self.process is not None and self.process.is_member():
             self.wiped = False
         return self.wiped or self.replaced or bool(self.disk.rotten())

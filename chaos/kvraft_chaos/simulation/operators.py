@@ -1,4 +1,4 @@
-"""Runs in which an operator makes mistakes and then corrects them."""
+"""Simulation runs in which an operator makes mistakes and then corrects them."""
 
 import json
 import time
@@ -30,91 +30,95 @@ from kvraft_chaos.simulation.node import (
 )
 from kvraft_chaos.simulation.world import World
 
-# -- Machines: any data directory, any `--peers`, several nodes with one name
+# -- Machines with arbitrary disks, `--peers` lists and duplicate node names
 #
-# A node knows members by name, the network knows machines. Each machine's address book maps one to
-# the other, like the addresses in `--peers`.
+# A node addresses its peers by member name, whereas the network addresses machines. Each machine
+# has an address book that maps member names to machines, as `--peers` does.
 
 
 SEEDS_APART = 1 << 32
-"""Distance between the seeds of two machines: nodes with the same name must not draw the same
-IDs.
+"""Offset between the random seeds of two machines, so that nodes with the same name generate
+different IDs.
 """
 
 
 class Names:
-    """A name server: members' names that lead to any machine that runs such a member."""
+    """A simulated DNS server that resolves a member name to any machine running a node of that
+    name.
+    """
 
     def __init__(self, chance: Chance) -> None:
         self._chance = chance
         self._machines: dict[str, list[Machine]] = {}
         self._copies: Sequence[Machine] = ()
         self.have_met = False
-        """Whether a copy and another node have heard of each other."""
+        """Whether a copied node and an original node have exchanged a HELLO message."""
         self.met_at = inf
 
     def share(self, machines: Sequence["Machine"], copies: Sequence["Machine"] = ()) -> None:
-        """Let the name of each of these machines' members lead to all of them."""
+        """Resolve each member name to all of the given machines that run a node of that name."""
         self._machines, self._copies, self.have_met = {}, copies, False
         for machine in (*machines, *copies):
             self._machines.setdefault(machine.node.name, []).append(machine)
 
     def hears(self, machine: "Machine", hello: Hello) -> None:
-        """Note that a machine hears of a process."""
+        """Record that a machine received a HELLO message, to detect first contact with a copied
+        node.
+        """
         if self._copies and not self.have_met:
             boots = {one.hello().boot_id for one in self._copies if one.node.process is not None}
             self.have_met = (machine in self._copies) is not (hello.boot_id in boots)
             self.met_at = machine.network.now if self.have_met else inf
 
     def look_up(self, member: str) -> "Machine | None":
-        """Return a machine that answers to a shared name; None: the name is not shared."""
+        """Return a random machine that runs the named member, or None if the name is not
+        registered.
+        """
         found = self._machines.get(member, [])
         running = [machine for machine in found if machine.node.process is not None]
         return self._chance.pick(running or found) if found else None
 
 
 class Machine:
-    """A node with some member's name; also its host on the network, and the network that the node
-    uses.
+    """Connects a node to the network, translating between member names and machine names.
 
-    Like the real transport, it only listens to the newest connection for each name.
+    Like the real transport, a machine reads only from the newest connection of each member name.
     """
 
     def __init__(
         self, name: str, member: str, number: int, shared: ClusterEnvironment, names: Names
     ) -> None:
-        """`name` is the machine's, `member` the node's; `number` is different for every machine."""
+        """Create machine `name`, which runs the node `member`. `number` must be unique per
+        machine.
+        """
         assert isinstance(shared.network, Network)
         self.name = name
         self._names = names
         self.network = shared.network
         self.addresses: Mapping[str, str] = {each: each for each in shared.members}
-        """By member name: the machine, according to this node's `--peers`."""
+        """The machine of each member name, according to this node's `--peers`."""
         self._inbound: dict[str, tuple[str, int]] = {}
-        """By member name: the machine that this node listens to, and its boot."""
+        """The machine and boot ID of each member's accepted inbound connection."""
         self._outbound: dict[str, int] = {}
-        """By member name: the boot that answered at its address."""
+        """The boot ID of the process that accepted each outbound connection, by member name."""
         environment = replace(shared, network=self, seed=shared.seed + SEEDS_APART * number)
         self.node = SimulatedNode(member, environment)
         self.network.hosts[name] = self
 
     def reach(self) -> Reach:
-        """See `NodeHost`."""
         return self.node.reach()
 
     def dials(self, target: str) -> bool:
-        """See `NodeHost`."""
         return target != self.name and any(
             self.addresses.get(peer) == target for peer in self.node.peers if peer != self.node.name
         )
 
     def address_of(self, target: str) -> str:
-        """See `NodeHost`; here machines are found by `addresses`."""
+        """Return an empty address, because these runs route connections by machine name."""
         del target
         return ""
 
     def resolve(self, target: str) -> str:
-        """See `NodeHost`."""
         member = self._member_at(target)
         found = None if member is None else self._names.look_up(member)
         if member is None or found is None or self.network.is_open(self.name, target):
@@ -123,58 +127,50 @@ class Machine:
         return found.name
 
     def engine(self) -> "Machine":
-        """Return the engine behind the address book, which checks incoming messages first."""
+        """Return this machine, which translates names before it passes events to the consensus
+        engine.
+        """
         return self
 
     def post(self, action: Callable[[], object]) -> None:
-        """See `NodeHost`."""
         self.node.post(action)
 
     def note(self, text: str) -> None:
-        """See `NodeHost`."""
         self.node.note(text)
 
     def start(self, name: str) -> None:
-        """See `NodeNetwork`."""
         del name
         self._inbound.clear()
         self._outbound.clear()
         self.network.start(self.name)
 
     def connect(self, source: str, target: str) -> None:
-        """See `NodeNetwork`."""
         del source
         self.network.connect(self.name, self.addresses[target])
 
     def node_up(self, name: str) -> None:
-        """See `NodeNetwork`."""
         del name
         self.network.node_up(self.name)
 
     def node_down(self, name: str, *, silent: bool, keep: int = 0) -> None:
-        """See `NodeNetwork`."""
         del name
         self.network.node_down(self.name, silent=silent, keep=keep)
 
     def send(self, source: str, target: str, message: bytes, *, bulk: bool) -> bool:
-        """See `NodeNetwork`."""
         del source
         return self.network.send(self.name, self.addresses[target], message, bulk=bulk)
 
     def dial_now(self, source: str, target: str) -> None:
-        """See `NodeNetwork`."""
         del source
         if self.dials(self.addresses[target]):
             self.network.dial_now(self.name, self.addresses[target])
 
     def close(self, name: str, peer: str) -> None:
-        """See `NodeNetwork`."""
         del name
         self._hang_up_outbound(peer)
         self._hang_up_inbound(peer)
 
     def is_whole(self, one: str, other: str) -> bool:
-        """See `NodeNetwork`."""
         del one
         return self.network.is_whole(self.name, self.addresses[other])
 
@@ -183,25 +179,22 @@ class Machine:
         return self.node.engine()
 
     def _member_at(self, machine: str) -> str | None:
-        """Return the member that this node expects on a machine."""
+        """Return the member name that this node's `--peers` assigns to a machine."""
         peers = (peer for peer in self.node.peers if peer != self.node.name)
         return next((peer for peer in peers if self.addresses.get(peer) == machine), None)
 
     def _heard_as(self, machine: str) -> str | None:
-        """Return the member name under which this node listens to a machine."""
+        """Return the member name under which this node accepted a machine's connection."""
         return next((name for name, (at, _) in self._inbound.items() if at == machine), None)
 
     def hello(self) -> Hello:
-        """See `LinkListener`."""
         return self._consensus.hello()
 
     def check_hello(self, hello: Hello) -> Problem | None:
-        """See `LinkListener`."""
         self._names.hears(self, hello)
         return self._consensus.check_hello(hello)
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
-        """See `LinkListener`."""
         member = self._member_at(peer)
         if member is None:
             return
@@ -211,18 +204,15 @@ class Machine:
         self._consensus.on_outbound_up(member, ack, address)
 
     def on_introduced(self, hello: Hello) -> None:
-        """See `LinkListener`."""
         self._consensus.on_introduced(hello)
 
     def on_outbound_down(self, peer: str) -> None:
-        """See `LinkListener`."""
         member = self._member_at(peer)
         if member is not None:
             self._outbound.pop(member, None)
             self._consensus.on_outbound_down(member)
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """See `LinkListener`."""
         self._hang_up_inbound(hello.name)
         if self._outbound.get(hello.name, hello.boot_id) != hello.boot_id:
             self._hang_up_outbound(hello.name)
@@ -230,32 +220,27 @@ class Machine:
         self._consensus.on_inbound_up(hello.name, hello)
 
     def on_inbound_down(self, peer: str) -> None:
-        """See `LinkListener`."""
         member = self._heard_as(peer)
         if member is not None:
             del self._inbound[member]
             self._consensus.on_inbound_down(member)
 
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        """See `LinkListener`."""
         member = self._heard_as(peer)
         if member is not None:
             self._consensus.on_message(member, message, more=more)
 
     def on_piece(self, peer: str) -> None:
-        """See `LinkListener`."""
         member = self._heard_as(peer)
         if member is not None:
             self._consensus.on_piece(member)
 
     def on_writable(self, peer: str) -> None:
-        """See `LinkListener`."""
         member = self._member_at(peer)
         if member is not None:
             self._consensus.on_writable(member)
 
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
-        """See `LinkListener`."""
         member = self._member_at(peer)
         if member is not None:
             self._consensus.on_dial_failed(member, address, refusal)
@@ -273,12 +258,12 @@ class Machine:
         self.network.hang_up(machine, self.name, by=self.name)
 
 
-# -- The runs
+# -- Runs with operator mistakes
 #
-# Disks are wiped, swapped, copied and restored, nodes start with other names in `--peers`, and
-# copies of a cluster run next to it. Whatever happened, no acknowledged write may be lost, and no
-# second cluster may begin while the data exists. Once everything is corrected, the cluster must
-# serve.
+# The simulated operator wipes, swaps, copies and restores disks, starts nodes with wrong names in
+# `--peers`, and runs copies of the cluster next to the original. No mistake may lose an
+# acknowledged write, or bootstrap a second cluster while the data still exists. After the mistakes
+# are corrected, the cluster must serve requests again.
 
 
 OPERATORS = "operators"
@@ -286,32 +271,32 @@ OPERATORS = "operators"
 SPARES = ("X1", "X2", "X3")
 OLD_COPIES = "old copies"
 KINDS = ("disks", "disks", "names", "copies", "neighbours", OLD_COPIES)
-"""Kinds of mistakes. A run ends after old copies, because only people can decide what is right
-then.
+"""The kinds of operator mistake. Restoring old disk copies always comes last in a run, because
+recovery from it needs a human decision.
 """
 EPISODES = 3
 RENEWAL_S = 0.2
-"""Seconds within which members have taken new identities, after a copy was noticed."""
+"""Seconds that members need to rotate their disk IDs after they detect a copied node."""
 PATIENCE = 40.0
-"""Seconds within which a corrected cluster must serve, with every node."""
+"""Seconds within which all nodes must serve again after a mistake is corrected."""
 RESTORED_INDEX = 2
 
 
 def draw_lean_settings(seed: int, switches: Switches) -> Settings:
-    """Return a campaign's settings, but with the small ledger, because only consensus is tested
-    here.
+    """Return random settings that use the minimal ledger, because these runs test only
+    consensus.
     """
     settings = draw_settings(seed, switches)
     return replace(settings, replica=False, snapshot_every=Chance(seed, "lean").pick((0, 15, 40)))
 
 
 class Operators:
-    """One run, from the first start to the verdict."""
+    """One simulation run with operator mistakes, including its final checks."""
 
     def __init__(
         self, seed: int, size: int, switches: Switches, kinds: Sequence[str] = KINDS
     ) -> None:
-        """`kinds` are the mistakes to choose from."""
+        """Prepare a run that chooses its operator mistakes from `kinds`."""
         self._seed = seed
         self._kinds = [kind for kind in kinds if kind != OLD_COPIES]
         self._ends_with_old_copies = OLD_COPIES in kinds
@@ -324,17 +309,22 @@ class Operators:
             self._machines[name] = machine = Machine(name, name, number, world.shared, self._names)
             world.nodes[name] = machine.node
         self._spares: dict[str, Machine] = {}
-        """Machines that run a node now."""
+        """The spare machines that currently run a node."""
         self._copied: dict[str, int] = {}
-        """While a copy of the cluster runs beside it: the disks that members had before."""
+        """The members' original disk IDs. The dict is filled only while a copy of the cluster is
+        running.
+        """
         self._astray: set[str] = set()
-        """Members that were away when the copy appeared. The copy may have taken their places, or
-        they may have joined it, so that they need an operator's help."""
+        """Members that were unreachable when a copy of the cluster appeared. They may need an
+        operator's help, because a copy may have replaced them, or they may have joined the copied
+        cluster.
+        """
         self._retired: set[SimulatedNode] = set()
         self._set_up = len(world.names)
-        """Number of machines so far; each has its own random numbers."""
+        """Number of machines created so far, used to give each machine its own random seed."""
         for name in SPARES:
-            self._spare(name, name)  # it runs nothing yet, but the network needs to know it
+            # Register the machine with the network, although it runs no node yet.
+            self._spare(name, name)
         self._spares.clear()
         self._cluster_id = 0
         self._written = 0
@@ -342,7 +332,7 @@ class Operators:
         self._crashes = 0
 
     def run(self) -> Run:
-        """Run it."""
+        """Run the simulation, and return its result."""
         begun, world = time.perf_counter(), self._world
         with world:
             self._first_start()
@@ -406,14 +396,14 @@ class Operators:
             self._world.scheduler.after(pause, partial(self._start, node))
 
     def _first_start(self) -> None:
-        """Start the cluster; some clusters are killed at random moments, up to three times."""
+        """Start the cluster. Some runs kill all nodes during bootstrap, up to three times."""
         world, chance = self._world, self._chance
         for _ in range(chance.pick((0, 0, 1, 3))):
             self._start_all(self._nodes, 0.3)
             world.run(chance.between(0.0, 1.0))
             for node in self._nodes:
                 self._stop(node)
-            world.run(0.5)  # nodes that have not started yet are stopped too
+            world.run(0.5)  # Wait for the delayed starts, so that those nodes are stopped too.
             for node in self._nodes:
                 self._stop(node)
         self._start_all(self._nodes, chance.pick((0.1, 4.0)))
@@ -441,7 +431,7 @@ class Operators:
         return False
 
     def _follow_advice(self) -> None:
-        """Let a node rejoin if its disk was replaced by another one in the meantime."""
+        """Wipe and rejoin each node whose disk ID has been replaced in the member table."""
         for node in self._nodes:
             told = node.refused_by(self._world.leader())
             replaced = told in (Code.DISK_MISMATCH, Code.HISTORY_MISMATCH)
@@ -459,7 +449,9 @@ class Operators:
                 self._start(node)
 
     def _is_apart(self, node: SimulatedNode) -> bool:
-        """Whether a node that has joined the copies refuses the leader of the majority."""
+        """Whether a node rejects the leader's history, because the node has joined the copied
+        cluster.
+        """
         leader = self._world.leader()
         told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
         return told is Code.HISTORY_MISMATCH
@@ -469,7 +461,7 @@ class Operators:
         return leader is not None and leader != node.name
 
     def _write(self) -> None:
-        """Write on the leader and read there: every acknowledged write must be visible."""
+        """Write to the leader periodically, and check that reads see every acknowledged write."""
         world, chance = self._world, self._chance
         for node in world.running():
             if node.leads and not node.paused and node.name not in self._astray:
@@ -489,7 +481,7 @@ class Operators:
         node.post(lambda: node.ledger.barrier(done))
 
     def _episode(self, number: int) -> None:
-        """Make a mistake, run for some seconds, and correct it."""
+        """Make one operator mistake, run the cluster for a few seconds, and correct the mistake."""
         world, chance = self._world, self._chance
         acts: dict[str, Callable[[], Callable[[], None]]] = {
             "disks": self._change_disks,
@@ -513,14 +505,14 @@ class Operators:
         for node in self._nodes:
             self._start(node)
         if not (world.invariants.violations or self._is_undecided):
-            # Nodes that a copy has refused wait before they dial again.
+            # Wait for the reconnect backoff of nodes that a copied node has rejected.
             world.run(2.0 if self._copied else 0.0)
             self._settles()
         if self._copied:
             self._forget_copies()
 
     def _disturb(self) -> None:
-        """Cause some other faults at the same time."""
+        """Randomly add a partition or a node restart while the mistake is in effect."""
         world, chance = self._world, self._chance
         if chance.happens(0.3):
             pair = chance.sample(world.names, 2)
@@ -533,8 +525,8 @@ class Operators:
             world.scheduler.after(chance.between(2.0, 4.0), partial(self._start, node))
 
     def _watch_places(self, cut: Sequence[SimulatedNode]) -> None:
-        """Give up on a member whose place a copy takes, as it was cut off from the leader before it
-        could tell its next identity.
+        """Stop checking a member that its copy replaces. This can happen if the member is
+        partitioned from the leader before it announces its new disk ID.
         """
         if not self._copied:
             return
@@ -553,7 +545,7 @@ class Operators:
                 self._report("another-cluster", f"{node.name} is in {found}")
 
     def _change_disks(self) -> Callable[[], None]:
-        """Start some nodes with a wrong disk: an empty one, another node's, or one from a
+        """Start some nodes with a wrong disk: an empty disk, another node's disk, or a restored
         backup.
         """
         world, chance = self._world, self._chance
@@ -565,7 +557,8 @@ class Operators:
         for node in chosen:
             self._stop(node)
         own = {node.name: node.disk for node in chosen}
-        # If all start without data and without the flag, it looks like a first start.
+        # If every node started empty and without `--rejoin`, they would correctly bootstrap a new
+        # cluster.
         everyone = count == len(world.names)
         for number, node in enumerate(chosen):
             other = chosen[number - 1]
@@ -592,15 +585,16 @@ class Operators:
         for name, disk in own.items():
             node = self._world.nodes[name]
             if node.process is not None and node.process.is_member():
-                continue  # it has joined with the new disk
+                continue  # The node has already rejoined with its new disk.
             self._stop(node)
             node.insert(disk)
-            node.rejoin = self._chance.happens(0.2)  # it may have been left in the settings
+            # Operators sometimes forget to remove the `--rejoin` flag.
+            node.rejoin = self._chance.happens(0.2)
             node.wiped = False
 
     def _change_names(self) -> Callable[[], None]:
-        """Start some nodes with other names in `--peers`, and the nodes with those names as
-        well.
+        """Start some nodes with a different `--peers` list, possibly including new nodes from that
+        list.
         """
         world, chance = self._world, self._chance
         names = world.names
@@ -632,7 +626,7 @@ class Operators:
                 self._machines[name].addresses = {each: each for each in self._world.names}
 
     def _spare(self, machine: str, member: str, *, rejoin: bool = False) -> Machine:
-        """Set up a node on another machine, with its own invariants."""
+        """Set up a node on a spare machine, with a separate invariant checker."""
         world = self._world
         shared = replace(world.shared, invariants=Invariants(lambda: world.now), nodes={})
         self._set_up += 1
@@ -643,14 +637,16 @@ class Operators:
         return found
 
     def _run_copies(self) -> Callable[[], None]:
-        """Copy data directories, and run nodes on the copies next to the old ones."""
+        """Copy some data directories, and run nodes on the copies while the originals keep
+        running.
+        """
         world, chance = self._world, self._chance
         copied = chance.sample(world.names, chance.integer(1, min(len(SPARES), len(world.names))))
         if chance.happens(0.3):
             for name in copied:
                 self._stop(world.nodes[name])
         own = {name: SPARES[number] for number, name in enumerate(copied)}
-        # The right addresses, those of the copied cluster, or some of each.
+        # Each peer address of the copied nodes points either to a copy or to the original node.
         kept = [name for name in copied if chance.happens(0.7)]
         addresses = {name: own[name] if name in kept else name for name in world.names}
         world.log.append(f"{world.now:9.4f} copies {own}, with --peers {addresses}")
@@ -662,13 +658,15 @@ class Operators:
             shared.nodes[name] = copy.node
             copy.addresses = addresses | {name: machine}
             copy.node.insert(world.nodes[name].disk.clone())
-            world.run(chance.pick((0.0, 0.3)))  # disks are copied at different times
+            world.run(chance.pick((0.0, 0.3)))  # Copy the disks at different times.
         self._start_all([copy.node for copy in self._spares.values()], 1.0)
         self._write_there(shared.nodes)
         return lambda: None
 
     def _run_neighbours(self) -> Callable[[], None]:
-        """Run a copy of the cluster in the same network, where a name leads to either node."""
+        """Run a copy of the cluster on the same network, where each name resolves to the original
+        node or its copy.
+        """
         world, chance = self._world, self._chance
         away = chance.pick(world.names) if chance.happens(0.25) else ""
         if away:
@@ -688,7 +686,7 @@ class Operators:
             copy.addresses = {name: own.get(name, name) for name in world.names}
         world.log.append(f"{world.now:9.4f} copies {own}; {away or 'nobody'} is away")
         self._write_there(nodes)
-        if chance.happens(0.3):  # they have run by themselves before
+        if chance.happens(0.3):  # Sometimes the copied cluster runs in isolation first.
             self._start_all(list(nodes.values()), 0.1)
             world.run(3.0)
             for node in nodes.values():
@@ -698,7 +696,8 @@ class Operators:
         limit = world.now + 10.0
         while not self._names.have_met and world.now < limit:
             world.run(0.005)
-            if chance.happens(0.01):  # the copies may have found each other only
+            # Force reconnects, in case the copied nodes are connected only to each other.
+            if chance.happens(0.01):
                 for one, other in permutations(own.values(), 2):
                     world.network.reset(one, other)
         pause = chance.pick((0.5, 3.0) if away else (0.0, 0.01, 0.03, 0.1, 0.5, 3.0))
@@ -707,7 +706,9 @@ class Operators:
         return self._end_sharing
 
     def _restart_beside(self, copies: Mapping[str, SimulatedNode], how: str) -> None:
-        """Restart nodes while the copies run: none, each in turn, or all of both at once."""
+        """Restart nodes while the copied cluster runs: none, one at a time, or both clusters at
+        once.
+        """
         world, chance = self._world, self._chance
         world.log.append(f"{world.now:9.4f} restarts: {how}")
         if how == "in turn":
@@ -724,16 +725,19 @@ class Operators:
             self._start_all(everyone, 0.3)
 
     def _is_exposed(self, node: SimulatedNode) -> bool:
-        """Whether a node could not yet take an identity that its copy does not have."""
+        """Whether a node still has the same disk ID as its copy, and has had no chance to rotate
+        it.
+        """
         if node.ledger.state.disks.get(node.name) != self._copied.get(node.name):
             return False
         links = self._world.network.links.values()
         is_cut = any(link.cut for link in links if node.name in (link.source, link.target))
-        # The copy of who is away is alone under its name, so that nobody notices it.
+        # While a member is down, its copy is the only process with that name, so no duplicate is
+        # detected.
         return is_cut or bool(self._astray) or self._world.now - self._names.met_at < RENEWAL_S
 
     def _forget_copies(self) -> None:
-        """Expect everything of all members again, once each has found all others."""
+        """Wait until all members have reconnected, and then enable all checks for them again."""
         world = self._world
         pairs = list(permutations(world.names, 2))
         if not (world.invariants.violations or self._is_undecided):
@@ -748,7 +752,7 @@ class Operators:
             self._astray.clear()
 
     def _lose(self, node: SimulatedNode) -> None:
-        """Expect nothing of a node until an operator has looked after it."""
+        """Exclude a node from the invariant checks until the operator has repaired it."""
         node.replaced = True
         node.shared.invariants = Invariants(lambda: self._world.now)
         node.shared.invariants.process_started(node.name)
@@ -756,16 +760,18 @@ class Operators:
 
     @property
     def _is_undecided(self) -> bool:
-        """Whether only people can tell the cluster from its copy.
+        """Whether a human must decide between the original cluster and its copy.
 
-        No majority was in contact when it appeared; or a member was away, and its copy, which had
-        gone on by itself, came first.
+        This happens if no majority was connected when the copy appeared. It also happens if a
+        member was down, and a diverged copy of that member connected first.
         """
         contradicted = any(node.is_diverged for node in self._nodes)
         return 2 * len(self._astray) > len(self._nodes) or (bool(self._astray) and contradicted)
 
     def _keep_all(self) -> None:
-        """Check that nothing acknowledged was given up; Raft promises no more to copied disks."""
+        """Check only that every acknowledged write is still on some disk. Raft's other guarantees
+        do not hold with copied disks.
+        """
         world = self._world
         for kind in set(world.invariants.violations) - {"assertion"}:
             del world.invariants.violations[kind]
@@ -774,11 +780,13 @@ class Operators:
             self._report("gave-up-committed", f"no disk has {sorted(missing)[:9]}")
 
     def _end_sharing(self) -> None:
-        """Let each name lead to its own node again."""
+        """Resolve each member name to its original machine again."""
         self._names.share([*self._machines.values()])
 
     def _write_there(self, nodes: dict[str, SimulatedNode]) -> None:
-        """Write to the copies; production must never see these writes."""
+        """Write to the copied cluster periodically. The original cluster must never see these
+        writes.
+        """
         if not self._spares:
             return
         for node in nodes.values():
@@ -789,9 +797,10 @@ class Operators:
         self._world.scheduler.after(0.05, partial(self._write_there, nodes))
 
     def _old_copies(self) -> None:
-        """Replace disks by old copies, which a store cannot notice until it meets a newer disk.
+        """Replace some disks with old copies, which nodes cannot detect until they contact a newer
+        disk.
 
-        From then on no node may serve without the newer data, and that data must not be discarded.
+        After that contact, no node may serve without the newer data or discard it.
         """
         world, chance = self._world, self._chance
         names = chance.sample(world.names, chance.integer(1, len(world.names) - 1))
@@ -801,7 +810,8 @@ class Operators:
         intact = [node for node in self._nodes if node.name not in names]
         settled = {node.name: list(node.applied) for node in intact}
         for node in self._nodes:
-            self._stop(node, power=0.0)  # this may remove the newest record of what was committed
+            # Avoid a power loss, which could erase the newest record of the commit index.
+            self._stop(node, power=0.0)
         known = set(world.invariants.violations)
         for name, disk in old.items():
             world.nodes[name].insert(disk)
@@ -810,7 +820,7 @@ class Operators:
         self._start_all(intact, 0.2)
         world.run(12.0)
         for kind in set(world.invariants.violations) - known - {"assertion"}:
-            # Raft's promises require disks that keep their data.
+            # Ignore violations of Raft's invariants, which assume that disks never lose data.
             del world.invariants.violations[kind]
         for node in intact:
             had, has = settled[node.name], history_on(node)
@@ -841,9 +851,7 @@ def history_on(node: SimulatedNode) -> list[int]:
 
 
 def _backup_of(node: SimulatedNode, origin: int) -> Callable[[str], SimulatedDisk]:
-    """Take a backup now; return a function that creates a disk restored from it with
-    `--restore`.
-    """
+    """Take a backup, and return a function that creates a disk from it as `--restore` would."""
     state = State(index=RESTORED_INDEX)
     if node.process is not None:
         state.history = list(node.applied)

@@ -1,4 +1,4 @@
-"""Plays the plan of a run on real processes (`plan.json`) in the simulator, with any seed."""
+"""Replays the fault plan of a real-process test (`plan.json`) in the simulator, with any seed."""
 
 from dataclasses import dataclass, field, replace
 
@@ -15,39 +15,41 @@ from kvraft_chaos.simulation.workload_clients import WorkloadClients
 from kvraft_chaos.simulation.world import World
 
 LOOK = 0.05
-"""Seconds between two looks at which nodes answer, as in a real run."""
+"""Interval between polls of the nodes' availability, in seconds."""
 
 
 @dataclass(slots=True)
 class SimulatedTime:
-    """Stands for the event that stops a run: time passes while it is waited for."""
+    """Replaces the stop event of a real run. Waiting on this object advances simulated time."""
 
     world: World
 
     def wait(self, timeout: float) -> bool:
-        """Let time pass; nobody stops a simulated run."""
+        """Advance simulated time. Always returns False, because a simulated run is never
+        interrupted.
+        """
         self.world.run(timeout)
         return False
 
 
 @dataclass(slots=True)
 class Marks:
-    """What happened, as a real run writes it down."""
+    """The timeline of a run's phases and faults, in the same format as in a real run."""
 
     world: World
     made: list[Mark] = field(default_factory=list)
 
     def now_ns(self) -> int:
-        """Return the time of the history."""
+        """Return the simulated time in nanoseconds."""
         return round(self.world.now * 1e9)
 
     def add(self, mark_type: MarkType, name: str) -> None:
-        """Add a mark with the current time."""
+        """Add a timeline event with the current time."""
         self.made.append(Mark(self.now_ns(), mark_type, name))
 
 
 class PlannedCampaign(Campaign):
-    """A run with the plan's workload and faults, by the classes that strike real processes."""
+    """A simulation run that executes a plan with the same fault classes as real-process tests."""
 
     def __init__(self, plan: Plan, seed: int, switches: Switches) -> None:
         horizon = plan.duration_ms / 1_000
@@ -56,7 +58,7 @@ class PlannedCampaign(Campaign):
         self.marks = Marks(self._world)
 
     def run(self) -> Run:
-        """Run it."""
+        """Run the simulation, and list the faults that could not be simulated in the result."""
         run = super().run()
         skipped = {
             f"{mark.name}: {mark.detail.removeprefix(SKIPPED)}"
@@ -88,7 +90,9 @@ class PlannedCampaign(Campaign):
         self._world.log.append(f"{self._world.now:9.4f} {mark.type} {mark.name} {mark.detail}")
 
     def _watch(self, cluster: SimulatedCluster, present: dict[str, bool]) -> None:
-        """Mark which nodes begin and cease to answer as members."""
+        """Poll the nodes, and add a timeline event whenever a member becomes available or
+        unavailable.
+        """
         for name, before in present.items():
             node = cluster.node(name)
             answers = node.process is not None and not node.paused and not node.disk_lost

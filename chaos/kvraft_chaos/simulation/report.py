@@ -1,4 +1,4 @@
-"""Results of campaigns and mutants, for programs and for people."""
+"""Formats the results of simulation runs and mutation tests as text or JSON."""
 
 import zlib
 from collections.abc import Generator, Iterable, Sequence
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 def shown(items: Iterable[T], count: int, what: str) -> Generator[T]:
-    """Yield `items` while showing a progress bar up to `count`."""
+    """Yield `items`, and show a progress bar whose total is `count`."""
     console = Console(stderr=True, markup=False, emoji=False)
     columns = (
         TextColumn(what, markup=False),
@@ -35,11 +35,11 @@ def shown(items: Iterable[T], count: int, what: str) -> Generator[T]:
 
 
 WIDTH = 40
-"""Width of the names, so that the numbers are aligned."""
+"""Width of the label column in the text report."""
 
 
 def figures(runs: Sequence[Run], wall_seconds: float, jobs: int = 1) -> dict[str, object]:
-    """Return the totals of a campaign, and how much that is per second."""
+    """Return the totals and per-second rates for a set of runs."""
     simulated = sum(run.simulated_seconds for run in runs)
     operations = sum(run.operations for run in runs)
     failed = [run for run in runs if run.violations]
@@ -70,8 +70,8 @@ def figures(runs: Sequence[Run], wall_seconds: float, jobs: int = 1) -> dict[str
 
 
 def _trace(runs: Sequence[Run]) -> str:
-    """Return one hash of all deliveries in all runs; a change that affects no schedule leaves it
-    the same.
+    """Return one checksum of the message deliveries in all runs. A refactoring that preserves
+    behaviour does not change it.
     """
     return f"{zlib.crc32(b''.join(run.trace.to_bytes(4) for run in runs)):08x}"
 
@@ -81,7 +81,7 @@ def _rate(count: float, seconds: float) -> float:
 
 
 def _kinds(failed: Sequence[Run]) -> dict[str, int]:
-    """Return in how many seeds each kind of violation was found."""
+    """Count the failed seeds for each kind of violation."""
     kinds: dict[str, int] = {}
     for run in failed:
         for violation in run.violations:
@@ -90,7 +90,7 @@ def _kinds(failed: Sequence[Run]) -> dict[str, int]:
 
 
 def lines(report: dict[str, object]) -> str:
-    """Format one figure per line, without those that are missing."""
+    """Format the report with one value per line, omitting empty values."""
     shown = {name: value for name, value in report.items() if value not in (None, {}, [])}
     rows = [f"{name.replace('_', ' '):{WIDTH}}{_shown(value)}\n" for name, value in shown.items()]
     return "".join(rows)
@@ -105,7 +105,7 @@ def _shown(value: object) -> str:
 
 
 def mutants_json(verdicts: Sequence[Verdict]) -> dict[str, object]:
-    """Return every verdict as JSON."""
+    """Return the mutation test results as a JSON object."""
     return {
         "mutants": [
             {
@@ -123,7 +123,7 @@ def mutants_json(verdicts: Sequence[Verdict]) -> dict[str, object]:
 
 
 def print_mutants(verdicts: Sequence[Verdict]) -> None:
-    """Print a table: caught, in how many seeds, by what."""
+    """Print a table that shows whether each mutant was detected, and by which test or seed."""
     table = Table(title="Mutants")
     table.add_column("mutant", overflow="fold")
     table.add_column("caught")

@@ -1,4 +1,4 @@
-"""Replaces the nodes of an older release by the present one, one at a time, during a run."""
+"""Simulates a rolling upgrade from an older release to the current version."""
 
 from functools import partial
 
@@ -12,19 +12,20 @@ from kvraft_chaos.simulation.client_process import application
 from kvraft_chaos.simulation.world import World
 
 REPLACING = (1.0, 12.0)
-"""Between these seconds, nodes are replaced, and some go back."""
+"""Start and end, in seconds, of the phase in which nodes are randomly upgraded and rolled back."""
 PAUSE = 1.5
-"""Average seconds between two replacements."""
+"""Mean interval between two version changes, in seconds."""
 BACK = 0.3
-"""Share of them that go back to the older release."""
+"""Probability that a version change is a rollback to the older release."""
 ASK = 0.7
-"""Seconds between attempts to change a limit."""
+"""Interval between attempts to change a cluster limit, which succeed only after the upgrade."""
 
 
 class RollingUpgrade:
-    """Replaces all nodes, one after the other, and tries to change a limit all the time.
+    """Upgrades the nodes one at a time, while repeatedly trying to change a cluster limit.
 
-    Only one node is old until the end, so until then each of the others may go back.
+    One node stays on the old release until the end, so the other nodes can safely roll back until
+    then.
     """
 
     def __init__(self, world: World, seed: int, release: Release) -> None:
@@ -32,12 +33,12 @@ class RollingUpgrade:
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0
-        """How often a limit was changed."""
+        """Number of successful limit changes."""
         for node in world.nodes.values():
             node.release, node.command_version = release, FIRST_VERSION
 
     def start(self) -> None:
-        """Plan it, from now on."""
+        """Schedule the upgrades and rollbacks."""
         after, chance = self._world.scheduler.after, self._chance
         others = [name for name in self._world.names if name != self._last]
         begin, end = REPLACING
@@ -51,13 +52,15 @@ class RollingUpgrade:
         self._ask()
 
     def finish(self) -> None:
-        """Replace what a fault kept from being replaced."""
+        """Upgrade any nodes that still run the old release."""
         for node in self._world.nodes.values():
             if node.release is not None:
                 self._replace(node.name, None)
 
     def judge(self) -> None:
-        """Check that the newest version is in use, and what comes with it."""
+        """Check that all nodes use the newest cluster version, and that a limit change has
+        succeeded.
+        """
         if not self.changed:
             self._world.invariants.report("not-upgraded", "no limit could be changed")
         for node in self._world.nodes.values():

@@ -1,7 +1,8 @@
-"""Simulated gRPC between the shipped client and the shipped services.
+"""Simulated gRPC between the real client library and the real services.
 
-A call is an ordered stream of messages in each direction, over the simulated link of a client and a
-node. If the connection breaks, the client gets UNAVAILABLE, and the node's handler is cancelled.
+A call is an ordered stream of messages in each direction, sent over the simulated link between a
+client and a node. If the connection breaks, the client gets UNAVAILABLE, and the node's handler is
+cancelled.
 """
 
 import asyncio
@@ -39,7 +40,7 @@ class Grpc:
         self._served: dict[str, ServedNode] = {}
 
     def dial(self, client: str, address: str, loop: SimulatedLoop) -> "SimulatedChannel":
-        """Return a client's connection to the node at `address`, which is its name and a port."""
+        """Return a client's channel to the node at `address`, which has the form `name:port`."""
         return SimulatedChannel(
             self, self.network.links[client, address.split(":", maxsplit=1)[0]], loop
         )
@@ -55,7 +56,7 @@ class Grpc:
 
 
 class ServedNode:
-    """The services of one node process, on its loop; replaces gRPC's server."""
+    """Runs a node's gRPC services on its simulated event loop, in place of the gRPC server."""
 
     def __init__(self, node: SimulatedNode, process: Process) -> None:
         self.process = process
@@ -68,7 +69,9 @@ class ServedNode:
 
 
 class _Lane:
-    """One direction of a call: messages arrive in order, and wait while the link is cut."""
+    """One direction of a call. Messages arrive in order, and are delayed while the link is
+    partitioned.
+    """
 
     def __init__(
         self, world: Grpc, link: ClientLink, broken: Callable[[], None], *, answers: bool = False
@@ -126,13 +129,14 @@ class SimulatedCall(AioCall):
             self._loop.call_later(timeout_s, lambda: self._give_up(late))
 
     def send(self, message: Any) -> None:
-        """Send a message; None: there are no more."""
+        """Send a message, or close the sending side if `message` is None."""
         data = None if message is None else self.encode(message)
 
         def arrive() -> None:
             node = self._world.nodes[self._link.node]
             if node.powered and self._process not in (None, node.process):
-                self._down.send(self.broken)  # the machine has restarted, and resets the connection
+                # The machine has restarted, so it resets the connection.
+                self._down.send(self.broken)
             else:
                 self._at_node(lambda served: served.came(data))
 
@@ -143,7 +147,7 @@ class SimulatedCall(AioCall):
         return self._give_up(asyncio.CancelledError())
 
     def broken(self) -> None:
-        """End the call because its connection broke."""
+        """Fail the call because its connection broke."""
         self._at_node(_Served.cancel)
         self._over(CallFailed(grpc.StatusCode.UNAVAILABLE, "connection reset"))
 
@@ -164,7 +168,7 @@ class SimulatedCall(AioCall):
         process, known = node.process, self._process
         if self.is_over:
             return
-        if not node.powered:  # nobody answers until the client's pings end the connection
+        if not node.powered:  # The call hangs until the client's keepalive pings time out.
             self._world.scheduler.after(SILENCE, self.broken)
             return
         if process is None or (known is not None and known is not process):
@@ -180,20 +184,20 @@ class SimulatedCall(AioCall):
         node.post(serve)
 
     def _at_node(self, action: "Callable[[_Served], object]") -> None:
-        """Run a function on the node's loop, after the messages sent before."""
+        """Run a function on the node's event loop, after all earlier messages of this call."""
         node = self._world.nodes[self._link.node]
         if self._process is not None and node.process is self._process:
             node.post(lambda: None if self._served is None else action(self._served))
 
     def answer(self, data: Any) -> None:
-        """Handle a message from the node."""
+        """Send a response message from the node to the client."""
         if self._world.network.loses(self._link):
             self._world.network.reset(self._link.client, self._link.node)
         else:
             self._down.send(lambda: self.heard(data))
 
     def answered(self, end: BaseException | None) -> None:
-        """Handle the end of the node's handler."""
+        """Send the call's final status to the client after the node's handler has finished."""
         self._down.send(lambda: self._over(end))
 
 
@@ -209,7 +213,7 @@ class _Served:
             lambda: InProcessCall(services, path, call.answer, timeout_s=timeout_s)
         )
         self.came = self._served.came
-        """Handles a message from the client; None: there are no more."""
+        """Handles a message from the client. None means that the client has finished sending."""
         self._task = loop.run(lambda: loop.create_task(self._run()))
 
     def cancel(self) -> None:
@@ -233,15 +237,16 @@ class SimulatedChannel:
         return grpc.ChannelConnectivity.READY if stands else grpc.ChannelConnectivity.IDLE
 
     def unary_unary(self, path: str, encode: Codec, decode: Codec) -> Callable[..., SimulatedCall]:
-        """Return a function that starts a call of a method."""
+        """Return a function that starts a call to the gRPC method at `path`."""
 
         def begin(
             request: Any = None, timeout: float | None = None, metadata: None = None
         ) -> SimulatedCall:
-            del metadata  # these clients name no cluster
+            del metadata  # Simulated clients send no cluster name in the metadata.
             call = SimulatedCall(self, path, encode, decode)
             call.begin(timeout)
-            if request is not None:  # without a request, the caller writes the messages
+            # If no request is given, the caller streams the messages itself.
+            if request is not None:
                 for each in request if hasattr(request, "__next__") else (request,):
                     call.send(each)
                 call.send(None)
@@ -252,7 +257,7 @@ class SimulatedChannel:
     unary_stream = stream_stream = unary_unary
 
     async def close(self) -> None:
-        """End its calls, not those of a newer channel to the same node."""
+        """Cancel this channel's calls. Calls on a newer channel to the same node continue."""
         for call in list(self.link.streams):
             if isinstance(call, SimulatedCall) and call.channel is self:
                 call.cancel()

@@ -1,4 +1,6 @@
-"""Runs one seed or many, and checks whether they catch a mutant."""
+"""Runs simulations for one or many seeds, and checks whether they detect injected bugs
+(mutants).
+"""
 
 import gc
 from collections.abc import Generator, Iterator
@@ -26,7 +28,7 @@ from kvraft_chaos.simulation.schedules import SCHEDULES
 
 
 CHUNK = 4
-"""Seeds that a process runs at a time; starting a process costs much less than running them."""
+"""Number of seeds that are sent to a worker process at a time."""
 
 
 def run_seed(
@@ -40,11 +42,18 @@ def run_seed(
     planned: Plan | None = None,
     liveness: bool = False,
 ) -> Run:
-    """Run one seed; `plan` replaces the seed's faults, `workload` its clients.
+    """Run the simulation for one seed.
 
-    `released`: the source of an older release, whose nodes are replaced during the run. `planned`:
-    the plan of a run on real processes, with nodes, workload and faults. `liveness`: faults outside
-    a majority never heal.
+    Args:
+        seed: Determines all random choices of the run.
+        size: Number of nodes.
+        mutant: Name of a bug to inject.
+        plan: Faults to inject instead of the seed's random faults.
+        workload: Name of a workload to run instead of the default random clients.
+        released: Source directory of an older release, from which the run upgrades the nodes.
+        planned: The plan of a real-process test, which sets the nodes, workload and faults.
+        liveness: Whether a minority of the nodes stays faulty while the majority must serve.
+
     """
     mistake = MUTANTS[mutant] if mutant else None
     switches = mistake.switches if mistake else Switches()
@@ -69,8 +78,8 @@ def _release(source: Path | None) -> Release | None:
 
 @contextmanager
 def _collected_once() -> Iterator[None]:
-    """Turn off garbage collection during a run, and collect once at its end: there is little to
-    free before.
+    """Disable garbage collection during a run, and collect once afterwards. Little memory can be
+    freed earlier.
     """
     was_on = gc.isenabled()
     gc.disable()
@@ -79,7 +88,8 @@ def _collected_once() -> Iterator[None]:
     finally:
         if was_on:
             gc.enable()
-        gc.collect(0)  # only the young generation: the run's objects, not the modules
+        # Collect only the youngest generation, which contains the objects of this run.
+        gc.collect(0)
 
 
 def run_seeds(
@@ -93,8 +103,8 @@ def run_seeds(
     planned: Plan | None = None,
     liveness: bool = False,
 ) -> Generator[Run]:
-    """Yield the results of seeds in order, from `jobs` processes; close the generator to stop
-    early.
+    """Run the seeds in `jobs` processes, and yield the results in order. Close the generator to
+    stop early.
     """
     one = partial(run_seed, size=size, mutant=mutant, workload=workload)
     others = {"released": released, "planned": planned, "liveness": liveness}
@@ -112,7 +122,7 @@ def run_seeds(
 def first_failing(
     seeds: range, *, size: int = 3, mutant: str | None = None, jobs: int = 1
 ) -> tuple[int, Run | None]:
-    """Run seeds until one fails; return how many it took, and its run (None: none failed)."""
+    """Run seeds until one fails. Return the number of seeds tried, and the failed run or None."""
     done = 0
     with closing(run_seeds(seeds, size=size, mutant=mutant, jobs=jobs)) as runs:
         for done, run in enumerate(runs, 1):
@@ -121,39 +131,41 @@ def first_failing(
     return done, None
 
 
-# -- Mutants: whether their schedules catch them, and how many random seeds it takes
+# -- Mutation testing
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What caught a mutant."""
+    """The result of testing one mutant: which scripted test or random seed detected it."""
 
     name: str
     mistake: str
     schedule: str
-    """The schedule that catches it; empty: none."""
+    """Name of the scripted test that detected the mutant, or empty if none did."""
     finding: str
     seeds: int
-    """How many random seeds it took; 0: none caught it, or none was tried."""
+    """Number of random seeds needed to detect the mutant, or 0 if no seed detected it."""
     first_seed: int | None
     kind: str
-    """Kind of the first violation in that seed."""
+    """Kind of the first violation in the run that detected the mutant."""
 
     @property
     def caught(self) -> bool:
-        """Whether anything catches it."""
+        """Whether a scripted test or a random seed detected the mutant."""
         return bool(self.schedule or self.seeds)
 
     @property
     def by(self) -> str:
-        """Describe what catches it."""
+        """A description of the scripted test and the seed that detected the mutant."""
         parts = [f"schedule {self.schedule}: {self.finding}"] if self.schedule else []
         parts += [f"seed {self.first_seed}: {self.kind}"] if self.first_seed is not None else []
         return "; ".join(parts) or "nothing"
 
 
 def found_by_schedule(mutant: Mutant) -> set[str]:
-    """Run the mutant's schedule with its bug; an exception counts as a finding with its name."""
+    """Run a mutant's scripted test with the bug injected, and return the violations. An exception
+    is reported under its class name.
+    """
     if not mutant.schedule:
         return set()
     with mutant.apply():
@@ -166,7 +178,7 @@ def found_by_schedule(mutant: Mutant) -> set[str]:
 
 
 def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
-    """Run the schedule, then random seeds until one catches the mutant."""
+    """Run a mutant's scripted test, and then random seeds until one detects the mutant."""
     mutant = MUTANTS[name]
     caught = mutant.finding in found_by_schedule(mutant) if mutant.schedule else False
     tried, run = first_failing(seeds, size=size, mutant=name)
@@ -184,7 +196,7 @@ def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
 def try_mutants(
     names: list[str], seeds: range, *, size: int = 3, jobs: int = 1
 ) -> Iterator[Verdict]:
-    """Try several mutants, in order."""
+    """Test several mutants, and yield their results in order."""
     one = partial(try_mutant, seeds=seeds, size=size)
     if jobs == 1:
         yield from map(one, names)

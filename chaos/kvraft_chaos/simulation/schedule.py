@@ -1,5 +1,7 @@
-"""Scripted schedules. Each has no findings with all guards on, and a certain finding with a guard
-off.
+"""Support for schedules, which are scripted tests that run in the simulator.
+
+A schedule must find no violation in the unmodified code. When one of the safety checks that it
+covers is disabled, the schedule must find a specific violation.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -21,18 +23,20 @@ M = TypeVar("M", bound=Message)
 
 @dataclass(frozen=True)
 class Schedule:
-    """A script, and the finding that each of its guards prevents."""
+    """A scripted test, with the violations that it must find when safety checks are disabled."""
 
     name: str
     script: Script
     size: int = 3
     settings: Settings = field(default_factory=Settings)
     guards: Mapping[str, str] = field(default_factory=dict)
-    """By switches (joined by +) that are turned off together: the expected finding."""
+    """The expected violation for each disabled safety check. A key can join several checks with
+    "+".
+    """
     seeds: tuple[int, ...] = (0,)
 
     def run(self, off: str = "", seed: int = 0) -> Findings:
-        """Run the script with the guards in `off` turned off."""
+        """Run the script with the safety checks in `off` disabled, and return the violations."""
         switches = replace(Switches(), **dict.fromkeys(off.split("+"), False)) if off else None
         settings = replace(self.settings, switches=switches or Switches())
         with World(self.size, seed, settings) as world:
@@ -50,7 +54,7 @@ def schedule(
     guards: Mapping[str, str] | None = None,
     seeds: tuple[int, ...] = (0,),
 ) -> Callable[[Script], Script]:
-    """Register a script."""
+    """Return a decorator that registers a function as a schedule."""
 
     def register(script: Script) -> Script:
         name = getattr(script, "__name__")  # noqa: B009 - a callable need not have one
@@ -62,17 +66,19 @@ def schedule(
 
 
 def findings(**bad: object) -> Findings:
-    """Return the names of the arguments that are true: facts that must not occur."""
+    """Return the names of the true arguments. Each argument is a condition that indicates a
+    violation.
+    """
     return {name.replace("_", "-") for name, fact in bad.items() if fact}
 
 
 def decoded(messages: Iterable[bytes], kind: type[M]) -> list[M]:
-    """Return the messages of one kind."""
+    """Decode peer messages, and return those of the given type."""
     return [m for m in map(wire.decode, messages) if isinstance(m, kind)]
 
 
 def arrivals(world: World, source: str, target: str) -> list[bytes]:
-    """Return a list that collects what arrives on a link from now on."""
+    """Return a list that collects all messages delivered on a link from now on."""
     seen: list[bytes] = []
 
     def tap(a: str, b: str, message: bytes) -> None:
@@ -84,13 +90,13 @@ def arrivals(world: World, source: str, target: str) -> list[bytes]:
 
 
 def inject(world: World, source: str, target: str, message: bytes) -> None:
-    """Deliver a message again, whatever the state of the connection."""
+    """Deliver a message directly to a node, regardless of the state of the connection."""
     node = world[target]
     node.post(lambda: node.engine().on_message(source, message))
 
 
 def lose_unsynced(world: World, *names: str) -> None:
-    """Cut the power so that no unsynced data survives."""
+    """Cut the power of the named nodes, and discard all of their unsynced data."""
     for name in names:
         world[name].crash(power=True, loss=Loss.EVERYTHING)
 
@@ -103,14 +109,14 @@ def process(world: World, name: str) -> Process:
 
 
 def ledger(world: World, name: str) -> Ledger:
-    """Return the small ledger of a running node."""
+    """Return the ledger (the minimal test state machine) of a running node."""
     found = world[name].ledger
     assert isinstance(found, Ledger)
     return found
 
 
 def leader(world: World) -> str:
-    """Return the name of the leader in the newest term; there must be one."""
+    """Return the name of the leader with the highest term. Fails if there is no leader."""
     found = world.leader()
     assert found is not None, world.summary()
     return found

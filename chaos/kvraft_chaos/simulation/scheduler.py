@@ -1,25 +1,23 @@
-"""Simulated time: a queue of events, nodes' clocks, and waiting coroutines."""
+"""Simulated time: the event queue, per-node clocks, and coroutine support."""
 
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
-# -- The event queue; only it makes time pass
+# -- The event queue, which is the only source of simulated time
 
 
 Action = Callable[[], object]
 
 
 class Scheduler:
-    """Runs actions in order of their time, and if that is equal, in the order in which they were
-    scheduled.
-    """
+    """Runs callbacks in time order. Callbacks with the same time run in the order of scheduling."""
 
     __slots__ = ("_heap", "_serial", "now")
 
     def __init__(self, start: float = 0.0) -> None:
         self.now = start
-        """Seconds of simulated time; nodes see it through their own clocks."""
+        """The true simulated time in seconds. Nodes see only their own clocks, which may drift."""
         self._serial = 0
         self._heap: list[tuple[float, int, Action]] = []
 
@@ -29,7 +27,7 @@ class Scheduler:
         heappush(self._heap, (self.now + delay, self._serial, action))
 
     def run_until(self, end: float) -> None:
-        """Run everything due up to `end`, then let the rest of the time pass."""
+        """Run all callbacks that are due up to `end`, and advance the time to `end`."""
         heap = self._heap
         while heap and heap[0][0] <= end:
             due, _, action = heappop(heap)
@@ -43,13 +41,13 @@ class Scheduler:
 
 
 READ_STEP = 1e-6
-"""Seconds that pass at each read: code takes time, and PySyncObj has loops that wait for its clock
-to move.
+"""Seconds by which each read advances a node's clock. PySyncObj has loops that would never finish
+if the clock stood still.
 """
 
 
 class NodeClock:
-    """`read()` returns monotonic seconds as the node's code sees them."""
+    """A node's monotonic clock, with its own offset and drift."""
 
     __slots__ = ("_scheduler", "_zero", "offset", "rate", "steps")
 
@@ -61,7 +59,7 @@ class NodeClock:
         self.steps = 0.0
 
     def read(self) -> float:
-        """Return monotonic seconds of this node."""
+        """Return the node's monotonic time, in seconds."""
         self.steps += READ_STEP
         return (self._scheduler.now - self._zero) * self.rate + self.offset + self.steps
 
@@ -73,7 +71,7 @@ class NodeClock:
         self.rate = rate
 
     def jump(self, seconds: float) -> None:
-        """Move the clock forward at once, so that a script can make timers expire."""
+        """Move the clock forward instantly, so that a scripted test can expire timers."""
         assert seconds >= 0.0, "a monotonic clock does not run backwards"
         self.offset += seconds
 
@@ -85,7 +83,7 @@ T = TypeVar("T")
 
 
 class Promise(Generic[T]):
-    """A value that will be set later; setting it a second time has no effect."""
+    """A minimal future. Its value can be set once, and later attempts are ignored."""
 
     __slots__ = ("_resume", "_value", "done")
 
@@ -95,7 +93,7 @@ class Promise(Generic[T]):
         self._resume: Callable[[], None] | None = None
 
     def keep(self, value: T) -> None:
-        """Set the value, and resume whoever waits for it."""
+        """Set the value, and resume the waiting coroutine."""
         if self.done:
             return
         self.done, self._value = True, value
@@ -104,7 +102,7 @@ class Promise(Generic[T]):
             resume()
 
     def then(self, resume: Callable[[], None]) -> None:
-        """Call `resume` once there is a value; only one caller may wait."""
+        """Call `resume` when the value is set. Only one callback may be registered."""
         assert not self.done
         assert self._resume is None
         self._resume = resume
@@ -116,18 +114,18 @@ class Promise(Generic[T]):
 
 
 class Task:
-    """Runs one coroutine, from promise to promise."""
+    """Runs a coroutine, resuming it whenever the promise that it awaits is resolved."""
 
     __slots__ = ("_work", "over")
 
     def __init__(self, work: Coroutine[Promise[Any], None, None]) -> None:
-        """Start at once."""
+        """Start the coroutine immediately."""
         self._work = work
         self.over = False
         self._step()
 
     def kill(self) -> None:
-        """End the coroutine where it is, because its process ends."""
+        """Stop the coroutine immediately, because its process was killed."""
         if not self.over:
             self.over = True
             self._work.close()

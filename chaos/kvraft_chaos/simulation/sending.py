@@ -1,8 +1,8 @@
-"""How a simulated client sends mutations: without identity, in a session, or with an idempotency
-key.
+"""Sends a simulated client's mutations: in a session, with an idempotency key, or with no request
+ID.
 
-The steps are those of `kvraft_client`'s `Mutations`, and the client's real policy chooses
-identities, sessions and retries. Unknown outcomes are asked for later.
+The steps mirror `Mutations` in `kvraft_client`, and the real client's policy chooses request IDs,
+sessions and retries. The client later asks the server about mutations whose outcome is unknown.
 """
 
 from collections.abc import Callable
@@ -37,43 +37,47 @@ from kvraft_client.policy.identity import REOPENINGS, SessionIdentity, Sessions,
 from kvraft_client.policy.retry import Effect, Outcome
 
 NOWHERE = b"nowhere"
-"""A key that only invalid requests use, which must be refused."""
+"""A key that is used only by invalid requests, which the server must reject."""
 EXTRA_COPY = 0.08
-"""Share of the identified mutations of which an extra copy is sent to some node."""
+"""Probability that a mutation with a request ID is also sent as a duplicate to a random node."""
 EXTRA_COPY_DELAY_S = 1.5
-"""Delay of some of these copies, in seconds."""
+"""Delay of a late duplicate request, in seconds."""
 LATE_COPY = 0.5
-"""Share of the resolved mutations of which a copy was still on its way."""
+"""Probability that a duplicate of a mutation arrives after the client has resolved its outcome."""
 OTHER_REQUEST = 0.03
-"""Share of the answered identities that the client reuses by mistake for another request."""
+"""Probability that the client wrongly reuses a completed request's ID for a different mutation."""
 OPENING_S = 0.01
-"""Seconds between checks while waiting for a session that another task opens."""
+"""Polling interval, in seconds, while another task is opening the session."""
 CONTROL_S = 2.0
-"""Seconds for opening or closing a session, and for asking for an outcome."""
+"""Timeout, in seconds, for opening or closing a session and for resolving an outcome."""
 
 
 @dataclass(slots=True, eq=False)
 class UnresolvedMutation:
-    """An identified mutation with an unknown outcome."""
+    """A mutation that has a request ID and whose outcome is not yet known."""
 
     request: Request
     asked: PendingMutation
     sent_true: float
     in_flight: bool = True
     doubtful: bool = False
-    """Whether an earlier copy may have been applied, even if the next one is refused."""
+    """Whether an earlier attempt may have been applied, even if the next attempt is rejected."""
 
 
 @dataclass(slots=True)
 class Notebook:
-    """What a client stores on disk: its idempotency keys and their requests."""
+    """A client's unresolved requests, by idempotency key. This record survives a crash of the
+    client.
+    """
 
     open: dict[bytes, UnresolvedMutation] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class Sent:
-    """The result of a mutation, and when the first copy that may have been applied was sent."""
+    """The result of a mutation, with the send time of the first attempt that may have been
+    applied.
+    """
 
     result: Result
     sent_at: float
@@ -95,8 +99,9 @@ class Sending:
         window: int,
         task: str = "",
     ) -> None:
-        """`now` returns simulated seconds, `window` is the number of open sequence numbers in a
-        session, and `task` distinguishes keys of two processes of this client at the same moment.
+        """Create a sender. `now` returns simulated seconds, and `window` is the maximum number of
+        unacknowledged requests per session. `task` is added to idempotency keys, to keep them
+        unique across a client's processes.
         """
         self._process = process
         self._tally = tally
@@ -108,14 +113,14 @@ class Sending:
         self._keys = 0
         self.notebook = notebook
         self.doubts: list[UnresolvedMutation] = []
-        """Unknown outcomes in this process's sessions, which end with it."""
+        """Session mutations with an unknown outcome. This list is lost when the process crashes."""
         self._asked: list[PendingMutation] = []
         for unresolved in notebook.open.values():
             unresolved.in_flight, unresolved.doubtful = False, True
 
     def crash(self) -> list[PendingMutation]:
-        """Return the mutations whose outcome will stay unknown; those in the notebook are not
-        lost.
+        """Return the pending mutations whose outcome a crash leaves unknown. Mutations with a saved
+        idempotency key are excluded, because they can be resolved after the restart.
         """
         kept = {id(unresolved.asked) for unresolved in self.notebook.open.values()}
         return [each for each in self._asked if not each.settled and id(each) not in kept]
@@ -128,14 +133,14 @@ class Sending:
     async def without_identity(
         self, command: Command, effect: Effect, seconds: float, attempt: float | None = None
     ) -> Sent | None:
-        """Send a command like the real client does without an identity."""
+        """Send a command without a request ID, using the real client's retry policy."""
         asked = self._ask(command)
         return self._settle(
             asked, await self._process.call(effect, mutate(command), seconds, attempt)
         )
 
     async def once(self, command: Command, seconds: float) -> Sent | None:
-        """Send a command to any node, once."""
+        """Send a command to a random node, without retries."""
         asked = self._ask(command)
         return self._settle(asked, await self._process.once(mutate(command), seconds))
 
@@ -159,7 +164,9 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Sent | None:
-        """Send in the current session; resolve an unknown outcome later."""
+        """Send a mutation in the current session. If its outcome is unknown, save it to be resolved
+        later.
+        """
         came = await self.next_in_session(mutation, condition, seconds, fences)
         if isinstance(came, UnresolvedMutation):
             self.doubts.append(came)
@@ -172,9 +179,11 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Answered[MutationResult] | Failed | UnresolvedMutation | None:
-        """Send in the current session, or in a new one if it has ended.
+        """Send a mutation in the current session, or in a new session if the current one has
+        expired.
 
-        Failed: without any effect; None: no session was open in time.
+        A `Failed` result means that the mutation had no effect. None means that no session could be
+        opened in time.
         """
         deadline = self._process.now() + seconds
         moment: int | None = None
@@ -226,7 +235,9 @@ class Sending:
         self._process.send_copy(identified(request), seconds)
 
     async def _ticket(self, deadline: float) -> Ticket | None:
-        """Return an identity; if a session is needed, one task opens it for all that wait."""
+        """Return the next request ID of the session. If there is no session, one task opens it
+        while the other tasks wait.
+        """
         while True:
             ticket = self._sessions.take()
             left = deadline - self._process.now()
@@ -245,13 +256,13 @@ class Sending:
             self._sessions.opened(sent.result.session_id, self._window)
 
     async def close_sessions(self) -> None:
-        """End the sessions in which nothing is open."""
+        """Close the sessions that have no pending requests."""
         for session_id in self._sessions.finished():
             self._sessions.expired(session_id)
             await self.without_identity(SessionClose(session_id), Effect.MUTATION, CONTROL_S)
 
     async def open_and_close(self) -> None:
-        """Open a session without using it: its ID must not be used again."""
+        """Open and close a session without using it, to test that session IDs are never reused."""
         sent = await self.without_identity(SessionOpen(), Effect.MUTATION, CONTROL_S)
         if sent is not None and isinstance(sent.result, SessionResult):
             await self.without_identity(
@@ -265,7 +276,7 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Sent | None:
-        """Send with a new idempotency key, which is written to the notebook first."""
+        """Send a mutation with a new idempotency key, after saving the key in case of a crash."""
         assert not isinstance(mutation, LeaseGrant), "whoever holds a lease dies with its client"
         self._keys += 1
         key = f"{self._process.name}{self._task}/{self._now():.6f}/{self._keys}".encode()
@@ -289,7 +300,9 @@ class Sending:
         return self._tell(unresolved.asked, came)
 
     async def clear_up(self, seconds: float) -> None:
-        """Handle one mutation with an unknown outcome: repeat it, or ask for its outcome."""
+        """Settle one mutation with an unknown outcome, by retrying it or by asking for its
+        outcome.
+        """
         for key, unresolved in self.notebook.open.items():
             if not unresolved.in_flight:
                 in_time = self._now() - unresolved.sent_true + seconds < RESEND_S
@@ -304,7 +317,9 @@ class Sending:
             await self.resolve(self.doubts.pop(0))
 
     async def resolve(self, unresolved: UnresolvedMutation) -> Resolved | None:
-        """Ask for the final outcome of a mutation in a session; None: nobody knows."""
+        """Ask the server for the final outcome of a session mutation. Return None if it remains
+        unknown.
+        """
         identity = unresolved.request.identity
         assert isinstance(identity, SessionRequestId)
         resolved = await self._resolve(unresolved, identity)
@@ -323,14 +338,17 @@ class Sending:
         applied = sent.result.result is not None or sent.result.omitted
         if self._process.chance.happens(LATE_COPY):
             self._process.begin(self._send_extra_copy(unresolved.request, 0.0, CONTROL_S))
-        # Too late: the store has forgotten the key, so its answer only concerns the future.
+        # The server may have forgotten an old key, so "not applied" proves nothing about earlier
+        # attempts.
         is_late = self._now() - unresolved.sent_true > RESEND_S
         self._tally.fail(unresolved.asked, unknown=applied or is_late)
         return None if is_late else sent.result
 
 
 def _sent(came: Answered[MutationResult]) -> Sent | None:
-    """Return the answer; None: it was too large to be stored."""
+    """Extract the mutation's result, or return None if the server could not store it for a
+    retry.
+    """
     told = came.reply.value
     result = first_told(told.result)
     if result is None:

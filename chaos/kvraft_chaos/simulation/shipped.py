@@ -1,6 +1,6 @@
-"""A process in the simulation that runs the shipped client, `AsyncClient`.
+"""A simulated process that runs the real client library, `AsyncClient`.
 
-Only its event loop, clock, random numbers and connections are simulated.
+Only the event loop, clock, random numbers and connections are simulated.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ class ShippedProcess:
         )
 
     def begin(self, work: Callable[[], Any]) -> "asyncio.Task[Any]":
-        """Run a coroutine function."""
+        """Start a coroutine function as a task of this process."""
         return self.loop.run(lambda: self.loop.create_task(work()))
 
     def client(self) -> AsyncClient:
@@ -48,14 +48,16 @@ class ShippedProcess:
         return self._world.dial(self.name, address, self.loop)
 
     def kill(self) -> None:
-        """Kill the process like kill -9, which breaks its connections."""
+        """Simulate `kill -9`: stop the process, and break its connections."""
         self.loop.end()
         for node in self._world.nodes:
             self._world.network.reset(self.name, node)
 
 
 class _Client(AsyncClient):
-    """Waits for locks under a drawn name: the usual one has the real host and process in it."""
+    """A client whose lock owner name comes from the seed. The default name contains the real host
+    name and process ID, which would make runs non-deterministic.
+    """
 
     _owner = b""
 

@@ -1,4 +1,4 @@
-"""A simulated cluster as a target of the faults of `kvraft_chaos.nemesis`."""
+"""Adapts a simulated cluster to the fault injection interface of `kvraft_chaos.nemesis`."""
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -12,22 +12,24 @@ from kvraft_chaos.simulation.network import UNLIMITED
 from kvraft_chaos.simulation.node import SimulatedNode
 from kvraft_chaos.simulation.world import World
 
-# -- Toxics of Toxiproxy on simulated links
+# -- Toxiproxy faults (toxics) on simulated links
 #
-# A simulated link carries whole messages: what only changes how bytes are cut up is a limit to its
-# rate. Links between nodes carry messages in one direction, so nothing on them can be half-open.
+# A simulated link carries whole messages, so Toxiproxy's `slicer` toxic becomes a bandwidth limit.
+# Links between nodes are one-way, so they cannot simulate half-open connections.
 
 
 Toxic = tuple[str, str, Mapping[str, int]]
-"""Kind, direction and attributes."""
+"""A Toxiproxy fault ("toxic"): its type, direction and attributes."""
 ONLY_PEERS = frozenset({"bandwidth", "slicer"})
 
 
 class SimulatedLinks:
-    """See `Links`."""
+    """Applies Toxiproxy faults to simulated links. Implements the `Links` interface."""
 
     def __init__(self, world: World, machines: Mapping[str, str]) -> None:
-        """`machines` are the simulator's names of the nodes."""
+        """Wrap a simulated network. `machines` maps the plan's node names to the simulator's node
+        names.
+        """
         self._world, self._machines = world, machines
         self._toxics: dict[str, dict[str, Toxic]] = defaultdict(dict)
         self._off: set[str] = set()
@@ -44,7 +46,7 @@ class SimulatedLinks:
         *,
         toxic: str,
     ) -> None:
-        """Add a toxic. Unsupported: such a link cannot have it."""
+        """Add a Toxiproxy fault to a link. Raises Unsupported if the link cannot simulate it."""
         to_clients = name.startswith("client-")
         if to_clients and toxic_type in ONLY_PEERS:
             raise Unsupported(f"simulated links of clients have no {toxic_type}")
@@ -66,12 +68,14 @@ class SimulatedLinks:
         self._apply(name)
 
     def _silent(self, name: str, stream: str) -> bool:
-        """Whether requests on the link are lost, now or with a toxic of this direction."""
+        """Whether the link would drop requests after a `timeout` toxic is added in direction
+        `stream`.
+        """
         given = self._toxics[name].values()
         return stream == "upstream" or ("timeout", "upstream") in {each[:2] for each in given}
 
     def _reset_again(self, name: str, toxic: str, seconds: float) -> None:
-        """Break the connections now and then, as long as the toxic is there."""
+        """Reset the link's connections periodically until the toxic is removed."""
 
         def reset() -> None:
             if toxic in self._toxics[name]:
@@ -91,7 +95,9 @@ class SimulatedLinks:
                 self._world.front.reset(client, to)
 
     def _apply(self, name: str) -> None:
-        """Give the link the state that all its toxics make together."""
+        """Set the link's latency, bandwidth and partition state from all of its Toxiproxy
+        faults.
+        """
         source, _, node = name.partition("-to-")
         given = self._toxics[name].values()
         lost = {stream for kind, stream, _ in given if kind == "timeout"}
@@ -130,7 +136,7 @@ def _rate(toxic: Toxic) -> float:
 
 
 class SimulatedDisk:
-    """See `NodeDisk`."""
+    """Injects disk faults into a simulated node. Implements the `NodeDisk` interface."""
 
     def __init__(self, node: SimulatedNode) -> None:
         self._node = node
@@ -151,7 +157,7 @@ class SimulatedDisk:
 
 
 class SimulatedCluster(Target):
-    """The nodes of a simulated world, under the names of a plan."""
+    """A simulated cluster whose nodes are addressed by the names that a fault plan uses."""
 
     def __init__(self, world: World, names: Sequence[str], clients: Sequence[Pausable]) -> None:
         super().__init__(names)
@@ -184,7 +190,7 @@ class SimulatedCluster(Target):
         self.node(name).resume()
 
     def repair(self) -> None:
-        """Do nothing: the campaign heals everything."""
+        """Do nothing, because the simulation run removes all faults itself."""
 
     def transfer_leader(self, to: str) -> Callable[[], None]:
         leader = self._world.leader()
@@ -210,4 +216,4 @@ def _snapshot(node: SimulatedNode) -> None:
 
 
 def _answered() -> None:
-    """Do not wait: time passes only between two faults."""
+    """Return immediately, because simulated time advances only between faults."""

@@ -1,4 +1,4 @@
-"""Watches of simulated clients, and a check of what they deliver."""
+"""Simulated watch clients, and checks of the events that they receive."""
 
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
@@ -24,33 +24,34 @@ from kvraft_chaos.simulation.workload import BANK, KEYS
 from kvraft_client.policy.progress import OUTAGE_S, WATCH_RETRY, WatchPosition
 from kvraft_client.policy.retry import Attempts, Effect, Failure
 
-# -- A watch stream between a client and the node's real watch hub
+# -- A watch stream between a client and a node
 #
-# The client requests the next message after reading the last, like a slow reader under flow
-# control. If a message is lost or the node does not know the watch, the stream breaks.
+# The client requests each message only after it has read the previous one, which simulates flow
+# control for a slow reader. The stream breaks if a message is lost or the node does not know the
+# watch.
 
 
 PROGRESS_MS = 800
-"""Time between two progress messages."""
+"""Interval between progress notifications on a watch."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchRequest:
-    """The watch to start: its client and its first revision."""
+    """A request to open a watch stream."""
 
     client: str
     number: int
-    """Number of the stream, counted by the client."""
+    """Sequence number of the stream, assigned by the client."""
     spec: WatchSpec
     start: int | None
 
 
 Next = Message | WatchEnd | None
-"""What a stream delivers; None: nothing yet."""
+"""The next item of a watch stream, or None if nothing is available yet."""
 
 
 class ServedWatch:
-    """The node's side of one watch."""
+    """The server side of one watch stream."""
 
     def __init__(self, node: SimulatedNode, asking: WatchRequest) -> None:
         self._node = node
@@ -61,7 +62,7 @@ class ServedWatch:
         self.watcher: Watcher | None = None
 
     def next(self, deadline: float, done: Answering[CallResult[Next]]) -> None:
-        """Answer with the next message, or with none at the deadline."""
+        """Respond with the watch's next message, or with None at the deadline."""
         node, self._done = self._node, done
         self._asked += 1
         self.on_news()
@@ -93,7 +94,7 @@ class ServedWatch:
 
 
 def opening(asking: WatchRequest) -> Serve[CallResult[WatchEnd | None]]:
-    """Return a request that starts a watch."""
+    """Return a request handler that opens a watch."""
     return partial(_open, asking)
 
 
@@ -134,13 +135,13 @@ def _begin(
         served.watcher = outcome
         before = store.served.pop(asking.client, None)
         if isinstance(before, ServedWatch) and before.watcher is not None:
-            before.watcher.close()  # the client has closed the previous stream
+            before.watcher.close()  # The client has abandoned its previous stream.
         store.served[asking.client] = served
     done(Reply(ended, node.name, store.term, store.machine.index))
 
 
 def following(client: str, number: int) -> Serve[CallResult[Next]]:
-    """Return a request for the next message of a watch."""
+    """Return a request handler that waits for the next message of a watch."""
     return partial(_follow, client, number)
 
 
@@ -158,29 +159,30 @@ def _follow(
         done(Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "the stream is broken"))
 
 
-# -- Checks against the events in the log, by etcd's guarantees for watches
+# -- Checking watch events against the log
 #
-# Ordered, unique, reliable (no gaps), atomic, resumable, bookmarkable: each response must have
-# exactly the next events, and its revision must not be ahead of them.
+# As in etcd, watch events must be ordered, unique, reliable (no gaps), atomic, resumable and
+# bookmarkable. Each response must therefore contain exactly the next events, and its revision must
+# not skip undelivered events.
 
 
 @dataclass(slots=True)
 class Subscription:
-    """The watch of one user over all its streams, and its position."""
+    """Checks the events of one logical watch, across reconnects, against the reference model."""
 
     model: ModelWatch
     name: str
     spec: WatchSpec
     after: int
-    """All later events must be delivered."""
+    """The watch must deliver all events after this revision."""
     message_bytes: int
-    """A larger revision may be delivered in parts."""
+    """Maximum size of a watch message. A larger revision may be split across several messages."""
     events: int = 0
     _cursor: int = field(init=False)
     _wanted: list[Event] | None = None
-    """Events of the revision at the position; None: not looked up yet."""
+    """The expected events of the current revision, or None if they have not been computed yet."""
     _part: int = 0
-    """How many of them were delivered."""
+    """Number of events of the current revision that have been delivered."""
 
     def __post_init__(self) -> None:
         self._cursor = bisect_right(
@@ -188,7 +190,9 @@ class Subscription:
         )
 
     def received(self, changes: Sequence[Change], through: int) -> None:
-        """Check a delivery, which promises that there is nothing else up to `through`."""
+        """Check a watch response, which claims that all events up to revision `through` were
+        delivered.
+        """
         for change in changes:
             self._hand_out(change)
         self.events += len(changes)
@@ -202,11 +206,11 @@ class Subscription:
             self._report("watch-ahead", f"says {through}, {known} is the newest")
 
     def rewind(self) -> None:
-        """Return to the last complete revision, because the user died."""
+        """Go back to the last fully delivered revision, because the client crashed."""
         self._part = 0
 
     def check_end(self, through: int) -> None:
-        """Check at the end that everything was delivered."""
+        """Check at the end of the run that the watch has delivered all events."""
         owed = self._next()
         if owed is not None or through < self.model.newest:
             self._report("watch-behind", f"stands at {through}, {owed} never came")
@@ -251,22 +255,22 @@ class Subscription:
         self.model.applied_log.report(kind, f"{self.name} ({self.spec}) {detail}")
 
 
-# -- A watching client, with the steps of `AsyncWatch` and the client's real policy
+# -- A watch client that mirrors `AsyncWatch` and uses the real retry policy
 #
-# The user keeps a bookmark, from which a restarted client continues.
+# The application saves its watch position, so a restarted client can resume the watch from there.
 
 
 READ_S = 1.5
-"""Time limit for one message, in seconds; a stream that is silent for longer counts as broken."""
+"""Seconds without a message after which a watch stream counts as broken."""
 SLOW = 0.03
-"""Share of the messages after which the user pauses."""
+"""Probability that the client pauses after reading a watch message."""
 SLOW_S = (0.3, 4.0)
-"""Duration of such a pause, in seconds."""
+"""Minimum and maximum pause of a slow watch client, in seconds."""
 
 
 @dataclass(slots=True)
 class Bookmark:
-    """What a user keeps when its client dies."""
+    """The state of a watch that survives a crash of the client."""
 
     spec: WatchSpec | None = None
     told: Subscription | None = None
@@ -289,14 +293,15 @@ class ClientWatch:
         self._address = ""
         self._streams = 0
         self._attempts: Attempts | None = None
-        if bookmark.position is not None:  # a new client has received no part of a revision
+        # A restarted client discards any partially received revision.
+        if bookmark.position is not None:
             bookmark.position = WatchPosition(bookmark.position.next_revision)
         if bookmark.told is not None:
             bookmark.told.rewind()
         self.stopped = False
 
     async def run(self) -> None:
-        """Watch until the client dies."""
+        """Watch until the client process is killed."""
         while True:
             failure = await self._receive()
             if failure is None:
@@ -354,7 +359,9 @@ class ClientWatch:
         return None
 
     def _begin(self, begun: int, start: int | None) -> None:
-        """Fix the first revision to deliver by the store's first message, if no start was given."""
+        """Set up the event check for a new watch. Without a start revision, the server's first
+        message determines where the check starts.
+        """
         spec, size = self._bookmark.spec, self._bounds.replica.watch_message_bytes
         assert spec is not None
         name = f"the watch of {self._process.name}"
@@ -374,7 +381,9 @@ class ClientWatch:
         bookmark.told.received(message.changes[repeated:], position.through)
 
     def _greeted(self, message: Message) -> None:
-        """Check that a watch from now on begins after everything that was acknowledged before."""
+        """Check that a watch without a start revision starts after all previously applied
+        writes.
+        """
         spec, size = self._bookmark.spec, self._bounds.replica.watch_message_bytes
         assert spec is not None
         if message.revision < self._begun:
@@ -384,7 +393,7 @@ class ClientWatch:
         self._bookmark.told = Subscription(self._model, name, spec, message.revision, size)
 
     def _compacted(self) -> None:
-        """Check that the refusal was right, and start again."""
+        """Check that the watch's revision really was compacted, and start a new watch."""
         bookmark = self._bookmark
         assert bookmark.position is not None
         revision = bookmark.position.next_revision
@@ -413,7 +422,7 @@ class ClientWatch:
         )
 
     def _draw_start(self) -> int | None:
-        """Return a start: now, a recent revision, or a future one."""
+        """Choose a start revision: a recent one, a future one, or None for the current revision."""
         if self._chance.happens(0.5):
             return None
         known = self._model.applied_log.revision

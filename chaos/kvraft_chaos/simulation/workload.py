@@ -46,20 +46,21 @@ from kvraft_chaos.simulation.sending import Sending, Sent
 from kvraft_client.policy.progress import LeaseClock, LeaseState
 from kvraft_client.policy.retry import Effect
 
-# -- Client profiles: each run does some things often and others never
+# -- Client profiles: the operation mix of a run
 #
-# With the same mix in all runs, combinations of several rare operations would hardly ever occur.
+# Each run uses a different operation mix. With a fixed mix, combinations of rare operations would
+# almost never occur.
 
 
 ANY_NODE = (0.1, 0.25, 0.7)
-"""Shares of the mutations that are sent once to any node, so that followers forward them."""
+"""Possible fractions of mutations that go to a random node, to test forwarding by followers."""
 READ_ANYWHERE = (0.25, 0.7, 0.95)
-"""Shares of the reads that are sent to any node, so that followers answer them."""
+"""Possible fractions of reads that go to a random node, to test follower reads."""
 LARGE = (0.0, 0.0, 0.02, 0.15)
-"""Shares of values that exceed the size of an entry, a message or a turn."""
+"""Possible fractions of large values, which exceed the size limits for batches and messages."""
 LARGE_DIGITS = (100, 540)
-"""Digits of large values. Four of them and the rest of a transaction fit into a campaign's smallest
-append.
+"""Length range of large values. A transaction with four such values must fit in the smallest
+AppendEntries limit of any run.
 """
 MIX: dict[str, int] = {
     "get": 28,
@@ -91,22 +92,24 @@ MIX: dict[str, int] = {
     "describe": 2,
     "state_hash": 1,
 }
-"""Weights of the operations. Tasks that renew leases do most keepalives and all revokes."""
+"""Relative frequencies of the operations. Lease renewal tasks send further keepalives and all
+revocations.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientProfile:
-    """What the clients of a run do, and how often."""
+    """The operation mix that the clients of one run use."""
 
     kinds: tuple[str, ...]
-    """Words of `MIX`, repeated by weight."""
+    """Operation names from `MIX`, each repeated according to its weight."""
     any_node: float
     read_anywhere: float
     large: float
 
 
 def draw_profile(seed: int) -> ClientProfile:
-    """Return the profile of a seed."""
+    """Return the random operation mix for a seed."""
     chance = Chance(seed, "habits")
     return ClientProfile(
         chance.mix(MIX), chance.pick(ANY_NODE), chance.pick(READ_ANYWHERE), chance.pick(LARGE)
@@ -114,10 +117,12 @@ def draw_profile(seed: int) -> ClientProfile:
 
 
 class Numbers:
-    """Generates values: each is a number that was never written before."""
+    """Generates unique numeric values for writes."""
 
     def __init__(self, chance: Chance, large: float) -> None:
-        """`large` is the share of values that begin with many zeros."""
+        """Create a generator. `large` is the fraction of values that are padded with leading
+        zeros.
+        """
         self._chance = chance
         self._large = large
         self.last = 0
@@ -137,7 +142,7 @@ class Numbers:
 
 # -- Updates, transactions and conditions
 #
-# Each group of keys is written in its own way.
+# Each group of keys below is used by a different kind of write.
 
 
 KEYS = tuple(f"k{number:02}".encode() for number in range(12))
@@ -148,38 +153,44 @@ DEPOSIT = 100
 COUNTERS = (b"c/0", b"c/1")
 WORDS, DOCUMENT, HIGHEST = b"a/0", b"j/0", b"h/0"
 FIRSTS = tuple(f"b/{number}".encode() for number in range(8))
-"""Immutable once somebody has written them."""
+"""Write-once keys, which an invariant makes immutable."""
 AMOUNT = 60
-"""Largest amount of a transfer: more than half of an account, so that many are refused."""
+"""Maximum amount of a transfer. It exceeds half the opening balance, so many transfers are
+rejected.
+"""
 
 Send = Callable[[Mutation, Condition | None], Awaitable[object]]
 
 
 class Changes:
-    """Writes that involve more than a single key."""
+    """Generates updates, conditional writes and transactions."""
 
     def __init__(
         self, chance: Chance, numbers: Numbers, seen: Mapping[bytes, KeyValue | None], send: Send
     ) -> None:
-        """`seen` has the newest entries that the client knows."""
+        """Create a generator. `seen` holds the newest entry that the client has seen for each
+        key.
+        """
         self._chance = chance
         self._numbers = numbers
         self._seen = seen
         self._send = send
         self._is_open = False
-        """Whether the accounts are funded. Transfers before that could take more money than there
-        is.
+        """Whether the accounts are funded and protected. An earlier transfer could overdraw an
+        account.
         """
 
     async def open_bank(self) -> None:
-        """Fund the accounts unless somebody has, and set their invariants."""
+        """Fund the accounts, unless another client already has, and set their invariants."""
         nobody = Clause(ACCOUNTS[0], Target.EXISTS, Operator.EQ, (False,))
         deposits = tuple(Put(key, str(DEPOSIT).encode()) for key in ACCOUNTS)
         funded = await self._send(Txn(nobody, deposits), None)
         self._is_open = await self.invariant() and funded is not None
 
     async def invariant(self) -> bool:
-        """Set an invariant: accounts are never negative, and `FIRSTS` are immutable."""
+        """Set two invariants: balances are never negative, and the keys in `FIRSTS` are
+        immutable.
+        """
         told = await self._send(SetInvariant(BANK, is_prefix=True, minimum=0), None)
         await self._send(SetInvariant(b"b/", is_prefix=True, immutable=True), None)
         return told is not None
@@ -194,12 +205,12 @@ class Changes:
         await self._send(Update(key, (Action(ActionKind.ADD, 1),)), condition)
 
     async def append(self) -> None:
-        """Append a word that nobody else appends."""
+        """Append a unique word to a shared key."""
         word = b";" + self._numbers.next()
         await self._send(Update(WORDS, (Action(ActionKind.APPEND, word),)), None)
 
     async def edit_json(self) -> None:
-        """Increment a number in a JSON document, and record who did it."""
+        """Increment a number in a JSON document, and record a unique ID of this edit."""
         number = self._numbers.next()
         actions = (
             Action(ActionKind.JSON_ADD, 1, "/sum"),
@@ -208,7 +219,7 @@ class Changes:
         await self._send(Update(DOCUMENT, actions), None)
 
     async def be_first(self) -> None:
-        """Write a key that becomes immutable."""
+        """Try to write a write-once key."""
         key, value = self._chance.pick(FIRSTS), self._numbers.next()
         if self._chance.happens(0.5):
             await self._send(Update(key, (Action(ActionKind.SET_IF_ABSENT, value),)), None)
@@ -216,17 +227,17 @@ class Changes:
             await self._send(Put(key, value), None)
 
     async def highest(self) -> None:
-        """Raise a key to a higher number."""
+        """Set a key to the maximum of its current value and a new number."""
         number = int(self._numbers.next())
         await self._send(Update(HIGHEST, (Action(ActionKind.MAX, number),)), None)
 
     async def put_if(self) -> None:
-        """Write a key with a condition on it and on others."""
+        """Write a key under a random condition, which may also refer to other keys."""
         key = self._chance.pick(KEYS)
         await self._send(Put(key, self._numbers.value()), self._condition(key))
 
     async def delete_if(self) -> None:
-        """Delete a key with a condition."""
+        """Delete a key under a random condition."""
         key = self._chance.pick(KEYS)
         await self._send(Delete(key), self._condition(key))
 
@@ -258,7 +269,7 @@ class Changes:
                 return Clause(key, Target.MOD_REVISION, Operator.EQ, (seen.mod_revision,))
 
     async def transfer(self) -> None:
-        """Transfer money; the condition or the invariant refuses it if there is too little."""
+        """Transfer money between two accounts. A condition or an invariant rejects overdrafts."""
         if not self._is_open:
             await self.open_bank()
             return
@@ -273,7 +284,8 @@ class Changes:
             case 0:
                 txn = Txn(None, (Txn(enough, moves, (Get(source),)),))
             case 1:
-                txn = Txn(None, (give, take, Get(source)))  # the second update may be refused
+                # The second update may violate the invariant.
+                txn = Txn(None, (give, take, Get(source)))
             case _:
                 txn = Txn(enough, moves, (Get(source), Get(target)))
         await self._send(txn, None)
@@ -296,12 +308,14 @@ class Changes:
 T = TypeVar("T")
 
 PAGE_ENTRIES = 5
-"""Small, so that lists have several pages."""
+"""Page size of list requests. It is small so that a listing needs several pages."""
 PAGE_BYTES = 1 << 20
 TIMEOUT = (0.5, 4.0)
-"""Timeouts that clients give a call, in seconds."""
+"""Range of client call timeouts, in seconds."""
 BACK = 90
-"""How many revisions reads go back; some of them are no longer kept."""
+"""Maximum age of a historical read, in revisions. The oldest such revisions are already
+compacted.
+"""
 
 
 class Reads:
@@ -316,7 +330,9 @@ class Reads:
         *,
         anywhere: float,
     ) -> None:
-        """`seen` collects what is read; `anywhere` is the share of reads that go to any node."""
+        """Create a reader. `seen` collects the entries read, and `anywhere` is the fraction of
+        reads that go to a random node.
+        """
         self._process = process
         self._chance = process.chance
         self._tally = tally
@@ -325,7 +341,9 @@ class Reads:
         self._anywhere = anywhere
 
     async def ask(self, look: Callable[[StateMachine], T]) -> Answered[T] | Failed:
-        """Read linearizably, from the node that the policy chooses or from any node."""
+        """Run a linearizable read on the node that the client's policy chooses, or on a random
+        node.
+        """
         seconds = self._chance.between(*TIMEOUT)
         if self._chance.happens(self._anywhere):
             return await self._process.once(view(look), seconds)
@@ -342,7 +360,7 @@ class Reads:
             self._model.check_read(key, revision, came.reply.value)
 
     async def list_page(self) -> None:
-        """Read one page of a list."""
+        """List one page of keys."""
         start = KEYS[self._chance.below(len(KEYS))]
         asked = self._tally.applied_log.moment()
         came = await self.ask(
@@ -355,7 +373,9 @@ class Reads:
             self._saw_page(start, came.reply.value, revision)
 
     def _saw_page(self, start: bytes, page: Page, revision: int) -> None:
-        """Note a page; a key in its range without an entry was absent."""
+        """Check a page against the reference model, including that the keys it omits did not
+        exist.
+        """
         found = {entry.key: entry for entry in page.entries}
         last = page.entries[-1].key if page.more else KEYS[-1]
         for key in KEYS:
@@ -380,7 +400,7 @@ class Reads:
             self._model.check_read(key, revision, came.reply.value)
 
     async def list_past(self) -> None:
-        """Read all registers at a past revision."""
+        """List all test keys at a past revision."""
         revision = self._before_now()
         came = await self.ask(lambda machine: list_at(machine, revision))
         if isinstance(came, Answered) and not self._is_gone(came.reply.value, revision):
@@ -390,7 +410,7 @@ class Reads:
                 self._model.check_read(key, revision, found.get(key))
 
     def _before_now(self) -> int:
-        """Return a revision that some node has already applied, so that every node that answers has
+        """Return a random past revision. Any node that serves a linearizable read must have applied
         it.
         """
         return max(1, self._tally.applied_log.revision - self._chance.below(BACK))
@@ -405,12 +425,16 @@ class Reads:
 
 
 def read_at(machine: StateMachine, key: bytes, revision: int) -> KeyValue | Reason | None:
-    """Read a key at a revision as the service does, or refuse."""
+    """Read a key at a revision, or return the reason for which the service would reject the
+    read.
+    """
     return _refusal(machine, revision) or machine.get_at(key, revision)
 
 
 def list_at(machine: StateMachine, revision: int) -> Page | Reason:
-    """List the registers at a revision."""
+    """List the test keys at a revision, or return the reason for which the service would reject the
+    read.
+    """
     return _refusal(machine, revision) or machine.page_at(
         KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
     )
@@ -426,20 +450,22 @@ def _refusal(machine: StateMachine, revision: int) -> Reason | None:
 
 
 PAUSE = (0.01, 0.26)
-"""Seconds between two bursts of one client."""
+"""Range of pauses between a client's bursts of operations, in seconds."""
 TTL_MS = (1_000, 4_000)
 LEASES = 3
-"""Leases of one process at a time."""
+"""Maximum number of leases that a client process holds at a time."""
 HELD = (0.5, 8.0)
-"""Seconds for which a lease is renewed."""
+"""Range of durations for which a client keeps renewing a lease, in seconds."""
 
 IN_SESSION, UNDER_KEY = 0.5, 0.15
-"""Shares of the mutations with an identity; the others are sent without."""
+"""Fractions of mutations sent in a session and with an idempotency key. The rest have no request
+ID.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class RunRecords:
-    """The records that all clients of a run share."""
+    """The checkers and settings that all clients of a run share."""
 
     tally: MutationTally
     watch: LeaseWatch
@@ -450,7 +476,7 @@ class RunRecords:
 
 
 class _Burst:
-    """Operations that one client has in flight together."""
+    """A group of operations that one client runs concurrently."""
 
     def __init__(self, size: int) -> None:
         self.left = size
@@ -458,7 +484,7 @@ class _Burst:
 
 
 class Workload:
-    """The tasks of one client process."""
+    """Runs the random operations of one client process."""
 
     def __init__(self, process: ClientProcess, records: RunRecords, sending: Sending) -> None:
         self.process = process
@@ -483,15 +509,15 @@ class Workload:
         self._stopped = False
 
     def start(self) -> None:
-        """Start the tasks."""
+        """Start sending operations."""
         self.process.begin(self._work())
 
     def stop(self) -> None:
-        """Start no new operations; current ones may finish."""
+        """Stop starting new operations, and let pending operations finish."""
         self._stopped = True
 
     def crash(self) -> None:
-        """Stop at once, like kill -9."""
+        """Stop immediately, as after `kill -9`."""
         self.process.kill()
         for lease_id in self._leases:
             self._watch.holders.pop(lease_id, None)
@@ -509,7 +535,7 @@ class Workload:
             await self.process.sleep(chance.between(*PAUSE))
 
     def _operation(self, kind: str) -> Callable[[], Awaitable[object]]:
-        """Return the method for a word of the mix."""
+        """Return the method that implements an operation name from `MIX`."""
         for owner, name in ((self, f"_{kind}"), (self._changes, kind), (self._reads, kind)):
             found = getattr(owner, name, None)
             if found is not None:
@@ -531,7 +557,7 @@ class Workload:
         effect: Effect = Effect.MUTATION,
         limit: float | None = None,
     ) -> Sent | None:
-        """Send a mutation and return its result; None: it failed."""
+        """Send a mutation, and return its result, or None if it failed."""
         sent = await self._send(command, condition, effect, limit)
         if sent is None:
             return None
@@ -551,7 +577,7 @@ class Workload:
         effect: Effect,
         limit: float | None,
     ) -> Sent | None:
-        """Send a mutation in a session, with an idempotency key, or without identity."""
+        """Send a mutation in a session, with an idempotency key, or without a request ID."""
         chance, sending = self._chance, self._sending
         timeout = chance.between(*TIMEOUT) if limit is None else limit
         drawn = chance.random()
@@ -590,7 +616,7 @@ class Workload:
         await self._mutate(Put(self._key(), self._identities.value(), ttl_ms=self._ttl()))
 
     async def _put_lease(self) -> None:
-        """Write with a lease that is alive or has ended; the latter must be refused."""
+        """Write a key with a lease. The server must reject the write if the lease has expired."""
         if self._leases:
             lease_id = self._chance.pick(tuple(self._leases))
             key, value = self._key(), self._identities.value()
@@ -662,7 +688,9 @@ class Workload:
             await self._mutate(LeaseKeepAlive(lease_id), effect=Effect.REPEATABLE)
 
     async def _keep(self, lease: LeaseResult, sent_at: float) -> None:
-        """Renew a lease for a while as the client does; then revoke it, or just stop."""
+        """Renew a lease for a random time, as the real client does. Then revoke it or let it
+        expire.
+        """
         now, lease_id = self.process.now, lease.lease_id
         clock = LeaseClock(lease.ttl_ms / 1000.0, sent_at)
         self._watch.holders[lease_id] = Holder(clock, now)

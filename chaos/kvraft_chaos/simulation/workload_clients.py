@@ -1,6 +1,6 @@
-"""Clients that run one workload in the simulator, checked by the workload's own checkers.
+"""Runs a named workload in the simulator, and verifies it with the workload's own checkers.
 
-They use the shipped client, and the same code that runs against a real cluster.
+The clients use the real client library, and the same workload code as tests on a real cluster.
 """
 
 import contextlib
@@ -28,24 +28,24 @@ from kvraft_chaos.workloads.script import Answer, Script
 PAUSE = (0.0, 0.08)
 """Seconds between two calls of a client."""
 SETUP_SECONDS = 20.0
-"""Seconds for the workload's setup, on a healthy cluster."""
+"""Timeout for the workload's setup, in seconds."""
 FINALS_SECONDS = 120.0
-"""Seconds for the workload's final reads, on a healed cluster."""
+"""Timeout for the workload's final reads, in seconds."""
 HEALED_SECONDS = 1.0
-"""Seconds for which clients continue after healing, while the cluster recovers."""
+"""Seconds for which clients keep running after all faults are removed."""
 
 
 WATCHED_REVISIONS = 64
-"""Revisions per final watch request; together these requests read the whole history."""
+"""Number of revisions per batch when the final watch reads the whole history."""
 CHUNK_TIMES = 20
-"""Factor for the size of snapshot chunks, because a state with its whole history is much larger.
-Otherwise a node would need half a minute to receive a snapshot.
+"""Multiplier for the snapshot chunk size. These runs keep the whole history, so a snapshot transfer
+with the usual tiny chunks would take half a minute.
 """
 
 
 def with_history(small: Settings) -> Settings:
-    """Return the limits of a run, but keep all history for the final reads, and let grants stay
-    unconfirmed for as long as the lock checkers assume.
+    """Adapt a run's settings to a named workload. The final reads need the whole history, and the
+    lock checkers assume the default timeout for confirming a grant.
     """
     plain = ApplyLimits()
     apply = replace(
@@ -63,14 +63,14 @@ def with_history(small: Settings) -> Settings:
 
 
 class WorkloadClient:
-    """A client that continues its script after being killed; its locks and watches are lost."""
+    """A client that resumes its workload script after a crash, without its locks and watches."""
 
     def __init__(
         self, name: str, world: Grpc, seed: int, script: Script, recorder: Recorder
     ) -> None:
         self.name = name
         self.over = False
-        """Whether it has finished its script."""
+        """Whether the client has finished its script."""
         self._world, self._seed = world, seed
         self._script, self._recorder = script, recorder
         self._starts = 0
@@ -86,13 +86,11 @@ class WorkloadClient:
         self._process.begin(self._run)
 
     def stop(self) -> None:
-        """Start no new call; the current one may finish."""
+        """Stop starting new calls, and let the current call finish."""
         self._stopped = True
 
     def crash(self, seconds: float) -> bool:
-        """Kill the client like kill -9, and restart it after some seconds; False: it was not
-        running.
-        """
+        """Kill the client, and restart it after `seconds`. Return False if it was not running."""
         process, self._process = self._process, None
         if self.over or process is None:
             return False
@@ -101,12 +99,12 @@ class WorkloadClient:
         return True
 
     def pause(self) -> None:
-        """Suspend the process, for a fault."""
+        """Suspend the client process, as SIGSTOP does."""
         if self._process is not None:
             self._process.loop.pause()
 
     def resume(self) -> None:
-        """Continue the process."""
+        """Resume the client process."""
         if self._process is not None:
             self._process.loop.resume()
 
@@ -125,7 +123,7 @@ class WorkloadClient:
 
 
 def _resumed(script: Script) -> Script:
-    """Continue a script whose last call got no answer."""
+    """Resume a workload script after a crash, reporting the outcome of its last call as unknown."""
     answer = Answer("info", error="the client died")
     with contextlib.suppress(StopIteration):
         while True:
@@ -133,7 +131,9 @@ def _resumed(script: Script) -> Script:
 
 
 class WorkloadClients:
-    """The clients of a run with a workload; has the interface of `Clients`."""
+    """The clients of a run with a named workload. This class has the same interface as
+    `Clients`.
+    """
 
     def __init__(self, world: World, seed: int, horizon: float, workload: str) -> None:
         self._world = world
@@ -148,14 +148,14 @@ class WorkloadClients:
         self.recorder = Recorder(now_ns=lambda: round(world.now * 1e9))
         self._grpc = Grpc(world.scheduler, world.front, world.nodes)
         self.undecided = 0
-        """Findings of checkers that gave up."""
+        """Number of checks that gave up without a verdict."""
         self.findings: list[Finding] = []
         self._clients: dict[str, WorkloadClient] = {}
         self.crashes = 0
 
     @property
     def done(self) -> int:
-        """Number of operations that were answered."""
+        """Number of operations that succeeded."""
         return sum(event.type == "ok" for event in self.recorder.events)
 
     def prepare(self) -> None:
@@ -164,10 +164,10 @@ class WorkloadClients:
         self._alone("setup", self._workload.setup(), SETUP_SECONDS)
 
     def start(self) -> None:
-        """Start every client; they stop by themselves shortly after the last fault."""
+        """Start all clients. They stop shortly after the fault injection phase."""
         for number in range(self._workload.clients):
             chance = Random(f"{self._seed}/script {number}")
-            name = f"c{number + 1}"  # faults affect the first few clients
+            name = f"c{number + 1}"  # Fault plans refer to the first few clients by these names.
             self._clients[name] = self._client(name, self._workload.script(number, chance))
         for client in self._clients.values():
             client.start()
@@ -180,13 +180,15 @@ class WorkloadClients:
         return list(self._clients.values())
 
     def crash(self, name: str, seconds: float) -> None:
-        """Kill a client at any point; its script continues later."""
+        """Kill a client, and resume its script after `seconds`."""
         client = self._clients.get(name)
         if client is not None:
             self.crashes += client.crash(seconds)
 
     def judge(self) -> None:
-        """Do the final reads on the healed cluster, and let the workload check all events."""
+        """Run the final reads on the recovered cluster, and check the history with the workload's
+        checkers.
+        """
         world = self._world
         world.until(lambda: all(each.over for each in self._clients.values()))
         self._alone("finals", self._workload.finals(), FINALS_SECONDS)

@@ -1,4 +1,4 @@
-"""A whole simulated cluster in one thread, used by scripts and campaigns."""
+"""A complete simulated cluster in one thread, used by scripted tests and random runs."""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -16,40 +16,40 @@ from kvraft_chaos.simulation.node import ClusterEnvironment, Settings, Simulated
 from kvraft_chaos.simulation.scheduler import Scheduler
 
 STEP = 0.005
-"""Seconds between two checks of a condition that is waited for."""
+"""Polling interval while waiting for a condition, in seconds."""
 TOLD_S = 0.05
-"""Seconds within which followers hear of a commit: twice `tell_commit_ms`, a poll, and the network
-delay.
+"""Seconds within which followers learn of a commit: twice `tell_commit_ms`, plus one poll and the
+network latency.
 """
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of one request: every call of its callback, in order."""
+    """The result of one request, recorded as the arguments of each call to its callback."""
 
     calls: list[object] = field(default_factory=list)
     value: str | None = None
-    """For a read: the value when its barrier completed."""
+    """The value that a read returned when its read barrier completed."""
 
     @property
     def done(self) -> bool:
-        """Whether it was answered."""
+        """Whether the request has completed."""
         return bool(self.calls)
 
     @property
     def acknowledged(self) -> bool:
-        """Whether it succeeded."""
+        """Whether the request succeeded."""
         return any(call is None or isinstance(call, Applied) for call in self.calls)
 
     @property
     def failure(self) -> Failure | None:
-        """The refusal; None: it was not refused."""
+        """The reason why the request failed, or None if it has not failed."""
         call = self.calls[0] if self.calls else None
         return call if isinstance(call, Failure) else None
 
 
 class World:
-    """Nodes A, B, C, ... in simulated time."""
+    """A simulated cluster with nodes named A, B, C and so on."""
 
     def __init__(
         self,
@@ -58,7 +58,9 @@ class World:
         settings: Settings | None = None,
         spares: Sequence[str] = (),
     ) -> None:
-        """`spares` are additional machines on the network, for the caller to set up."""
+        """Create a cluster. `spares` names extra machines on the network, which the caller sets
+        up.
+        """
         self.settings = settings or Settings()
         self.names = [chr(ord("A") + i) for i in range(size)]
         self.scheduler = Scheduler()
@@ -114,16 +116,16 @@ class World:
 
     @property
     def now(self) -> float:
-        """Seconds since the start."""
+        """Simulated seconds since the start of the run."""
         return self.scheduler.now
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance simulated time by `seconds`."""
         self.scheduler.run_until(self.scheduler.now + seconds)
 
     def until(self, condition: Callable[[], object], limit: float = 10.0) -> float:
-        """Let time pass until `condition` is true; return how long it took. AssertionError at the
-        limit.
+        """Advance time until `condition()` is true, and return the elapsed seconds. Raises
+        AssertionError after `limit` seconds.
         """
         begun = self.scheduler.now
         while not condition():
@@ -143,18 +145,16 @@ class World:
         return self.nodes[name]
 
     def running(self) -> list[SimulatedNode]:
-        """Nodes with a process."""
+        """Return the nodes that are running."""
         return [node for node in self.nodes.values() if node.process is not None]
 
     def leader(self) -> str | None:
-        """Return the name of the leader of the newest term."""
+        """Return the name of the leader with the highest term, or None if there is no leader."""
         leading = [node for node in self.running() if node.leads]
         return max(leading, key=lambda node: node.term).name if leading else None
 
     def lead(self, name: str, limit: float = 10.0) -> None:
-        """Make `name` the leader, by transfer if another node leads, and wait until it can
-        propose.
-        """
+        """Transfer leadership to `name`, and wait until that node can accept proposals."""
         begun = self.scheduler.now
         while not self.leads(name):
             assert self.scheduler.now - begun < limit, f"{name} does not lead; {self.summary()}"
@@ -169,12 +169,12 @@ class World:
         node.post(lambda: node.engine().transfer_leadership(to, lambda _: None))
 
     def leads(self, name: str) -> bool:
-        """Whether `name` leads in the newest term and may propose."""
+        """Whether `name` is the leader with the highest term and can accept proposals."""
         node = self.nodes[name]
         return self.leader() == name and node.term in node.ledger.leading
 
     def summary(self) -> str:
-        """Return one line about every node, for failure messages."""
+        """Return a one-line summary of all nodes' states, for failure messages."""
         parts = []
         for node in self.nodes.values():
             if node.process is None:
@@ -188,12 +188,12 @@ class World:
         return "; ".join(parts)
 
     def cut(self, one: str, other: str) -> None:
-        """Cut both directions between two nodes; data is held."""
+        """Partition two nodes from each other. Data in flight is delayed, not dropped."""
         self.network.cut(one, other)
         self.network.cut(other, one)
 
     def cut_off(self, name: str, *, reset: bool = False) -> None:
-        """Cut a node off from all others."""
+        """Isolate a node from all other nodes."""
         for other in self.names:
             if other != name:
                 if reset:
@@ -206,13 +206,13 @@ class World:
         self.network.reset(other, one)
 
     def heal(self, *names: str) -> None:
-        """Heal all cut links, or those of `names`."""
+        """Heal all partitioned links, or only the links of the named nodes."""
         for source, target in self.network.links:
             if not names or source in names or target in names:
                 self.network.heal(source, target)
 
     def crash(self, *names: str, power: bool = False) -> None:
-        """Kill some nodes, or (`power`) cut their power."""
+        """Kill the named nodes, or cut their power if `power` is true."""
         for name in names:
             if self.nodes[name].process is not None or power:
                 self.nodes[name].crash(power=power)
@@ -234,12 +234,12 @@ class World:
             self.nodes[name].clock.set_rate(0.0)
 
     def release_timers(self, *names: str) -> None:
-        """Let their clocks run normally again."""
+        """Let the clocks of the named nodes (by default, all nodes) run normally again."""
         for name in names or self.names:
             self.nodes[name].clock.set_rate(1.0)
 
     def write(self, name: str, value: str | None = None, key: str = "k") -> Outcome:
-        """Propose a write on a node; its ID is the next number."""
+        """Propose a write on a node, using the next operation ID."""
         self.identity += 1
         wanted = value if value is not None else str(self.identity)
         return self.propose(name, Command("write", self.identity, key, value=wanted))
@@ -272,12 +272,14 @@ class World:
 
     @property
     def violations(self) -> list[str]:
-        """Return the kinds of violations so far, after a final check."""
+        """Run a final invariant check, and return the kinds of violation found so far."""
         self.invariants.sweep(self.nodes)
         return list(self.invariants.violations)
 
     def lost(self, names: Iterable[str] | None = None) -> list[int]:
-        """Return acknowledged writes that a running node (of `names`) does not apply soon."""
+        """Wait briefly, and return the acknowledged writes that are missing on any running node (or
+        on any node in `names`).
+        """
         self.run(TOLD_S)
         return self._missing(names)
 

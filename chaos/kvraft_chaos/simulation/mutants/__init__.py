@@ -1,8 +1,9 @@
-"""Bugs put into the real code on purpose, to prove that the checks find them.
+"""Mutants: bugs that are deliberately injected into the real code, to prove that the tests detect
+them.
 
-A mutant turns off a switch of `kvraft.consensus.settings`, or patches product code during a run. A
-named schedule, or a seed of the random campaign, must fail with it. Add mutants together with each
-feature.
+A mutant either disables a safety check in `kvraft.consensus.settings`, or patches server or client
+code during a run. Each mutant must make a scripted test (a schedule) or a random seed fail. Add
+mutants with each new feature.
 """
 
 from kvraft_chaos.simulation.mutants import consensus, damage, locks, members, service, state

@@ -1,4 +1,4 @@
-"""Bugs in consensus, in its guards around PySyncObj, and in storage."""
+"""Injected bugs in consensus, in the safety checks around PySyncObj, and in storage."""
 
 import ast
 import inspect
@@ -56,7 +56,7 @@ MATCHES, COMMIT = "_SyncObj__raftMatchIndex", "_SyncObj__raftCommitIndex"
 
 @mutant("an_entry_of_an_old_term_is_committed_by_none", "truncates-committed")
 def commit_of_an_old_term_by_count() -> Patch:
-    """A leader commits entries of old terms by counting replicas (Raft, figure 8)."""
+    """Bug: a leader commits entries of old terms by counting replicas (Raft, figure 8)."""
     tick = SyncObjNode.tick
 
     def counts_any_term(self: SyncObjNode) -> None:
@@ -64,7 +64,8 @@ def commit_of_an_old_term_by_count() -> Patch:
             machine = self._machine
             commit = max(self.commit, getattr(machine, MATCHES)[self._quorum])
             setattr(machine, COMMIT, commit)
-            self._journal.setRaftCommitIndex(commit)  # as SyncObj does
+            # SyncObj also stores the commit index in the journal.
+            self._journal.setRaftCommitIndex(commit)
         tick(self)
 
     return replaced(SyncObjNode, "tick", counts_any_term)
@@ -72,7 +73,7 @@ def commit_of_an_old_term_by_count() -> Patch:
 
 @mutant("a_slow_disk_of_the_leader_delays_no_write", "slow")
 def commit_waits_for_the_leaders_disk() -> Patch:
-    """Nothing is committed that the leader has not stored too."""
+    """Bug: the leader does not commit an entry until the entry is on its own disk."""
     report = Replication.report_majority
 
     def once_it_is_stored(self: Replication) -> bool:
@@ -84,7 +85,7 @@ def commit_waits_for_the_leaders_disk() -> Patch:
 
 @mutant("a_leader_ends_before_it_has_stored_what_it_acknowledged", "JournalError")
 def recorded_as_committed_before_it_is_stored() -> Patch:
-    """The record of the newest committed entry runs ahead of the log on the same disk."""
+    """Bug: the commit index file can name an entry that is not yet durable in the log."""
 
     def newest(self: CommittedHistory) -> Committed | None:
         shared = self._shared
@@ -97,7 +98,7 @@ def recorded_as_committed_before_it_is_stored() -> Patch:
 
 @mutant("all_lose_power_before_they_have_new_identities", "keep-their-identities")
 def new_identities_forgotten_at_a_restart() -> Patch:
-    """Members that restart while they take new identities do not go on with it."""
+    """Bug: a member that restarts during a disk ID rotation does not resume the rotation."""
     begin = DiskIdRotation.__init__
 
     def forgets(self: DiskIdRotation, *args: Any) -> None:
@@ -109,7 +110,7 @@ def new_identities_forgotten_at_a_restart() -> Patch:
 
 @mutant("what_a_disk_has_lost_is_not_counted", "acknowledged-by-a-minority")
 def lost_entries_counted() -> Patch:
-    """Entries that a disk has acknowledged and lost count for later commits."""
+    """Bug: entries that a follower acknowledged and then lost still count towards a quorum."""
     refused = vars(Replication)["_refused"]
 
     def counts(self: Replication, peer: str, follower: Follower, message: Any) -> None:
@@ -121,7 +122,7 @@ def lost_entries_counted() -> Patch:
 
 @mutant("who_has_a_new_disk_votes_after_a_power_loss", "no-leader")
 def member_table_not_stored() -> Patch:
-    """The member table is kept in memory only."""
+    """Bug: the member table is kept only in memory, so a restart loses it."""
 
     def keep(self: Journal, members: Members) -> None:
         self.members = members
@@ -131,8 +132,8 @@ def member_table_not_stored() -> Patch:
 
 @mutant("an_old_answer_serves_no_newer_read", "stale-read")
 def readindex_id_reused() -> Patch:
-    """A follower's read requests to the leader all have the same number."""
-    ask = Reads._ask_leader  # noqa: SLF001 - the mistake is made there
+    """Bug: a follower uses the same ID for all of its read index requests."""
+    ask = Reads._ask_leader  # noqa: SLF001 - the bug is injected here
 
     def without_new_number(self: Reads, now: float, leader: str) -> None:
         self._nonce = 0
@@ -143,7 +144,7 @@ def readindex_id_reused() -> Patch:
 
 @mutant("isolated_leader_steps_down_and_reads_nothing_stale", "read-without-quorum")
 def local_reads_sold_as_linearizable() -> Patch:
-    """A read is answered from the node's own state, without a quorum."""
+    """Bug: a node serves linearizable reads from its local state, without a quorum."""
 
     def ask(_: Reads, done: BarrierDone) -> None:
         done(None)
@@ -153,7 +154,7 @@ def local_reads_sold_as_linearizable() -> Patch:
 
 @mutant("a_follower_reads_only_what_it_has_applied", "stale-read")
 def follower_reads_before_it_has_applied() -> Patch:
-    """A follower reads once it has the leader's answer, without waiting to apply that index."""
+    """Bug: a follower serves a read before it has applied the leader's read index."""
     on_answer = Reads.on_answer
 
     def at_once(self: Reads, peer: str, message: ReadAnswer) -> None:
@@ -164,7 +165,7 @@ def follower_reads_before_it_has_applied() -> Patch:
 
 @mutant("the_tail_of_a_deposed_leader_is_never_committed", "node-stopped")
 def commit_beyond_the_common_log() -> Patch:
-    """A follower commits as far as the leader has, whatever its own log holds there."""
+    """Bug: a follower adopts the leader's commit index even where their logs may differ."""
     note_commit = AppendReceiver.note_commit
 
     def unbounded(self: AppendReceiver, peer: str, term: int, commit: int) -> None:
@@ -177,7 +178,7 @@ def commit_beyond_the_common_log() -> Patch:
 
 @mutant("writes_held_during_a_failed_hand_over_are_answered", "unanswered")
 def held_write_forgotten() -> Patch:
-    """The first write that waited for a hand-over, in vain, is dropped."""
+    """Bug: after a failed leadership transfer, the first write that was held back is lost."""
     release = Proposals.release
 
     def without_the_first(self: Proposals) -> None:
@@ -189,7 +190,7 @@ def held_write_forgotten() -> Patch:
 
 @mutant("an_old_snapshot_winds_nothing_back", "node-stopped")
 def snapshot_older_than_the_log_accepted() -> Patch:
-    """A follower installs any snapshot that arrives, even one older than its own state."""
+    """Bug: a follower installs every snapshot, even one older than its own state."""
 
     def is_known(_: SnapshotReceiver, index: int, term: int) -> bool:
         del index, term
@@ -200,7 +201,7 @@ def snapshot_older_than_the_log_accepted() -> Patch:
 
 @mutant("an_installed_snapshot_cuts_the_log", "RecordError")
 def log_not_cut_after_snapshot_install() -> Patch:
-    """Installing a snapshot leaves old entries in the log on disk."""
+    """Bug: installing a snapshot leaves old entries in the log on disk."""
 
     def reset(self: Journal, index: int, term: int) -> None:
         self.entries = [Entry(NO_OP, index, term)]
@@ -212,7 +213,7 @@ def log_not_cut_after_snapshot_install() -> Patch:
 
 @mutant("a_snapshot_of_a_newer_term_survives_a_crash", "UntestedLibraryError")
 def snapshot_newer_than_the_vote_refused() -> Patch:
-    """A node refuses to start if its snapshot has a newer term than its vote."""
+    """Bug: a node refuses to start if its snapshot has a newer term than its stored vote."""
     align = Journal.align
 
     def keeps_its_term(self: Journal, index: int, term: int, *, keep_suffix: bool = True) -> None:
@@ -224,7 +225,7 @@ def snapshot_newer_than_the_vote_refused() -> Patch:
 
 @mutant("leadership_is_not_handed_to_who_has_gone_silent", "held")
 def leadership_handed_to_the_silent() -> Patch:
-    """Leadership is transferred to any connected node, even a silent one."""
+    """Bug: leadership can be transferred to a connected node that has stopped responding."""
 
     def is_connected(self: Transfer, leader: LeaderState, peer: str, now: float) -> bool:
         return self._links[peer].outbound and leader.contact.age(peer, now) is not None
@@ -234,7 +235,7 @@ def leadership_handed_to_the_silent() -> Patch:
 
 @mutant("leadership_lost_is_reported_as_unknown_for_a_write_that_commits", "not-unknown")
 def unknown_told_as_refused() -> Patch:
-    """A deposed leader reports its pending proposals as not applied."""
+    """Bug: a deposed leader reports its pending proposals as not applied."""
     fail = Proposals.fail
 
     def refuses(self: Proposals) -> None:
@@ -247,7 +248,7 @@ def unknown_told_as_refused() -> Patch:
 
 @mutant("a_snapshot_being_sent_stays_readable", "false-damage")
 def sent_snapshot_not_pinned() -> Patch:
-    """A snapshot is deleted while it is being sent, once a newer one is CURRENT."""
+    """Bug: a snapshot that is still being sent is deleted when a newer one replaces it."""
 
     def pin(self: NodeDisk) -> SnapshotFile | None:
         return self.current
@@ -260,7 +261,7 @@ def sent_snapshot_not_pinned() -> Patch:
 
 @mutant("blocks_do_not_wait_for_the_loop", "assertion")
 def snapshot_file_known_late() -> Patch:
-    """The event loop registers a snapshot's file too late for the writer."""
+    """Bug: the snapshot writer thread can need its file before the event loop has set it."""
 
     def begin(
         self: QueuedSnapshot, store: SnapshotStore, writer: Writer, index: int, term: int
@@ -277,7 +278,7 @@ def snapshot_file_known_late() -> Patch:
 
 @mutant("a_restart_does_not_go_back_in_the_member_table", "goes-back")
 def member_table_goes_back() -> Patch:
-    """A node that replays its log goes back to old member tables."""
+    """Bug: a node that replays its log reverts to outdated member tables."""
     set_members = Membership.set_members
 
     def believes(self: Membership, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
@@ -290,13 +291,13 @@ def member_table_goes_back() -> Patch:
 
 @mutant("a_replaced_disk_elects_nobody", "elected-with-a-replaced-disk")
 def disk_counts_once_applied() -> Patch:
-    """Which disk counts for a name depends on the applied state, not on the log."""
+    """Bug: a new disk ID takes effect when its entry is applied, instead of when appended."""
     return replaced(DiskTable, "current", property(lambda self: self.stored.disks))
 
 
 @mutant("the_leader_changes_between_request_and_commit", "assertion")
 def rejoined_voter_not_announced() -> Patch:
-    """A rejoined node does not announce itself, so the leader never learns what it has."""
+    """Bug: a rejoined node does not report its log position to the leader."""
 
     def announce(_: AppendReceiver) -> None:
         return
@@ -306,7 +307,7 @@ def rejoined_voter_not_announced() -> Patch:
 
 @mutant("an_answer_to_a_former_process_serves_no_read", "stale-read")
 def read_questions_numbered_from_one() -> Patch:
-    """Each process of a node numbers its read requests to the leader from one."""
+    """Bug: the IDs of read index requests start at 1 again after every restart."""
     init = Reads.__init__
 
     def begin(
@@ -320,7 +321,7 @@ def read_questions_numbered_from_one() -> Patch:
 
 @mutant("a_large_entry_that_nobody_else_has_gives_way", "stopped")
 def tail_behind_a_large_entry_unseen() -> Patch:
-    """When SyncObj looks for entries to truncate, it sees only one of two large ones."""
+    """Bug: SyncObj misses log entries after a large one when it checks for truncation."""
     getitem = Journal.__getitem__
 
     def bounded(self: Journal, key: int | slice) -> Entry | list[Entry]:
@@ -331,7 +332,7 @@ def tail_behind_a_large_entry_unseen() -> Patch:
     return replaced(Journal, "__getitem__", bounded)
 
 
-# -- Guards around PySyncObj that are turned off, alone or in pairs that protect each other
+# -- Disabled safety checks, alone or in groups of checks that back each other up
 
 
 TOGETHER = {
@@ -347,7 +348,7 @@ TOGETHER = {
 
 
 def _told() -> dict[str, str]:
-    """Return the description of each switch in the source."""
+    """Read the docstring of each safety check from the source code of `Switches`."""
     (described,) = ast.parse(inspect.getsource(Switches)).body
     assert isinstance(described, ast.ClassDef)
     body = [node for node in described.body if not isinstance(node, ast.Expr)]
@@ -378,7 +379,7 @@ def _register_all() -> None:
 _register_all()
 
 
-# -- Storage: what is trusted after a crash, and the order in which data becomes durable
+# -- Storage: crash recovery and the order of durable writes
 
 
 LOG, SNAPSHOTS = "crash_states_of_the_log", "crash_states_of_snapshots"
@@ -387,12 +388,12 @@ BROKEN = "promise-broken"
 
 @mutant(LOG, BROKEN)
 def torn_record_accepted() -> Patch:
-    """The checksums of log records are not verified."""
+    """Bug: the checksums of log records are not verified."""
 
     def decode(data: memoryview, offset: int, _: int) -> Frame | None:
         if offset + record.FRAME_BYTES > len(data):
             return None
-        frame = record._FRAME.unpack_from(data, offset)  # noqa: SLF001 - the mistake is made there
+        frame = record._FRAME.unpack_from(data, offset)  # noqa: SLF001 - the bug is injected here
         length, _checksum, sequence, durable, version, kind = frame
         end = offset + 8 + length
         if not length >= record.FRAME_BYTES - 8 or end > len(data):
@@ -404,7 +405,7 @@ def torn_record_accepted() -> Patch:
 
 @mutant(LOG, BROKEN)
 def wrong_segment_order() -> Patch:
-    """Log segments are read newest first, without checking their order."""
+    """Bug: recovery reads log segments newest first."""
     names = segment.segment_names
 
     def backwards(found: Sequence[str]) -> list[int]:
@@ -415,7 +416,7 @@ def wrong_segment_order() -> Patch:
 
 @mutant(LOG, BROKEN)
 def new_segment_without_directory_fsync() -> Patch:
-    """The name of a new log segment is never made durable."""
+    """Bug: the directory is not fsynced after a new log segment is created."""
 
     def sync(self: WriteAheadLog) -> None:
         assert self._file is not None
@@ -430,7 +431,7 @@ def new_segment_without_directory_fsync() -> Patch:
 
 @mutant(LOG, BROKEN)
 def tail_believed_without_a_second_fsync() -> Patch:
-    """Recovery reports data from the page cache as durable, without another fsync."""
+    """Bug: recovery treats log data in the page cache as durable, without an fsync."""
 
     def settle(_disk: Disk, _path: str, _segment: segment.Segment, _data: bytes) -> None:
         return
@@ -440,8 +441,8 @@ def tail_believed_without_a_second_fsync() -> Patch:
 
 @mutant("a_failed_fsync_promises_nothing", "lost")
 def failed_fsync_ignored() -> Patch:
-    """A failed fsync of the log counts as done."""
-    sync = WriteAheadLog._sync  # noqa: SLF001 - the mistake is made there
+    """Bug: a failed fsync of the log is treated as successful."""
+    sync = WriteAheadLog._sync  # noqa: SLF001 - the bug is injected here
 
     def shrugs(self: WriteAheadLog) -> None:
         try:
@@ -454,7 +455,7 @@ def failed_fsync_ignored() -> Patch:
 
 @mutant(SNAPSHOTS, BROKEN)
 def current_renamed_before_fsync() -> Patch:
-    """CURRENT is renamed into place before its content is fsynced."""
+    """Bug: the CURRENT file is renamed into place before its content is fsynced."""
 
     def write_new(disk: Disk, path: str, data: bytes) -> None:
         if disk.exists(path):
@@ -468,7 +469,7 @@ def current_renamed_before_fsync() -> Patch:
 
 @mutant(SNAPSHOTS, BROKEN)
 def old_snapshot_removed_before_current_is_durable() -> Patch:
-    """The old snapshot is deleted before the change of CURRENT is durable."""
+    """Bug: the old snapshot is deleted before the new CURRENT file is durable."""
 
     def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
         path = f"{directory}/{name}"
@@ -482,7 +483,7 @@ def old_snapshot_removed_before_current_is_durable() -> Patch:
 
 @mutant("a_damaged_snapshot_is_refused", "damage-accepted")
 def snapshot_loaded_without_its_check() -> Patch:
-    """The checksums of snapshots are not verified."""
+    """Bug: the checksums of snapshots are not verified."""
 
     def block(self: SnapshotFile, raw: memoryview, _start: int, number: int, at: int) -> memoryview:
         size = min(snapshot_file.BLOCK_BYTES, self.state_bytes - number * snapshot_file.BLOCK_BYTES)
@@ -490,7 +491,7 @@ def snapshot_loaded_without_its_check() -> Patch:
         return raw[begin : begin + size]
 
     def verify(disk: Disk, path: str) -> SnapshotFile:
-        return snapshot_file._described(disk, path)  # noqa: SLF001 - the mistake is made there
+        return snapshot_file._described(disk, path)  # noqa: SLF001 - the bug is injected here
 
     return together(
         replaced(SnapshotFile, "_block", block), replaced(snapshots, "verify_backup", verify)

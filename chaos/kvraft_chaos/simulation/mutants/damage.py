@@ -1,4 +1,4 @@
-"""Bugs in finding and healing damaged files."""
+"""Injected bugs in the detection and repair of corrupt files."""
 
 from dataclasses import replace
 
@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 @mutant("rot_that_the_page_cache_hides_is_healed", "damage-left")
 def scrub_reads_the_page_cache() -> Patch:
-    """The scrubber reads a snapshot from the page cache, not from the disk."""
+    """Bug: the scrubber reads snapshots from the page cache instead of from the disk."""
 
     def cached(disk: Disk) -> Disk:
         return disk
@@ -23,7 +23,7 @@ def scrub_reads_the_page_cache() -> Patch:
 
 @mutant("a_healed_file_is_read_back", "whole-too-early")
 def healed_file_not_checked() -> Patch:
-    """What has replaced a damaged file counts as whole, without being read."""
+    """Bug: a repaired file is assumed to be intact without being read back."""
     step = Scrubber.step
 
     def trusting(self: Scrubber, *, anew: bool) -> Damage | Progress:
@@ -34,7 +34,7 @@ def healed_file_not_checked() -> Patch:
 
 @mutant("a_healed_log_has_the_own_vote", "votes-twice")
 def vote_healed_from_others() -> Patch:
-    """A healed log has what others know of the node: its term, but not its vote."""
+    """Bug: repairing a corrupt log keeps the node's term, but loses its vote."""
     detach = Journal.detach
 
     def without_vote(self: Journal, index: int, sequence: int) -> bool:
@@ -46,7 +46,7 @@ def vote_healed_from_others() -> Patch:
 
 @mutant("two_damaged_directories_are_not_both_set_aside", "two-set-aside")
 def set_aside_while_another_rejoins() -> Patch:
-    """Damaged data is set aside if the others answer, whether they have data or not."""
+    """Bug: a node quarantines its corrupt data even if the other nodes have no data."""
 
     def answers(hello: Hello | None) -> str | None:
         return "does not answer" if hello is None else None

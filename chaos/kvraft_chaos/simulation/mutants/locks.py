@@ -1,4 +1,4 @@
-"""Bugs with locks, fences and guards."""
+"""Injected bugs in locks, fencing tokens and guarded prefixes."""
 
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -21,12 +21,12 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 @mutant("tokens_grow_through_a_restart", "given-again")
 def token_counter_missing_from_snapshots() -> Patch:
-    """After a restart, tokens continue from the highest one that is held."""
+    """Bug: after a restart, fencing tokens continue from the highest token still held."""
     machine = StateLoading.machine
 
     def of_the_holders(self: StateLoading) -> StateMachine:
         loaded = machine(self)
-        places = loaded._places.table.between(0, None)  # noqa: SLF001 - the mistake is made there
+        places = loaded._places.table.between(0, None)  # noqa: SLF001 - the bug is injected here
         held = [loaded._places.live(each).tokens for each in places]  # noqa: SLF001
         loaded.next_token = 1 + max((each[-1] for each in held if each), default=0)
         return loaded
@@ -36,8 +36,8 @@ def token_counter_missing_from_snapshots() -> Patch:
 
 @mutant("every_grant_has_a_token_of_its_own", "one-token-twice")
 def token_is_the_revision() -> Patch:
-    """All locks granted in one revision get the same token."""
-    with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the mistake is made there
+    """Bug: all locks granted in one revision get the same fencing token."""
+    with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the bug is injected here
 
     def of_the_revision(self: StateMachine, record: LockRequest) -> LockRequest:
         token = self.revision + 1
@@ -48,8 +48,8 @@ def token_is_the_revision() -> Patch:
 
 @mutant("what_ends_in_an_entry_is_not_granted_to", "granted-to-the-ended")
 def lock_granted_to_a_lease_that_ends() -> Patch:
-    """A lease that expires in an entry can still be granted a lock in it."""
-    end_lease = StateMachine._end_lease  # noqa: SLF001 - the mistake is made there
+    """Bug: a lock can be granted to a lease that expires in the same log entry."""
+    end_lease = StateMachine._end_lease  # noqa: SLF001 - the bug is injected here
 
     def unmarked(self: StateMachine, lease_id: int, cause: Cause) -> int:
         self._ending_leases = set()
@@ -60,8 +60,8 @@ def lock_granted_to_a_lease_that_ends() -> Patch:
 
 @mutant("an_expired_holder_makes_room_at_once", "not-handed-over")
 def expiry_without_hand_over() -> Patch:
-    """When a lease expires, its locks become free but are not given to waiters."""
-    settle = StateMachine._settle  # noqa: SLF001 - the mistake is made there
+    """Bug: when a lease expires, its locks are released but not granted to waiters."""
+    settle = StateMachine._settle  # noqa: SLF001 - the bug is injected here
 
     def not_at_an_end(self: StateMachine) -> None:
         if self._ending_leases:
@@ -73,8 +73,8 @@ def expiry_without_hand_over() -> Patch:
 
 @mutant("a_grant_that_nobody_confirms_is_taken_back", "kept")
 def unconfirmed_grant_kept() -> Patch:
-    """Unconfirmed grants are never withdrawn."""
-    with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the mistake is made there
+    """Bug: a lock grant that the client never confirms is not withdrawn."""
+    with_tokens = StateMachine._with_tokens  # noqa: SLF001 - the bug is injected here
 
     def for_good(self: StateMachine, record: LockRequest) -> LockRequest:
         return with_tokens(self, record)._replace(attach_deadline_ms=None)
@@ -84,8 +84,8 @@ def unconfirmed_grant_kept() -> Patch:
 
 @mutant("a_wait_ends_in_time", "granted-too-late")
 def wait_without_end() -> Patch:
-    """The wait limit is not replicated, so only the client can end a wait."""
-    wanted = StateMachine._wanted  # noqa: SLF001 - the mistake is made there
+    """Bug: the timeout of a lock wait is not replicated, so the server never enforces it."""
+    wanted = StateMachine._wanted  # noqa: SLF001 - the bug is injected here
 
     def for_ever(self: StateMachine, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(wait_deadline_ms=None)
@@ -95,7 +95,7 @@ def wait_without_end() -> Patch:
 
 @mutant("a_cancel_that_overtakes_its_acquire_wins", "ghost")
 def cancel_of_the_unknown_forgotten() -> Patch:
-    """A cancel that overtakes its Acquire is ignored, so the Acquire leaves a ghost."""
+    """Bug: a cancellation that arrives before its lock request is ignored."""
 
     def nothing(_self: StateMachine, _key: bytes) -> ReleaseResult:
         return ReleaseResult(False)
@@ -105,7 +105,7 @@ def cancel_of_the_unknown_forgotten() -> Patch:
 
 @mutant("a_late_copy_of_an_acquire_begins_nothing", "ghost")
 def ended_place_forgotten_at_once() -> Patch:
-    """Ended lock requests are not remembered, so a late copy starts them again."""
+    """Bug: finished lock requests are forgotten, so a late duplicate starts them again."""
 
     def forgets(
         _self: EndedLockRequests, _forget_ms: int, _place_id: int, _key: bytes, _ending: int
@@ -117,7 +117,7 @@ def ended_place_forgotten_at_once() -> Patch:
 
 @mutant("no_reader_passes_a_waiting_writer", "overtaken")
 def reader_passes_a_waiting_writer() -> Patch:
-    """Readers that are compatible with the holders pass a waiting writer."""
+    """Bug: a shared lock request can overtake a waiting exclusive request."""
 
     def beside_the_holders(self: StateMachine, record: LockRequest) -> bool:
         locks = [self._places.locks.get(name) for name in record.names]
@@ -128,7 +128,7 @@ def reader_passes_a_waiting_writer() -> Patch:
 
 @mutant("a_cycle_of_waits_is_refused", "both-wait")
 def deadlock_not_detected() -> Patch:
-    """Deadlocks are not detected."""
+    """Bug: deadlocks are not detected."""
 
     def never(_places: LockRequests, _record: LockRequest, _limits: ApplyLimits) -> Refused | None:
         return None
@@ -138,8 +138,8 @@ def deadlock_not_detected() -> Patch:
 
 @mutant("two_tasks_on_one_lease_are_two_owners", "false-deadlock")
 def owner_is_the_lease() -> Patch:
-    """Deadlock detection identifies owners by lease instead of task."""
-    wanted = StateMachine._wanted  # noqa: SLF001 - the mistake is made there
+    """Bug: deadlock detection treats all tasks that share a lease as one lock owner."""
+    wanted = StateMachine._wanted  # noqa: SLF001 - the bug is injected here
 
     def of_the_lease(self: StateMachine, command: Acquire) -> LockRequest:
         return wanted(self, command)._replace(owner=str(command.lease_id).encode())
@@ -149,7 +149,7 @@ def owner_is_the_lease() -> Patch:
 
 @mutant("a_state_hash_sees_who_holds", "blind")
 def state_hash_blind_to_places() -> Patch:
-    """The state hash ignores holders and waiters."""
+    """Bug: the state hash ignores lock holders and waiters."""
 
     def without_places(state: FrozenState) -> Iterator[str | None]:
         digest = blake2b(digest_size=32)
@@ -163,7 +163,7 @@ def state_hash_blind_to_places() -> Patch:
 
 @mutant("several_locks_are_had_together_or_not_at_all", "granted-in-part")
 def several_locks_granted_for_the_first() -> Patch:
-    """A request for several locks is granted as soon as the first one is free."""
+    """Bug: a request for several locks is granted as soon as the first lock is free."""
 
     def heads_the_first(
         places: LockRequests, place_id: int, record: LockRequest, limits: ApplyLimits
@@ -174,12 +174,12 @@ def several_locks_granted_for_the_first() -> Patch:
     return replaced(machine, "heads_all", heads_the_first)
 
 
-# -- Fences and guards
+# -- Fencing tokens and guarded prefixes
 
 
 @mutant("who_lost_a_lock_writes_no_more", "stale-write-done")
 def fence_not_checked() -> Patch:
-    """Fencing tokens are not checked."""
+    """Bug: fencing tokens are not checked."""
 
     def never(_places: LockRequests, _fences: tuple[Fence, ...]) -> Refused | None:
         return None
@@ -189,7 +189,7 @@ def fence_not_checked() -> Patch:
 
 @mutant("a_token_is_of_one_lock", "any-lock-will-do")
 def fence_checked_against_any_lock() -> Patch:
-    """A token is accepted for any lock, not just its own."""
+    """Bug: a fencing token is accepted for any lock, not just the lock that issued it."""
 
     def of_any(self: LockRequests, fence: Fence) -> int | None:
         held = (lock.holders.get(fence.token) for lock in self.locks.values())
@@ -200,7 +200,7 @@ def fence_checked_against_any_lock() -> Patch:
 
 @mutant("a_shared_holder_passes_no_guard", "reader-writes")
 def shared_token_satisfies_a_guard() -> Patch:
-    """A shared holder of a guard's lock may write."""
+    """Bug: a shared lock is enough to write under a lock-guarded prefix."""
 
     def of_any_mode(_places: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
         return frozenset(each.lock for each in fences)
@@ -210,7 +210,7 @@ def shared_token_satisfies_a_guard() -> Patch:
 
 @mutant("a_guard_holds_inside_a_transaction", "unguarded-inside")
 def guard_not_checked_in_a_transaction() -> Patch:
-    """Writes in a transaction are not checked against guards."""
+    """Bug: writes inside a transaction bypass the check of lock-guarded prefixes."""
 
     def unchecked(plan: Plan, txn: Txn) -> TxnResult | Refused:
         plan.guards = None

@@ -1,4 +1,4 @@
-"""Bugs in changing the members."""
+"""Injected bugs in membership changes."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -28,8 +28,8 @@ def _nothing(*_: object, **__: object) -> None:
 
 @mutant("leaders_of_two_terms_change_one_voter_each", "leader-completeness")
 def change_before_own_entry() -> Patch:
-    """A leader changes the members before an entry of its own term is committed."""
-    after_tick = RaftEngine._after_tick  # noqa: SLF001 - the mistake is made there
+    """Bug: a leader changes the membership before committing an entry of its own term."""
+    after_tick = RaftEngine._after_tick  # noqa: SLF001 - the bug is injected here
 
     def at_once(self: RaftEngine) -> None:
         shared, leader = self._shared, self._leadership.current
@@ -44,7 +44,7 @@ def change_before_own_entry() -> Patch:
 
 @mutant("two_changes_are_asked_for_at_once", "two-changes-at-once")
 def two_changes_at_once() -> Patch:
-    """A change is proposed before the last one is committed."""
+    """Bug: a membership change is proposed before the previous change is committed."""
 
     def may_change(self: Reconfiguration) -> bool:
         return not self._membership.is_joining
@@ -54,7 +54,7 @@ def two_changes_at_once() -> Patch:
 
 @mutant("a_disk_that_comes_back_is_a_change_too", "both-taken")
 def change_beside_a_new_disk() -> Patch:
-    """A change is proposed before a member's new disk is committed."""
+    """Bug: a membership change is proposed while a member's new disk ID is uncommitted."""
 
     def may_change(self: Reconfiguration) -> bool:
         return not self._membership.is_configuring
@@ -64,7 +64,7 @@ def change_beside_a_new_disk() -> Patch:
 
 @mutant("a_disk_comes_back_during_a_change", "both-taken")
 def new_disk_beside_a_change() -> Patch:
-    """A member's new disk is proposed before a change is committed."""
+    """Bug: a member's new disk ID is proposed while a membership change is uncommitted."""
     join = leadership.MemberProposer.join
 
     def regardless(self: leadership.MemberProposer, *given: Any) -> None:
@@ -77,8 +77,8 @@ def new_disk_beside_a_change() -> Patch:
 
 @mutant("the_leader_is_lost_while_it_removes_a_voter", "does-not-serve")
 def removed_node_gets_its_removal() -> Patch:
-    """A voter is sent the log until its removal is committed."""
-    reconfigured = RaftEngine._reconfigured  # noqa: SLF001 - the mistake is made there
+    """Bug: the leader replicates to a removed voter until the removal is committed."""
+    reconfigured = RaftEngine._reconfigured  # noqa: SLF001 - the bug is injected here
 
     def to_all(self: RaftEngine) -> None:
         names = self._membership.configurations.names
@@ -90,7 +90,7 @@ def removed_node_gets_its_removal() -> Patch:
 
 @mutant("a_change_is_replaced_by_the_leaders_snapshot", "change-kept")
 def overwritten_change_stays() -> Patch:
-    """A change stays in force when its entry is gone."""
+    """Bug: a membership change stays in effect after its log entry is discarded."""
     set_applied = Configurations.set_applied
 
     def keeping(self: Configurations, entry: Entry, members: Sequence[Listed]) -> bool:
@@ -112,7 +112,7 @@ def overwritten_change_stays() -> Patch:
 
 @mutant("all_restart_with_their_first_settings", "old-members")
 def snapshot_without_members() -> Patch:
-    """The members in a snapshot are not told to consensus."""
+    """Bug: the membership stored in a snapshot is not passed to the consensus engine."""
     adopt = Replica.adopt
 
     def silently(self: Replica, *given: Any) -> None:
@@ -124,7 +124,7 @@ def snapshot_without_members() -> Patch:
 
 @mutant("the_first_node_restarts_alone_after_it_has_grown", "quorum-retention")
 def log_not_read_for_members() -> Patch:
-    """After a restart, members count only as far as the log is known to be committed."""
+    """Bug: a restarted node ignores membership changes that are not known to be committed."""
     build = Membership.__init__
 
     def without_log(self: Membership, *given: Any) -> None:
@@ -136,7 +136,7 @@ def log_not_read_for_members() -> Patch:
 
 @mutant("a_learner_never_comes", "does-not-serve")
 def learners_count() -> Patch:
-    """A majority is one of voters and learners."""
+    """Bug: learners are counted when computing the quorum size."""
 
     def majority(self: Configuration) -> int:
         return len(self.members) // 2 + 1
@@ -146,14 +146,14 @@ def learners_count() -> Patch:
 
 @mutant("a_learner_never_comes", "promoted")
 def promoted_unseen() -> Patch:
-    """A learner is promoted whether it has caught up or not."""
+    """Bug: a learner is promoted even if it has not caught up."""
     return replaced(Reconfiguration, "_obstacle", lambda *_: "")
 
 
 @mutant("one_voter_waits_for_two_learners", "promoted")
 def lone_learner_promoted() -> Patch:
-    """A cluster of one promotes a learner before a second one has caught up."""
-    waiting = Reconfiguration._waiting  # noqa: SLF001 - the mistake is made there
+    """Bug: a single-node cluster promotes one learner without waiting for a second learner."""
+    waiting = Reconfiguration._waiting  # noqa: SLF001 - the bug is injected here
 
     def impatient(self: Reconfiguration, *given: Any) -> dict[str, Problem | None]:
         waits, unpaired = waiting(self, *given), Code.PROMOTION_NEEDS_LEARNER
@@ -164,13 +164,13 @@ def lone_learner_promoted() -> Patch:
 
 @mutant("a_learner_has_too_little_memory", "promoted")
 def small_learner_promoted() -> Patch:
-    """A learner is promoted whose memory cannot hold the state."""
+    """Bug: a learner is promoted even if it has too little memory for the state."""
     return replaced(Replica, "_too_small", _nothing)
 
 
 @mutant("the_leader_is_removed", "leads-without-a-vote")
 def leader_removes_itself() -> Patch:
-    """A leader proposes its own removal."""
+    """Bug: a leader proposes its own removal without transferring leadership first."""
 
     def request(
         self: Reconfiguration, machine: StateMachine, wanted: Configure, _: float, done: Done
@@ -182,25 +182,25 @@ def leader_removes_itself() -> Patch:
 
 @mutant("the_node_with_the_newest_data_is_not_removed", "majority-lost")
 def removal_costs_the_majority() -> Patch:
-    """A voter is removed though the others are down or behind."""
+    """Bug: a voter is removed even if the remaining voters are down or lagging."""
     return replaced(Reconfiguration, "_lacking", _nothing)
 
 
 @mutant("removed_nodes_come_back", "not-told")
 def removed_node_not_marked() -> Patch:
-    """A removed node goes on dialling."""
+    """Bug: a removed node ignores its removal and keeps dialing the cluster."""
     return replaced(Membership, "removed", _nothing)
 
 
 @mutant("all_members_move_while_they_are_stopped", "address-lost")
 def moves_not_passed_on() -> Patch:
-    """A node keeps to itself where it has found a member."""
+    """Bug: a node does not tell its peers about a member's new address."""
     return replaced(PeerSet, "_announce_moves", _nothing)
 
 
 @mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")
 def connected_where_the_next_dial_goes() -> Patch:
-    """A connection is taken to be at the address of the next dial."""
+    """Bug: a new connection is attributed to the next address to dial, not the one dialed."""
     outbound_up = RaftEngine.on_outbound_up
 
     def at_next(self: RaftEngine, peer: str, ack: Hello, _: str) -> None:
@@ -211,13 +211,13 @@ def connected_where_the_next_dial_goes() -> Patch:
 
 @mutant("all_members_move_and_join_by_an_alias", "address-lost")
 def aliased_member_not_recorded() -> Patch:
-    """A member's address is recorded only if it was dialled in the same spelling."""
+    """Bug: a member's address is not recorded if the member was reached through an alias."""
     return replaced(PeerSet, "_is_aliased", _nothing)
 
 
 @mutant("an_empty_node_dials_while_its_namesake_is_down", "place-taken")
 def empty_node_dialled_back() -> Patch:
-    """Any node with a member's name is believed where that member is."""
+    """Bug: any node that claims a member's name can change that member's address."""
 
     def believing(self: PeerSet, hello: Hello) -> None:
         self._book.hear(hello.name, hello.address)
@@ -228,8 +228,8 @@ def empty_node_dialled_back() -> Patch:
 
 @mutant("a_name_is_added_again_while_its_removed_node_runs", "removed-disk-votes")
 def removed_disk_takes_its_name_back() -> Patch:
-    """A removed node counts as the new one once its name is added again."""
-    was_removed = peer_check._was_removed  # noqa: SLF001 - the mistake is made there
+    """Bug: a removed node is accepted again when a new member is added under its name."""
+    was_removed = peer_check._was_removed  # noqa: SLF001 - the bug is injected here
 
     def only_unlisted(view: peer_check.View, hello: Hello) -> bool:
         return not view.is_listed and was_removed(view, hello)
@@ -239,11 +239,11 @@ def removed_disk_takes_its_name_back() -> Patch:
 
 @mutant("copies_at_new_addresses_leave_the_originals_alone", "original-dialled")
 def copies_dial_recorded_addresses() -> Patch:
-    """Nodes try the addresses in the log, though their settings put all at other ones."""
+    """Bug: nodes dial the addresses in the log even if their settings moved every member."""
     return replaced(AddressBook, "is_elsewhere", lambda _: False)
 
 
 @mutant("a_learner_restarts_before_it_has_applied_anything", "never-joins")
 def early_dial_never_returned() -> Patch:
-    """A member that dials a joining node before that knows its cluster is never dialled back."""
+    """Bug: a joining node never dials members that connected before it knew its cluster ID."""
     return replaced(PeerSet, "_dial_the_rest", _nothing)

@@ -1,4 +1,4 @@
-"""The registry of all mutants by name."""
+"""The registry of mutants (deliberately injected bugs), and helpers for patching code."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
@@ -11,23 +11,23 @@ Patch = AbstractContextManager[None]
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """One bug."""
+    """A bug that can be injected, with the scripted test that must detect it."""
 
     name: str
     mistake: str
-    """The bug in one sentence."""
+    """A one-sentence description of the bug."""
     apply: Callable[[], Patch] = nullcontext
-    """Returns a context in which the bug is active."""
+    """Returns a context manager that injects the bug."""
     off: str = ""
-    """Guards that are turned off, joined by +."""
+    """Names of the safety checks to disable, joined by "+"."""
     schedule: str = ""
-    """The schedule that finds it; empty: random seeds do."""
+    """Name of the scripted test that detects the bug, or empty if only random seeds detect it."""
     finding: str = ""
-    """The finding of that schedule."""
+    """The violation that the scripted test must report."""
 
     @property
     def switches(self) -> Switches:
-        """Return the switches with this mutant's guards turned off."""
+        """The safety check settings, with this mutant's checks disabled."""
         return replace(Switches(), **dict.fromkeys(filter(None, self.off.split("+")), False))
 
 
@@ -35,7 +35,7 @@ MUTANTS: dict[str, Mutant] = {}
 
 
 def register(mutant: Mutant) -> None:
-    """Add a mutant; names are unique."""
+    """Register a mutant under its unique name."""
     assert mutant.name not in MUTANTS, mutant.name
     MUTANTS[mutant.name] = mutant
 
@@ -43,7 +43,9 @@ def register(mutant: Mutant) -> None:
 def mutant(
     schedule: str = "", finding: str = ""
 ) -> Callable[[Callable[[], Patch]], Callable[[], Patch]]:
-    """Register a patch; its function's name and docstring become the mutant's."""
+    """Return a decorator that registers a patch function as a mutant. The function's name and
+    docstring become the mutant's name and description.
+    """
 
     def added(apply: Callable[[], Patch]) -> Callable[[], Patch]:
         name = getattr(apply, "__name__")  # noqa: B009 - a callable need not have one
@@ -56,7 +58,7 @@ def mutant(
 
 @contextmanager
 def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """Set `owner.name` to `value`, and restore the original at the end."""
+    """Temporarily set the attribute `name` of `owner` to `value`."""
     before = vars(owner)[name]
     setattr(owner, name, value)
     try:

@@ -1,4 +1,6 @@
-"""Bugs in the state: identities, transactions, history, watches, and answers to clients."""
+"""Injected bugs in the state machine: deduplication, transactions, history, watches and
+responses.
+"""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -49,7 +51,7 @@ from kvraft.replica.watches import Change, Message, Watcher
 from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced, together
 from kvraft_client.policy.progress import WatchPosition
 
-# -- The state, and what a node tells its clients
+# -- Leases, revisions, hashes and responses
 
 
 LEASE = "a_lease_ends_in_time_and_takes_its_keys"
@@ -57,7 +59,7 @@ LEASE = "a_lease_ends_in_time_and_takes_its_keys"
 
 @mutant(LEASE, "states-differ")
 def lease_expired_by_local_clock() -> Patch:
-    """Each node expires leases by its own clock instead of cluster time."""
+    """Bug: each node expires leases by its own clock instead of by cluster time."""
     apply = Replica.apply
 
     def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch:
@@ -70,7 +72,7 @@ def lease_expired_by_local_clock() -> Patch:
 
 @mutant(LEASE, "keys-outlive-their-lease")
 def expiry_without_its_keys() -> Patch:
-    """An expired lease leaves its keys behind."""
+    """Bug: the keys of an expired lease are not deleted."""
 
     def end_lease(self: StateMachine, lease_id: int, _cause: Cause) -> int:
         keys = self._leases.end(lease_id)
@@ -82,7 +84,7 @@ def expiry_without_its_keys() -> Patch:
 
 @mutant("a_keepalive_counts_once_it_is_committed", "acknowledged-alone")
 def keepalive_acknowledged_before_commit() -> Patch:
-    """The leader answers a keepalive before it is committed."""
+    """Bug: the leader acknowledges a lease keepalive before it is committed."""
     submit = Replica.submit
 
     def answers_first(self: Replica, command: Command, deadline: float, done: Done) -> None:
@@ -101,7 +103,7 @@ def keepalive_acknowledged_before_commit() -> Patch:
 
 @mutant("cluster_time_never_runs_backwards", "ran-backwards")
 def cluster_time_backwards_after_failover() -> Patch:
-    """A new leader starts cluster time at zero, and stamps are applied as they are."""
+    """Bug: a new leader restarts cluster time at zero, so cluster time can run backwards."""
     start, apply = ClusterClock.__init__, StateMachine.apply
 
     def from_nothing(self: ClusterClock, _: int, now: float, step_max_ms: int) -> None:
@@ -120,7 +122,7 @@ def cluster_time_backwards_after_failover() -> Patch:
 
 @mutant("a_revision_is_given_once", "given-twice")
 def revision_reused_after_restart() -> Patch:
-    """After a restart, revisions continue from the newest one of an existing key."""
+    """Bug: after a restart, revisions continue from the newest revision of any live key."""
     machine = StateLoading.machine
 
     def of_the_keys(self: StateLoading) -> StateMachine:
@@ -134,11 +136,11 @@ def revision_reused_after_restart() -> Patch:
 
 @mutant("a_state_hash_sees_every_difference", "blind")
 def state_hash_blind_to_leases() -> Patch:
-    """The state hash covers keys and counters only."""
+    """Bug: the state hash covers only keys and counters, and ignores leases."""
 
     def keys_only(state: FrozenState) -> Iterator[str | None]:
         digest = blake2b(digest_size=32)
-        for piece in (*state._heads(), *state._key_pieces()):  # noqa: SLF001 - the mistake is made there
+        for piece in (*state._heads(), *state._key_pieces()):  # noqa: SLF001 - the bug is injected here
             digest.update(piece)
             yield None
         yield digest.hexdigest()
@@ -148,7 +150,7 @@ def state_hash_blind_to_leases() -> Patch:
 
 @mutant("two_compare_and_sets_have_one_winner", "both-won")
 def compare_and_set_ignores_its_expectation() -> Patch:
-    """A compare-and-set ignores its expectation."""
+    """Bug: a compare-and-set succeeds regardless of the expected value."""
 
     def meets(_expect: Expect, _old: Record | None) -> bool:
         return True
@@ -158,7 +160,7 @@ def compare_and_set_ignores_its_expectation() -> Patch:
 
 @mutant("what_was_forwarded_and_lost_is_unknown", "refused-but-applied")
 def forwarded_and_lost_told_as_refused() -> Patch:
-    """A follower reports a forwarded command as not applied when the link to the leader breaks."""
+    """Bug: a follower that loses its leader reports forwarded commands as not applied."""
 
     def on_peer_lost(self: Forwarder, peer: str) -> None:
         denied = Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, f"the link to {peer} broke")
@@ -170,12 +172,12 @@ def forwarded_and_lost_told_as_refused() -> Patch:
     return replaced(Forwarder, "on_peer_lost", on_peer_lost)
 
 
-# -- Identities: stored outcomes, and how long they are kept
+# -- Deduplication: stored results and their retention
 
 
 @mutant("what_was_answered_is_answered_after_a_restart", "done-twice")
 def retry_record_missing_from_snapshots() -> Patch:
-    """Snapshots contain no outcomes, so after a restart a repeated request is applied again."""
+    """Bug: snapshots omit stored results, so a retry after a restart is applied twice."""
 
     def nothing(_: FrozenState) -> Iterator[bytes]:
         yield section(Section.SESSION_OUTCOMES, I64.pack(0))
@@ -202,13 +204,13 @@ def _record_unless(is_forgotten: type[Result]) -> Patch:
 
 @mutant("a_refusal_is_told_again", "done-after-all")
 def refusal_not_recorded() -> Patch:
-    """Refusals are not stored, so a late copy may be applied after all."""
+    """Bug: rejections are not stored, so a late duplicate of the request may be applied."""
     return _record_unless(Refused)
 
 
 @mutant("an_identity_is_of_one_request", "answered-for-another")
 def identity_not_bound_to_the_request() -> Patch:
-    """A different request with a known identity gets the first one's answer."""
+    """Bug: a different request that reuses a request ID gets the first request's result."""
     find = Deduplication.find
 
     def of_any(
@@ -228,7 +230,7 @@ def identity_not_bound_to_the_request() -> Patch:
 
 @mutant("two_copies_in_one_entry_are_one_effect", "both-done")
 def identities_of_a_batch_checked_up_front() -> Patch:
-    """All identities of an entry are looked up before its first command is executed."""
+    """Bug: two copies of a request in the same log entry are both applied."""
     apply, find, record = StateMachine.apply, Deduplication.find, Deduplication.record
     new: set[RequestId] = set()
 
@@ -275,7 +277,7 @@ def _outcome(identities: Deduplication, identity: RequestId) -> object:
 
 @mutant("a_key_is_kept_for_as_long_as_is_said", "forgotten-early")
 def key_evicted_before_its_retention() -> Patch:
-    """Idempotency keys are forgotten after a tenth of the promised time."""
+    """Bug: idempotency keys are forgotten after a tenth of their retention time."""
     age_out = Deduplication.age_out
 
     def early(self: Deduplication, now_ms: int, limits: ApplyLimits, commands: int) -> None:
@@ -287,7 +289,7 @@ def key_evicted_before_its_retention() -> Patch:
 
 @mutant("what_was_resolved_as_never_applied_never_is", "burned-but-done")
 def resolve_does_not_burn() -> Patch:
-    """A request that was settled as never applied is applied when it arrives late."""
+    """Bug: a request that was reported as never applied is still applied if it arrives late."""
     resolve = Deduplication.resolve
 
     def only_looks(
@@ -302,12 +304,12 @@ def resolve_does_not_burn() -> Patch:
 
 @mutant("a_session_id_is_given_once", "given-again")
 def session_id_reused_after_restart() -> Patch:
-    """After a restart, session IDs continue from the highest open session."""
+    """Bug: after a restart, session IDs continue from the highest open session."""
     machine = StateLoading.machine
 
     def of_the_open(self: StateLoading) -> StateMachine:
         loaded = machine(self)
-        sessions = loaded._identities.sessions  # noqa: SLF001 - the mistake is made there
+        sessions = loaded._identities.sessions  # noqa: SLF001 - the bug is injected here
         sessions.next_id = 1 + max(sessions.table.between(0, None), default=0)
         return loaded
 
@@ -319,8 +321,8 @@ def session_id_reused_after_restart() -> Patch:
 
 @mutant("a_refused_operation_takes_all_with_it", "half-applied")
 def transaction_half_applied() -> Patch:
-    """If an operation of a transaction is refused, the earlier ones are still applied."""
-    mutate = StateMachine._mutate  # noqa: SLF001 - the mistake is made there
+    """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
+    mutate = StateMachine._mutate  # noqa: SLF001 - the bug is injected here
 
     def does_what_it_can(self: StateMachine, plan: Plan, mutation: Mutation) -> Result:
         if not isinstance(mutation, KeyMutation):
@@ -335,8 +337,8 @@ def transaction_half_applied() -> Patch:
 
 @mutant("a_condition_sees_what_the_command_before_did", "sold-twice")
 def condition_on_the_state_before_the_entry() -> Patch:
-    """Conditions see the state before the entry instead of before their command."""
-    apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the mistake is made there
+    """Bug: a condition does not see the effects of earlier commands in the same log entry."""
+    apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the bug is injected here
     before: dict[int, Unmet | None] = {}
 
     def decides_first(self: StateMachine, index: int, entry: Entry) -> list[Result]:
@@ -359,7 +361,7 @@ def condition_on_the_state_before_the_entry() -> Patch:
 
 @mutant("an_invariant_holds_inside_a_transaction", "below-the-minimum")
 def invariant_not_checked_in_a_transaction() -> Patch:
-    """Writes in a transaction are not checked against invariants."""
+    """Bug: writes inside a transaction are not checked against invariants."""
 
     def unchecked(plan: Plan, txn: Txn) -> TxnResult | Refused:
         plan.invariants = Invariants()
@@ -368,7 +370,7 @@ def invariant_not_checked_in_a_transaction() -> Patch:
     return replaced(writes, "transact", unchecked)
 
 
-# -- History: what is kept, in snapshots and in hashes
+# -- Key history: compaction, snapshots and hashes
 
 
 PIECES = (
@@ -380,13 +382,13 @@ PIECES = (
     "_invariant_pieces",
     "_history_pieces",
 )
-"""The parts of the state."""
+"""Names of the methods that serialize each section of the state."""
 HASH = "a_state_hash_sees_who_asked_and_what_was"
 
 
 @mutant("every_node_forgets_the_same", "states-differ")
 def history_trimmed_by_local_clock() -> Patch:
-    """Each node drops history by its own clock instead of cluster time."""
+    """Bug: each node compacts its history by its own clock instead of by cluster time."""
     apply, trim = Replica.apply, History.trim
     now_ms = [0]
 
@@ -404,7 +406,7 @@ def history_trimmed_by_local_clock() -> Patch:
 
 @mutant("the_past_is_the_same_after_a_restart", "past-differs")
 def history_missing_from_snapshots() -> Patch:
-    """Snapshots have no history, and missing history is not noticed."""
+    """Bug: snapshots omit the key history, and loading does not detect the omission."""
 
     def nothing(_: FrozenState) -> Iterator[bytes]:
         yield section(Section.HISTORY, I64.pack(0))
@@ -420,8 +422,8 @@ def history_missing_from_snapshots() -> Patch:
 
 @mutant("what_is_forgotten_is_refused", "forgotten-but-answered")
 def read_of_a_forgotten_revision_answered() -> Patch:
-    """Reads at a dropped revision are answered with later data."""
-    forget = History._forget_oldest  # noqa: SLF001 - the mistake is made there
+    """Bug: a read at a compacted revision returns newer data instead of an error."""
+    forget = History._forget_oldest  # noqa: SLF001 - the bug is injected here
 
     def without_note(self: History) -> int:
         before = self.compacted_revision
@@ -445,13 +447,13 @@ def _hash_without(*left_out: str) -> Patch:
 
 @mutant(HASH, "blind-to-sessions")
 def state_hash_blind_to_sessions() -> Patch:
-    """The state hash ignores sessions and outcomes."""
+    """Bug: the state hash ignores sessions and stored request results."""
     return _hash_without("_session_pieces", "_outcome_pieces")
 
 
 @mutant(HASH, "blind-to-history")
 def state_hash_blind_to_history() -> Patch:
-    """The state hash ignores the history."""
+    """Bug: the state hash ignores the key history."""
     return _hash_without("_history_pieces")
 
 
@@ -460,7 +462,7 @@ def state_hash_blind_to_history() -> Patch:
 
 @mutant("a_slow_watch_misses_nothing", "skipped")
 def watch_skips_on_slow_consumer() -> Patch:
-    """A watch whose buffer overflows skips events."""
+    """Bug: a watch skips events when its buffer overflows."""
     fall_behind = Watcher.fall_behind
 
     def goes_on(self: Watcher, revision: int) -> None:
@@ -472,8 +474,8 @@ def watch_skips_on_slow_consumer() -> Patch:
 
 @mutant("a_mark_of_progress_promises_what_was_handed_out", "mark-ahead")
 def progress_mark_ahead_of_delivery() -> Patch:
-    """Progress marks show the node's revision instead of the watch's."""
-    message = Watcher._message  # noqa: SLF001 - the mistake is made there
+    """Bug: a watch reports the node's revision as its progress, ahead of delivered events."""
+    message = Watcher._message  # noqa: SLF001 - the bug is injected here
 
     def of_the_node(self: Watcher, changes: list[Change]) -> Message:
         revision = self._hub.past().revision
@@ -484,7 +486,7 @@ def progress_mark_ahead_of_delivery() -> Patch:
 
 @mutant("a_watch_goes_on_through_failovers_and_restarts", "watch-repeat")
 def watch_repeats_after_resume() -> Patch:
-    """A resumed watch repeats the last revision."""
+    """Bug: a resumed watch delivers the last revision again."""
 
     def next_revision(self: WatchPosition) -> int | None:
         return self.through
@@ -501,7 +503,7 @@ def watch_repeats_after_resume() -> Patch:
 
 @mutant("a_revision_in_parts_arrives_whole", "watch-gap")
 def watch_takes_a_part_for_the_whole() -> Patch:
-    """A client takes the first part of a large revision for all of it."""
+    """Bug: a watch client treats the first part of a split revision as the whole revision."""
 
     def believes(self: WatchPosition, through: int, revisions: Sequence[int]) -> int:
         known = self.through or 0
@@ -519,7 +521,7 @@ WAITS = "a_cluster_waits_for_its_last_node"
 
 @mutant(WAITS, "used-too-early")
 def upgrade_without_the_last_node() -> Patch:
-    """The leader has a newer version used because it knows it, whatever the others run."""
+    """Bug: the leader upgrades the cluster version before all members support it."""
 
     def all_know(*_: object) -> list[str]:
         return []
@@ -539,7 +541,7 @@ def upgrade_without_the_last_node() -> Patch:
 
 @mutant(WAITS, "states-differ")
 def meaning_by_the_header_of_an_entry() -> Patch:
-    """An entry means what its header says. The leader, which wrote it, does not read it."""
+    """Bug: followers apply entries with the newest version's semantics, unlike the leader."""
     apply = Replica.apply
 
     def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch:
@@ -552,8 +554,8 @@ def meaning_by_the_header_of_an_entry() -> Patch:
 
 @mutant("an_upgrade_lets_no_disk_in", "another-disk")
 def version_noted_with_the_disk_of_a_hello() -> Patch:
-    """A row of the member table gets what the node says of itself: its version, and its disk."""
-    submit = Replica._submit_own  # noqa: SLF001 - the mistake is made there
+    """Bug: recording a member's version also records its unverified disk ID."""
+    submit = Replica._submit_own  # noqa: SLF001 - the bug is injected here
 
     def as_said(self: Replica, command: Bootstrap | MemberDisk | Upgrade, done: Done) -> None:
         if isinstance(command, MemberDisk):

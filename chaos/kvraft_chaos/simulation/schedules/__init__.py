@@ -1,4 +1,4 @@
-"""Every scripted schedule, by name."""
+"""The registry of all scripted simulator tests (schedules), by name."""
 
 from kvraft_chaos.simulation.schedule import SCHEDULES
 from kvraft_chaos.simulation.schedules import (

@@ -1,4 +1,4 @@
-"""Schedules about what clients are told, and about exactly-once execution."""
+"""Scripted tests of client-visible guarantees, including exactly-once execution."""
 
 from dataclasses import replace
 from functools import partial
@@ -74,13 +74,13 @@ DEADLINE = 5.0
 TTL_MS = 1_000
 STEP = 0.01
 LATE = 0.5
-"""By how many seconds a lease may outlive its TTL under one leader: a period of the ticker (a
-quarter of the TTL), one commit, and a tick.
+"""Seconds by which a lease may outlive its TTL under a stable leader: a quarter of the TTL (the
+expiry check interval), plus one commit and one loop iteration.
 """
 
 
 class WatchRequest:
-    """A command in progress, and its answer."""
+    """Submits a command to a node, and collects the response."""
 
     def __init__(self, world: World, name: str, command: Command) -> None:
         self.sent_at = world.now
@@ -90,7 +90,7 @@ class WatchRequest:
 
     @property
     def result(self) -> Result | None:
-        """The state machine's answer; None: there is none yet."""
+        """The state machine's result, or None if no result has arrived."""
         told = self.told[0] if self.told else None
         return told.result if isinstance(told, Answer) else None
 
@@ -108,7 +108,7 @@ def machine(world: World, name: str) -> StateMachine:
 
 
 def answered(world: World, name: str, command: Command) -> Result:
-    """Send a command, and wait for the state machine's answer."""
+    """Send a command, and wait for the state machine's result."""
     request = WatchRequest(world, name, command)
     world.until(lambda: request.told)
     assert request.result is not None, request.told
@@ -117,7 +117,8 @@ def answered(world: World, name: str, command: Command) -> Result:
 
 def restarted(world: World) -> str:
     """Take snapshots on all nodes, kill and restart them all; return the new leader."""
-    world.run(TOLD_S)  # so that each snapshot has everything, whoever leads afterwards
+    # Let all followers apply the last commit, so that every snapshot is complete.
+    world.run(TOLD_S)
     for name in world.names:
         world[name].post(world[name].ledger.snapshot)
     world.run(1.0)
@@ -128,13 +129,13 @@ def restarted(world: World) -> str:
 
 
 def put(key: str, value: int, lease_id: int | None = None) -> PutCommand:
-    """Build a write as the checks expect it: values are numbers."""
+    """Build a put command with a numeric value, which the invariant checks require."""
     return PutCommand(key.encode(), str(value).encode(), lease_id)
 
 
 @schedule(settings=REPLICA)
 def a_lease_ends_in_time_and_takes_its_keys(world: World) -> Findings:
-    """Only the log's time counts, although the nodes' clocks are unrelated."""
+    """Leases expire by the timestamps in the log, even if the nodes' clocks differ widely."""
     for name, zero in zip(world.names, (0.0, 50.0, 1000.0), strict=True):
         world[name].clock.offset = zero
     world.boot("A")
@@ -186,7 +187,7 @@ def cluster_time_never_runs_backwards(world: World) -> Findings:
 
 @schedule(settings=SNAPSHOTS)
 def a_revision_is_given_once(world: World) -> Findings:
-    """After the newest key is deleted, a snapshot and a restart of all nodes must not reset the
+    """Deleting the newest key, taking snapshots and restarting all nodes must not lower the
     revision.
     """
     world.boot("A")
@@ -205,7 +206,7 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
     lease = answered(world, "A", LeaseGrant(60_000))
     assert isinstance(lease, LeaseResult)
     equal = digests(world)
-    odd = machine(world, "C")._leases  # noqa: SLF001 - rot, by hand
+    odd = machine(world, "C")._leases  # noqa: SLF001 - inject corruption
     odd.renew(lease.lease_id, odd.live(lease.lease_id)[1] + 1)
     return findings(
         differ_for_no_reason=len(set(equal)) != 1 or len(equal) != len(world.names),
@@ -214,8 +215,8 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
 
 
 def digests(world: World) -> list[str]:
-    """Return the state hashes of all nodes at one index; the caller decides whether they may
-    differ.
+    """Return all nodes' state hashes at the same index, without reporting a mismatch as a
+    violation.
     """
     told: list[list[StateHash] | Denied] = []
     node = replica(world, "A")
@@ -240,7 +241,7 @@ def two_compare_and_sets_have_one_winner(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
-    """The leader commits the command, but its answer to the follower is lost."""
+    """The leader commits a forwarded command, but its response to the follower is lost."""
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     asked = WatchRequest(world, "B", put("k", 7))
@@ -256,8 +257,8 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
-    """Only the connection from the leader breaks, so it could receive a command but not answer
-    it.
+    """Only the leader-to-follower connection breaks, so the leader could receive a forwarded
+    command but not respond to it.
     """
     world.boot("A")
     world.network.reset("A", "B")
@@ -272,9 +273,7 @@ def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
 
 @schedule(settings=NARROW)
 def many_large_answers_break_no_link(world: World) -> Findings:
-    """200 reads through a follower in one entry have answers that exceed a link's buffer several
-    times.
-    """
+    """A follower forwards 200 reads whose combined responses far exceed the link's buffer."""
     world.boot("A")
     large = int("1" * 4_000)
     answered(world, "A", put("large", large))
@@ -291,8 +290,8 @@ def many_large_answers_break_no_link(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Findings:
-    """The leader is suspended, so its connections stay open; the caller waits longer than an
-    election takes.
+    """The leader is paused with its connections open. A forwarded write must fail with an unknown
+    outcome soon after the next election.
     """
     world.boot("A")
     world["A"].pause()
@@ -304,7 +303,7 @@ def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Find
     return findings(not_unknown=not unknown, unanswered=took > 2.5)
 
 
-# -- Identities: one effect and one answer, however often a request is repeated
+# -- Deduplication: a retried request is applied once and gets the same result
 
 
 KEY = KeyRequestId(b"order 1")
@@ -313,7 +312,7 @@ SHORT = replace(REPLICA, bounds=Bounds(ApplyLimits(key_retention_ms=RETENTION_MS
 
 
 def said(mutation: Mutation, identity: RequestId = KEY) -> Request:
-    """Add an identity to a mutation."""
+    """Add a request ID to a mutation."""
     return Request(mutation, identity=identity)
 
 
@@ -324,7 +323,9 @@ def add(key: bytes, number: int) -> Update:
 
 @schedule(settings=SNAPSHOTS)
 def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
-    """With a key and in a session, after every node has loaded a snapshot."""
+    """Retries are still deduplicated, by idempotency key and by session, after all nodes restart
+    from snapshots.
+    """
     world.boot("A")
     session = answered(world, "A", SessionOpen())
     assert isinstance(session, SessionResult)
@@ -342,7 +343,9 @@ def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_refusal_is_told_again(world: World) -> Findings:
-    """The reason for the refusal no longer exists when the second copy arrives."""
+    """A retry of a rejected request gets the same rejection, even if the request would now
+    succeed.
+    """
     world.boot("A")
     answered(world, "A", SetInvariant(b"acct/", is_prefix=True, minimum=0))
     request = said(add(b"acct/0", -5))
@@ -354,7 +357,7 @@ def a_refusal_is_told_again(world: World) -> Findings:
 
 
 def again_told(result: Result) -> Result | None:
-    """Return the first answer that a replay repeats; None: it was not a replay."""
+    """Return the original result of a deduplicated request, or None if it was not deduplicated."""
     return result.result if isinstance(result, Replayed) else None
 
 
@@ -385,7 +388,9 @@ def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
 
 @schedule(settings=SHORT)
 def a_key_is_kept_for_as_long_as_is_said(world: World) -> Findings:
-    """After that time, the key can be used for another request."""
+    """An idempotency key deduplicates retries during its retention time, and is forgotten
+    afterwards.
+    """
     world.boot("A")
     request = said(add(b"c", 1))
     answered(world, "A", request)
@@ -400,7 +405,7 @@ def a_key_is_kept_for_as_long_as_is_said(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_was_resolved_as_never_applied_never_is(world: World) -> Findings:
-    """The request arrives after a client has asked for its outcome."""
+    """A request that arrives after its client was told "never applied" must be rejected."""
     world.boot("A")
     asked = answered(world, "A", Resolve(KEY))
     late = answered(world, "B", said(put("k", 1)))
@@ -414,7 +419,7 @@ def what_was_resolved_as_never_applied_never_is(world: World) -> Findings:
 
 @schedule(settings=SNAPSHOTS)
 def a_session_id_is_given_once(world: World) -> Findings:
-    """The state is saved when no session is left."""
+    """Session IDs are not reused after a restart from a snapshot that contains no sessions."""
     world.boot("A")
     first = answered(world, "A", SessionOpen())
     assert isinstance(first, SessionResult)
@@ -426,7 +431,9 @@ def a_session_id_is_given_once(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_key_speaks_for_itself_after_failover(world: World) -> Findings:
-    """The leader dies after committing the request, while its answer is on the way."""
+    """The leader crashes after committing a request, so the client retries it with the same
+    idempotency key.
+    """
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     request = said(Put(b"k", b"7"))
@@ -465,7 +472,9 @@ def _balances(world: World, name: str) -> list[int]:
 
 @schedule(settings=REPLICA)
 def a_refused_operation_takes_all_with_it(world: World) -> Findings:
-    """The money is added to one account before the other one turns out to be empty."""
+    """A transaction credits one account and then overdraws another. Neither change may be
+    applied.
+    """
     _open_bank(world)
     told = answered(world, "B", Txn(None, (_add(RICH, 50), _add(POOR, -50))))
     balances = _balances(world, "A")
@@ -481,7 +490,7 @@ def an_invariant_holds_inside_a_transaction(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
-    """Two requests for the last seat are in one entry."""
+    """Two conditional requests for the last seat share one log entry, and only one may succeed."""
     world.boot("A")
     answered(world, "A", Put(b"seats", b"1"))
     free = Clause(b"seats", Target.NUMBER, Operator.GE, (1,))
@@ -495,7 +504,7 @@ def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
     )
 
 
-# -- History: all nodes keep the same, and reads of dropped revisions are refused
+# -- Key history: identical on all nodes, with reads of compacted revisions rejected
 
 
 KEPT = 5
@@ -507,7 +516,7 @@ SHORT_PAST = replace(
 
 @schedule(settings=SHORT_PAST)
 def every_node_forgets_the_same(world: World) -> Findings:
-    """They use the log's time, although their clocks are unrelated."""
+    """All nodes compact their history identically, even if their clocks differ widely."""
     for name, zero in zip(world.names, (0.0, 50.0, 1000.0), strict=True):
         world[name].clock.offset = zero
     world.boot("A")
@@ -536,7 +545,9 @@ def the_past_is_the_same_after_a_restart(world: World) -> Findings:
 
 @schedule(settings=SHORT_PAST)
 def what_is_forgotten_is_refused(world: World) -> Findings:
-    """Reads of revisions that are still kept are answered."""
+    """Reads at compacted or future revisions are rejected, and reads at retained revisions
+    succeed.
+    """
     world.boot("A")
     first = answered(world, "A", put("k", 0))
     assert isinstance(first, PutResult)
@@ -564,12 +575,12 @@ def a_state_hash_sees_who_asked_and_what_was(world: World) -> Findings:
     answered(world, "A", put("k", 1))
     answered(world, "A", put("k", 2))
     equal = set(digests(world))
-    odd = machine(world, "C")._identities.sessions  # noqa: SLF001 - rot, by hand
+    odd = machine(world, "C")._identities.sessions  # noqa: SLF001 - inject corruption
     first_unacked, used_ms = odd.table.get(session.session_id) or (0, 0)
     odd.use(session.session_id, first_unacked + 1, used_ms)
     sessions = set(digests(world))
     odd.use(session.session_id, first_unacked, used_ms)
-    events = machine(world, "C")._history._chunks[-1]  # noqa: SLF001 - rot, by hand
+    events = machine(world, "C")._history._chunks[-1]  # noqa: SLF001 - inject corruption
     events.befores[-1] = (b"3", *(events.befores[-1] or ())[1:])
     history = set(digests(world))
     return findings(
@@ -596,7 +607,7 @@ def _opened(world: World, name: str, start: int) -> Watcher:
 
 
 def _taken(world: World, name: str, watcher: Watcher) -> list[Message]:
-    """Return all messages available now, after giving the node's loop its turns."""
+    """Run the node for one second, and return all messages that the watch delivers."""
     said: list[Message] = []
 
     def take() -> None:
@@ -611,7 +622,7 @@ def _taken(world: World, name: str, watcher: Watcher) -> list[Message]:
 
 @schedule(settings=SLOW)
 def a_slow_watch_misses_nothing(world: World) -> Findings:
-    """The watch hears of the first write, then pauses for many more than are buffered."""
+    """A watch reads one event, and then stops reading until its buffer has overflowed."""
     world.boot("A")
     watcher = _opened(world, "A", 2)
     answered(world, "A", put("k", 0))
@@ -632,8 +643,8 @@ def a_slow_watch_misses_nothing(world: World) -> Findings:
 
 @schedule(settings=SLOW)
 def a_mark_of_progress_promises_what_was_handed_out(world: World) -> Findings:
-    """The client takes a message and notes its revision; later events must come in later
-    messages.
+    """After a watch message reports revision R, no later message may contain an event at or before
+    R.
     """
     world.boot("A")
     for number in range(6 * BUFFER):
@@ -647,7 +658,7 @@ def a_mark_of_progress_promises_what_was_handed_out(world: World) -> Findings:
 
 
 def _user(world: World) -> tuple[ModelWatch, Bookmark]:
-    """Return a client that watches everything from the first write on, and checks what it gets."""
+    """Start a client that watches all keys from the first revision, and checks every event."""
     model = ModelWatch(world.shared.applied_log)
     world.shared.applied_log.listeners.append(model.on_applied)
     world.boot("A")
@@ -655,7 +666,7 @@ def _user(world: World) -> tuple[ModelWatch, Bookmark]:
     process = ClientProcess("c", world.scheduler, world.front, Chance(0, "client c"))
     bookmark = Bookmark(spec=ALL, position=WatchPosition(2))
     watching = ClientWatch(process, model, bookmark, world.settings.bounds)
-    watching.stopped = True  # it reads without pauses
+    watching.stopped = True  # This flag disables the client's random pauses.
     process.begin(watching.run())
     return model, bookmark
 
@@ -688,7 +699,7 @@ def a_watch_goes_on_through_failovers_and_restarts(world: World) -> Findings:
 
 @schedule(settings=RESTARTS)
 def a_revision_in_parts_arrives_whole(world: World) -> Findings:
-    """The connection breaks between two messages of the same revision."""
+    """The connection breaks between two watch messages that belong to the same revision."""
     model, bookmark = _user(world)
     keys = [f"part {number}".encode() for number in range(20)]
     for round_ in range(6):

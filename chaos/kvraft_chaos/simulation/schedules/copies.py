@@ -1,4 +1,6 @@
-"""Schedules about copies of disks: beside the cluster, in place of a disk, and older than it."""
+"""Scripted tests in which nodes run on copies of data directories, alongside or instead of the
+originals.
+"""
 
 from collections.abc import Sequence
 
@@ -20,11 +22,13 @@ class Copied(Operators):
     """A cluster in which copies of some nodes are started."""
 
     def __init__(self, seed: int, size: int, switches: Switches) -> None:
-        """Begin with the cluster alone."""
+        """Create the original cluster, without any copies yet."""
         super().__init__(seed, size, switches, ["neighbours"])
 
     def _copy(self, *names: str, at: Sequence[str] = SPARES) -> dict[str, SimulatedNode]:
-        """Copy nodes to machines of their own, which know each other and the other originals."""
+        """Copy the named nodes to spare machines. The copies connect to each other, and to the
+        original nodes that were not copied.
+        """
         own = dict(zip(names, at, strict=False))
         copies = {name: self._spare(machine, name).node for name, machine in own.items()}
         for name, machine in own.items():
@@ -34,11 +38,13 @@ class Copied(Operators):
         return copies
 
     def _lead_to(self, name: str, peer: str, machine: str) -> None:
-        """Let the address that a node has for a peer lead to another machine."""
+        """Make node `name` reach `machine` when it dials `peer`."""
         self._machines[name].addresses = {**self._machines[name].addresses, peer: machine}
 
     def each_node_finds_another_one_of_the_absent(self) -> Findings:
-        """C is away while a copy of A is in use. Then A finds a copy of C, and B the original."""
+        """A copy of A appears while C is down. Later, A connects to a copy of C, and B connects to
+        the real C. The two pairs must not both form a quorum.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             world.boot("A")
@@ -73,7 +79,9 @@ class Copied(Operators):
             )
 
     def a_cut_off_member_finds_a_copy_of_the_leader(self) -> Findings:
-        """Copies of A and C have gone on, and have new identities too, when B finds that of C."""
+        """B is partitioned from its leader C, and connects to a copy of C whose cluster has already
+        diverged and rotated its disk IDs. B must not stop.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             world.boot("C")
@@ -106,7 +114,9 @@ class Copied(Operators):
             )
 
     def a_second_copy_comes_after_a_lost_connection(self) -> Findings:
-        """C connects again before it knows that it has the identity that it says to take next."""
+        """C reconnects before it learns that its new disk ID was committed. A second copy must
+        still trigger another disk ID rotation.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             world.boot("A")
@@ -123,7 +133,9 @@ class Copied(Operators):
             return findings(keeps_its_identity=nodes["A"].ledger.state.disks["C"] == disks["C"])
 
     def _let_c_lose_its_place(self) -> None:
-        """Have a copy beside A seen while C is away, and end before C comes back."""
+        """Invalidate C's disk ID by briefly running a copy of A while C is down, and then restart
+        C.
+        """
         world, leader = self._world, self._world.nodes["A"]
         world.boot("A")
         world.crash("C")
@@ -134,7 +146,9 @@ class Copied(Operators):
         world.restart("C")
 
     def a_restart_does_not_go_back_in_the_member_table(self) -> Findings:
-        """C has lost its place to a copy and joined again; its log has both, and is replayed."""
+        """C's disk ID was invalidated and then registered again. Replaying those log entries after
+        a restart must not restore the outdated member table.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             self._let_c_lose_its_place()
@@ -146,18 +160,22 @@ class Copied(Operators):
             return findings(goes_back=any(engine.hello().next_disk_id for engine in engines))
 
     def who_has_joined_again_votes_after_a_power_loss(self) -> Findings:
-        """C has lost its place to a copy. It gets it back, and B is lost at that moment."""
+        """C's disk ID was invalidated because of a copy. B crashes just as C registers a new ID,
+        and A and C must still elect a leader after a power loss.
+        """
         world = self._world
         with world:
             self._let_c_lose_its_place()
             return write_without_the_third(world, "A", "C")
 
     def _end_before_its_log_has_the_new_identity(self) -> SimulatedNode:
-        """Have A take an identity by an entry that only B and C have stored; return C's copy."""
+        """Make A rotate its disk ID and lose power before the rotation entry is in its own log.
+        Return the copy of C that triggered the rotation.
+        """
         world, a = self._world, self._world.nodes["A"]
         world.boot("A")
         before = a.ledger.state.disks["A"]
-        a.speed.hangs = True  # affects the log only
+        a.speed.hangs = True  # Only log writes hang; other files can still be written.
         copy = self._copy("C")["C"]
         copy.start()
         world.until(lambda: a.ledger.state.disks["A"] != before)
@@ -167,7 +185,7 @@ class Copied(Operators):
         return copy
 
     def a_member_ends_before_its_log_has_its_new_identity(self) -> Findings:
-        """Then C is lost, and B needs A's vote."""
+        """A loses the log entry that rotated its disk ID. C then crashes, so B needs A's vote."""
         world, nodes = self._world, self._world.nodes
         with world:
             self._end_before_its_log_has_the_new_identity()
@@ -182,7 +200,9 @@ class Copied(Operators):
             )
 
     def a_member_without_the_new_identities_finds_a_copy(self) -> Findings:
-        """A hears only the copy of C, which does not count any more."""
+        """A loses the entry that rotated the disk IDs, and can reach only an outdated copy of C. A
+        and the copy must not form a quorum.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             copy = self._end_before_its_log_has_the_new_identity()
@@ -201,7 +221,9 @@ class Copied(Operators):
             )
 
     def a_member_is_cut_off_before_it_has_its_new_identity(self) -> Findings:
-        """C has told A which identity it takes. Then only its copy answers A."""
+        """A is partitioned during a disk ID rotation, after C has announced its new ID. A can then
+        reach only a copy of C, and must not form a quorum with it.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             world.boot("B")
@@ -220,7 +242,7 @@ class Copied(Operators):
             self._names.share([self._spares[SPARES[1]]])
             copies["C"].start()
             serves = []
-            for _ in range(2):  # the second time after a restart
+            for _ in range(2):  # Check once before and once after a restart of A.
                 world.run(1.5 * world.settings.timing.rotation_ms / 1000)
                 serves += [node.engine().quorum_reachable() for node in (nodes["A"], copies["C"])]
                 world.crash("A")
@@ -240,7 +262,9 @@ class Copied(Operators):
             )
 
     def all_lose_power_before_they_have_new_identities(self) -> Findings:
-        """The copy is gone when they start again, and may come back while a member is away."""
+        """All nodes lose power during a disk ID rotation. They must finish the rotation after
+        restarting, because the copy that triggered it could return.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             world.boot("B")
@@ -261,9 +285,10 @@ class Copied(Operators):
             )
 
     def a_copy_that_has_gone_on_leads_with_a_snapshot(self) -> Findings:
-        """A takes another identity, loses power, and then finds copies of B and C instead of them.
+        """A loses power after a disk ID rotation, and then connects to diverged copies of B and C.
 
-        All that A remembers to be committed since the copies were made is that identity.
+        The rotation is the only commit since the copying that A still remembers. A must not replace
+        its log with a snapshot from the copies.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -287,7 +312,8 @@ class Copied(Operators):
             another.start()
             world.until(lambda: not any(node.ledger.state.disks["A"] for node in others.values()))
             another.crash()
-            if others["C"].leads:  # as C is known to A, A refuses its copy anyway
+            # Make the copy of B lead, because A would reject the copy of C by its disk ID alone.
+            if others["C"].leads:
                 others["C"].engine().transfer_leadership("B", lambda _: None)
             world.until(
                 lambda: others["B"].leads and others["B"].engine().status().snapshot_index > 60, 20
@@ -300,7 +326,9 @@ class Copied(Operators):
             return findings(gave_up_committed=not kept)
 
     def originals_and_copies_start_together(self) -> Findings:
-        """Both have gone on since the copies were made. Now A finds the copies of B and C."""
+        """A cluster and its copy diverge, and then restart with mixed-up addresses, so that A
+        connects to the copies of B and C. All nodes must stop without losing committed entries.
+        """
         world = self._world
         with world:
             world.boot("A")
@@ -313,7 +341,7 @@ class Copied(Operators):
             world.run(2.0)
             everyone = [*world.nodes.values(), *copies.values()]
             committed = [list(node.applied) for node in everyone]
-            world.run(0.3)  # until that is on disk
+            world.run(0.3)  # Wait until the commit index is on disk.
             for node in everyone:
                 node.crash()
 
@@ -399,7 +427,9 @@ def originals_and_copies_start_together(world: World) -> Findings:
 
 @schedule(guards={"distrust_process": "refused"})
 def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
-    """The leader notices what the copy lacks, and must not hold it against the original."""
+    """The leader rejects an old copy of B for missing entries, but must accept the real B
+    afterwards.
+    """
     world.boot("A")
     copy = world["B"].disk.clone()
     writes = [world.write("A") for _ in range(20)]
@@ -412,7 +442,7 @@ def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
     world.crash("B")
     world["B"].insert(original)
     world.restart("B")
-    world.write("A")  # the original has all that was written before
+    world.write("A")  # The real B has all entries before this write.
     world.run(3.0)
     return findings(
         not_noticed=not told,
@@ -423,9 +453,10 @@ def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
 
 @schedule(guards={"compare_newer": "serves-without"})
 def old_copies_meet_a_member_whose_disk_is_newer_than_they_know(world: World) -> Findings:
-    """C had rejoined after the copies were made, so A and B do not count it.
+    """A and B are restored from copies made before C rejoined, so they do not know C's disk ID.
 
-    The world of its own is for the invariants, which require disks that keep their data.
+    The test uses a separate simulated cluster and ignores its invariant checks, which assume that
+    disks never lose data.
     """
     with World(settings=world.settings) as apart:
         return _old_copies_meet_a_newer_disk(apart)
@@ -453,14 +484,16 @@ def _old_copies_meet_a_newer_disk(world: World) -> Findings:
 
 
 def _acknowledged(world: World, peer: str) -> int:
-    """Return up to where A knows that a follower has its log on disk."""
+    """Return the match index that leader A has recorded for a follower."""
     known = {each.name: each.match_index for each in process(world, "A").engine.status().peers}
     return known[peer]
 
 
 @schedule(size=5)
 def what_a_disk_has_lost_is_not_counted(world: World) -> Findings:
-    """B has stored a write, and comes back without it. Then C has stored it, too."""
+    """B acknowledges a write, and then restarts from an old copy without it. When C acknowledges
+    the write too, the leader must not count B towards the quorum.
+    """
     world.boot("A")
     copy, before = world["B"].disk.clone(), world["A"].log.last_index
     world["C"].speed.extra = 1.0

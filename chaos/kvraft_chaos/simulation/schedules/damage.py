@@ -1,4 +1,4 @@
-"""Damaged files: healed on a running node, and set aside at a start."""
+"""Scripted tests of corrupt files, which a node repairs while running or quarantines at startup."""
 
 from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
 from kvraft.consensus.raft.repair import REPAIRED
@@ -23,20 +23,20 @@ SCRUBBED = Settings(timing=TIMING)
 
 
 def rot(world: World, name: str, directory: str, *, cached: bool = True) -> None:
-    """Flip a bit early in the oldest segment, or in the snapshot."""
+    """Flip a bit near the start of the oldest log segment or the snapshot."""
     disk = world[name].disk
     file = next(each for each in disk.listdir(directory) if each.endswith((".log", SNAPSHOT)))
     disk.flip_bit(f"{directory}/{file}", 60, 0, cached=cached)
 
 
 def says_it_is_whole(world: World, name: str) -> bool:
-    """Whether a node has told that a repair is over."""
+    """Whether a node has logged that its repair is complete."""
     return REPAIRED in process(world, name).events
 
 
 @schedule(settings=SCRUBBED)
 def rot_that_the_page_cache_hides_is_healed(world: World) -> Findings:
-    """Two disks rot in different places, and then the power fails everywhere."""
+    """Two nodes have disk corruption that the page cache hides, and then all nodes lose power."""
     world.boot("A")
     write_all(world, 30)
     world["B"].post(world["B"].ledger.snapshot)
@@ -53,7 +53,7 @@ def rot_that_the_page_cache_hides_is_healed(world: World) -> Findings:
 
 @schedule(settings=SCRUBBED)
 def a_healed_file_is_read_back(world: World) -> Findings:
-    """The snapshot that replaces a damaged one is damaged too."""
+    """The snapshot that replaces a corrupt snapshot is also corrupt."""
     world.boot("A")
     write_all(world, 30)
     world["B"].post(world["B"].ledger.snapshot)
@@ -67,7 +67,7 @@ def a_healed_file_is_read_back(world: World) -> Findings:
 
 @schedule(settings=SCRUBBED)
 def a_healed_log_has_the_own_vote(world: World) -> Findings:
-    """C votes for B, of which nobody else hears. Its log is healed; then A asks in that term."""
+    """C votes for B, and then repairs its corrupt log. C must not vote for A in the same term."""
     world.boot("A")
     write_all(world, 5)
     world.until(world.converged)
@@ -99,7 +99,9 @@ def a_healed_log_has_the_own_vote(world: World) -> Findings:
 
 @schedule()
 def two_damaged_directories_are_not_both_set_aside(world: World) -> Findings:
-    """B has set its data aside and is not a voter yet, when C finds its own damaged."""
+    """B has quarantined its corrupt data and is still rejoining, so C must not quarantine its
+    own.
+    """
     world.boot("A")
     write_all(world, 30)
     world.until(world.converged)

@@ -1,4 +1,4 @@
-"""Schedules about leaders, commits, and broken links between nodes."""
+"""Scripted tests of elections, commits, and broken links between nodes."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -52,11 +52,12 @@ def leadership_lost_is_reported_as_unknown_for_a_write_that_commits(world: World
     world.network.cut("B", "A", noticed=False)
     world.network.cut("C", "A", noticed=False)
     outcome = world.write("A")
-    world.run(0.1)  # stored on all nodes, but no acknowledgement returns
+    world.run(0.1)  # All nodes store the write, but no acknowledgement reaches the leader.
     world.crash("A") if outcome.done else None
     world.until(lambda: outcome.done)
     world.until(lambda: world.leader() in ("B", "C"))
-    world.until(lambda: world.leads(leader(world)))  # its own entry is applied, so this one is too
+    # Once the new leader has applied its own first entry, it has also applied the old write.
+    world.until(lambda: world.leads(leader(world)))
     world.heal()
     world.until(world.converged)
     return findings(
@@ -95,13 +96,13 @@ def new_leader_reads_only_after_its_own_entry(world: World) -> Findings:
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")
     world.until(lambda: world["C"].ledger.state.registers.get("k") == "old")
     world.hold_timers("C")
-    for name in "BC":  # the message that tells followers of the commit is lost with A
+    for name in "BC":  # Slow the links, so that A crashes before the followers learn of the commit.
         world.network.links["A", name].delay = (0.02, 0.02)
     outcome = world.write("A", "new")
     world.until(lambda: outcome.acknowledged)
     world.crash("A")
-    # B's own entry waits for C's disk, heartbeats do not; two fsyncs take less than an election
-    # timeout.
+    # Slow disks delay the commit of B's first entry, but not heartbeats. Two fsyncs still take less
+    # than an election timeout.
     world["C"].speed.extra = 0.2
     world["B"].speed.extra = 0.2
     world.until(lambda: world["B"].leads)
@@ -121,7 +122,8 @@ def a_read_counts_only_answers_to_a_later_round(world: World) -> Findings:
     world.boot("A")
     world.write("A", "old")
     world.run(0.3)
-    world["A"].clock.set_rate(0.001)  # A still considers itself leader, and begins no round
+    # Nearly stop A's clock, so that A stays leader and sends no heartbeats.
+    world["A"].clock.set_rate(0.001)
     world.cut_off("A", reset=True)
     world.until(lambda: world.leader() in ("B", "C"))
     write = world.write(leader(world), "new")
@@ -139,7 +141,7 @@ def partial_partition_is_stable(world: World) -> Findings:
     world.boot("A")
     before = world.invariants.elections
     world.cut("A", "B")
-    world.run(5.0)  # B's log is as good as C's
+    world.run(5.0)  # Write nothing yet, so that B's log is as up to date as C's.
     outcomes = []
     for _ in range(60):
         found = world.leader()
@@ -154,8 +156,8 @@ def partial_partition_is_stable(world: World) -> Findings:
 
 @schedule(guards={"higher_term_notice": "slow"})
 def a_leader_of_an_old_term_learns_of_it_at_once(world: World) -> Findings:
-    """A is cut off from the new leader B, and for a while from C, which can then tell it of the new
-    term.
+    """The old leader A is partitioned from the new leader B. A must step down as soon as it reaches
+    C, which knows the new term.
     """
     world.boot("A")
     world["A"].clock.set_rate(0.1)
@@ -177,7 +179,8 @@ def leadership_transfer_is_one_round_trip(world: World) -> Findings:
     answers: list[object] = []
     world["A"].post(lambda: world["A"].engine().transfer_leadership("B", answers.append))
     world.run(0.0001)
-    held = world.write("A")  # until B leads, and then A cannot make it
+    # A holds this write during the transfer, and rejects it once B is the leader.
+    held = world.write("A")
     took = world.until(lambda: world.leads("B"))
     second = world.write("B")
     world.run(0.3)
@@ -191,10 +194,12 @@ def leadership_transfer_is_one_round_trip(world: World) -> Findings:
 
 @schedule()
 def a_write_of_the_same_turn_goes_before_a_hand_over(world: World) -> Findings:
-    """A proposal that is not in the log yet must reach the next leader too, or nobody will win."""
+    """A write proposed just before a leadership transfer must reach the transfer target, or the
+    target cannot win the election.
+    """
     world.boot("A")
     write = world.write("A")
-    world.transfer("A", "B")  # A has no tick between the two
+    world.transfer("A", "B")  # A handles the write and the transfer in the same loop iteration.
     world.run(0.1)
     return findings(
         not_handed_over=not world.leads("B"), write_not_acknowledged=not write.acknowledged
@@ -203,9 +208,10 @@ def a_write_of_the_same_turn_goes_before_a_hand_over(world: World) -> Findings:
 
 @schedule()
 def writes_in_flight_are_answered_before_a_hand_over(world: World) -> Findings:
-    """B stores the write first, and A, which does not hear C, needs its own slow disk to commit it.
+    """A leadership transfer waits for pending writes to commit, but not indefinitely.
 
-    A hanging disk is given up.
+    A cannot hear C, so a commit needs A's own disk. That disk is slow in the first transfer, and
+    hangs in the second.
     """
     world.boot("A")
     world.network.cut("C", "A")
@@ -228,9 +234,11 @@ def writes_in_flight_are_answered_before_a_hand_over(world: World) -> Findings:
 
 @schedule()
 def writes_held_during_a_failed_hand_over_are_answered(world: World) -> Findings:
-    """What waits while leadership is handed over, in vain, is proposed afterwards, all of it."""
+    """All writes that were held back during a failed leadership transfer are proposed
+    afterwards.
+    """
     world.boot("A")
-    world.network.cut("B", "A")  # B gets everything, and its answers do not arrive
+    world.network.cut("B", "A")  # B receives all messages, but its responses do not reach A.
     world.write("A")
     world.run(0.01)
     world.transfer("A", "B")
@@ -242,7 +250,9 @@ def writes_held_during_a_failed_hand_over_are_answered(world: World) -> Findings
 
 @schedule()
 def leadership_is_not_handed_to_who_has_gone_silent(world: World) -> Findings:
-    """B is suspended with its connections open; proposals must not wait for it."""
+    """A transfer to a paused node with open connections must be rejected without delaying
+    writes.
+    """
     world.boot("A")
     world["B"].pause()
     world.run(0.5)
@@ -261,7 +271,9 @@ def leadership_is_not_handed_to_who_has_gone_silent(world: World) -> Findings:
 
 @schedule(seeds=(0, 1, 2))
 def a_hand_over_of_long_ago_deposes_nobody(world: World) -> Findings:
-    """B is suspended when it is told to take over, and reads that message a minute later."""
+    """B is paused when it is told to take over leadership, and must ignore that message a minute
+    later.
+    """
     world.boot("A")
     world.run(0.1)
     world.transfer("A", "B")
@@ -301,13 +313,17 @@ def stalled_leader_disk_hands_over(world: World) -> Findings:
 
 @schedule()
 def reads_at_a_follower_keep_no_stalled_leader(world: World) -> Findings:
-    """Every read asks the leader for a round of heartbeats, which needs no disk."""
+    """Follower reads trigger heartbeats, but must not keep a leader with a stalled disk in
+    office.
+    """
     return stalled_leader_disk(world, read_at="B")
 
 
 @schedule()
 def a_write_of_the_turn_that_silences_the_leader_is_sent_later(world: World) -> Findings:
-    """The disk goes on before another node takes over, and no other write follows."""
+    """A write arrives just as the leader detects a disk stall. The disk recovers before an
+    election, and the write must complete even though no other write follows.
+    """
     world.boot("A")
     world["A"].speed.extra = 2.2
     writes = [world.write("A")]
@@ -329,7 +345,9 @@ PATIENT = replace(PLAIN, timing=replace(TIMING, disk_stall_ms=60_000))
 
 @schedule(settings=replace(PATIENT))
 def without_the_limit_nobody_takes_over(world: World) -> Findings:
-    """The control: without the limit, the same schedule has the failure that the limit prevents."""
+    """Control test: without the disk stall timeout, a leader with a stalled disk is never
+    replaced.
+    """
     return {"it-handed-over"} if stalled_leader_disk(world) != {"no-hand-over"} else set()
 
 
@@ -354,7 +372,9 @@ def a_middlebox_reset_deposes_nobody(world: World) -> Findings:
 
 @schedule(guards={"send_time_contact": "leads-on-old-answers"})
 def contact_dates_from_when_the_question_was_sent(world: World) -> Findings:
-    """Answers arrive constantly, but each belongs to an older request than the one before."""
+    """Heartbeat responses keep arriving, but with ever longer delays, so the leader must step
+    down.
+    """
     world.boot("A")
     for step in range(12):
         for name in "BC":
@@ -403,7 +423,7 @@ def _led_by_another(world: World) -> bool:
 
 
 def failover_times(seeds: Iterable[int]) -> tuple[float, float]:
-    """Return how long the cluster was without a leader after each of 20 kills."""
+    """Kill the leader once per seed, and return the median and maximum failover time in seconds."""
     times = []
     for seed in seeds:
         with World(3, seed, PLAIN) as world:
@@ -413,25 +433,27 @@ def failover_times(seeds: Iterable[int]) -> tuple[float, float]:
     return median(times), max(times)
 
 
-# -- Commits, and what a read may rely on
+# -- Commits and linearizable reads
 
 
 BIG = "x" * 40_000
 ALONE = replace(PLAIN, delay=(0.02, 0.02), flow=replace(PLAIN.flow, append_bytes=40_060))
-"""A large entry leaves no room for others in its message."""
+"""Settings under which one large entry fills a whole AppendEntries message."""
 
 
 @schedule(settings=ALONE)
 def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
-    """A's old entry reaches C without A's newer one; B then replaces it in a newer term."""
+    """A's entry from an old term reaches a majority without an entry of A's current term. Another
+    leader then overwrites it (Raft paper, figure 8).
+    """
     world.boot("A")
     index = world["A"].log.last_index + 1
     world.cut_off("A", reset=True)
-    old = world.write("A", BIG)  # on A alone
+    old = world.write("A", BIG)  # Only A stores this entry.
     world.until(lambda: world.leader() in ("B", "C"))
     other = leader(world)
     third = "C" if other == "B" else "B"
-    world.cut_off(other, reset=True)  # before its first entry leaves it
+    world.cut_off(other, reset=True)  # Isolate the new leader before it replicates its first entry.
     world.run(0.1)
     alone = world[other].log.last_index == index and world[third].log.last_index < index
     world.crash(other)
@@ -440,7 +462,7 @@ def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
     world.release_timers("A")
     world.until(lambda: world["A"].leads)
     world.until(lambda: world[third].log.last_index >= index)
-    world.network.cut("A", third, noticed=False)  # what follows does not arrive
+    world.network.cut("A", third, noticed=False)  # Block A's later entries.
     world.run(0.05)
     follows = world[third].log.last_index > index
     world.reset("A", third)
@@ -462,17 +484,17 @@ def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
 
 @schedule()
 def an_old_answer_serves_no_newer_read(world: World) -> Findings:
-    """A late answer belongs to its own request, not to a newer one."""
+    """A delayed read index response must not be used for a newer read."""
     world.boot("A")
     first = world.write("A", "old")
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")
     world.network.links["A", "B"].delay = (0.5, 0.5)
     early = world.read("B")
-    world.run(0.1)  # the request is sent, and its answer is on the way
+    world.run(0.1)  # Wait until the leader's response is in flight.
     second = world.write("A", "new")
     world.until(lambda: second.acknowledged)
     late = world.read("B")
-    world.network.reset("B", "A")  # B asks again, for both reads
+    world.network.reset("B", "A")  # The reset makes B request a read index again, for both reads.
     world.run(0.45)
     stale = late.acknowledged and late.value == "old"
     world.network.links["A", "B"].delay = (0.001, 0.001)
@@ -485,7 +507,9 @@ def an_old_answer_serves_no_newer_read(world: World) -> Findings:
 
 @schedule()
 def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
-    """A request outlives the follower that sent it; the next process there sends its own."""
+    """A follower restarts while its read index request is pending. The old response must not be
+    used for a read in the new process.
+    """
     world.boot("A")
     world.write("A", "old")
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")
@@ -493,7 +517,9 @@ def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
     world.network.links["A", "B"].delay = (0.1, 0.1)
     world.run(0.15)
     world.read("B")
-    world.run(0.01)  # the request is sent; without C, the leader needs an answer from B first
+    # The request reaches the leader. With C isolated, the leader needs a heartbeat response from B
+    # before it can respond.
+    world.run(0.01)
     world.crash("B")
     world.restart("B")
     newer = world.write("A", "new")
@@ -508,7 +534,9 @@ def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
 
 @schedule()
 def many_reads_cut_nobody_off_who_is_far(world: World) -> Findings:
-    """Each round of reads is a round of heartbeats, and C answers hundreds of them late."""
+    """Reads trigger hundreds of heartbeat rounds. A distant follower that responds late to all of
+    them must still count as connected.
+    """
     world.boot("A")
     for way in (("A", "C"), ("C", "A")):
         world.network.links[way].delay = (0.3, 0.3)
@@ -524,7 +552,9 @@ def many_reads_cut_nobody_off_who_is_far(world: World) -> Findings:
 
 @schedule()
 def a_follower_reads_only_what_it_has_applied(world: World) -> Findings:
-    """On a slow link, the answer to a read request overtakes the entries that it requires."""
+    """On a slow link, a read index response overtakes the entries that the follower must apply
+    first.
+    """
     world.boot("A")
     world.write("A", "old")
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")
@@ -539,7 +569,7 @@ def a_follower_reads_only_what_it_has_applied(world: World) -> Findings:
     )
 
 
-# -- One of the two connections between two nodes breaks alone, with an answer on it
+# -- One of the two connections between two nodes breaks and loses a response
 
 
 SNAPSHOTS = replace(PLAIN, flow=replace(PLAIN.flow, log_tail_bytes=0, snapshot_chunk_bytes=300))
@@ -548,8 +578,8 @@ SNAPSHOTS = replace(PLAIN, flow=replace(PLAIN.flow, log_tail_bytes=0, snapshot_c
 def lose_what_is_on_the_way_back(
     world: World, source: str, target: str, kind: type[Message]
 ) -> bool:
-    """Reset only the connection that carries an answer of this kind; return whether there was
-    one.
+    """Reset the connection from `source` to `target`, and return whether a message of type `kind`
+    was lost with it.
     """
     back = decoded(world.network.in_flight(source, target), kind)
     world.network.reset(source, target)
@@ -564,7 +594,7 @@ def lose_what_is_on_the_way_back(
 def the_answer_to_a_probe_is_lost_alone(world: World) -> Findings:
     world.boot("C")
     world.network.cut("B", "A", noticed=False)
-    world.lead("A")  # elected with C's vote; it then asks for B's log position
+    world.lead("A")  # A is elected with C's vote, and then probes B's log position.
     for _ in range(5):
         world.write("A")
     world.run(0.15)
@@ -582,7 +612,7 @@ def the_answer_to_a_vote_request_is_lost_alone(world: World) -> Findings:
     world.hold_timers("C")
     world.crash("A")
     votes: list[VoteAnswer] = []
-    while not votes:  # B campaigns; C's answer is on the way
+    while not votes:  # Wait until B starts an election and C's vote is in flight.
         world.run(0.0005)
         votes = decoded(world.network.in_flight("C", "B"), VoteAnswer)
     term = world["B"].term
@@ -599,8 +629,8 @@ def the_answer_to_a_vote_request_is_lost_alone(world: World) -> Findings:
 
 @schedule()
 def a_late_hello_keeps_no_living_process_out(world: World) -> Findings:
-    """B starts twice while A hears nothing of it; then the HELLO of the first process arrives
-    last.
+    """B restarts twice while partitioned from A. A late HELLO message from B's earlier process must
+    not displace the running process.
     """
     world.boot("A")
     world.cut("A", "B")
@@ -624,7 +654,7 @@ def a_late_hello_keeps_no_living_process_out(world: World) -> Findings:
 def the_answers_of_a_snapshot_window_are_lost_alone(world: World) -> Findings:
     world.boot("A")
     world.crash("B")
-    for at in range(300):  # more than the window allows
+    for at in range(300):  # Write enough data that the snapshot exceeds the send window.
         world.write("A", key=f"k{at}")
     world.run(0.5)
     world["A"].post(world["A"].ledger.snapshot)
@@ -633,7 +663,8 @@ def the_answers_of_a_snapshot_window_are_lost_alone(world: World) -> Findings:
     world.restart("B")
     world.write("A")
     back = []
-    for _ in range(5000):  # the follower receives chunks; its acknowledgements are on the way
+    # Wait until the follower's acknowledgements of snapshot chunks are in flight.
+    for _ in range(5000):
         world.run(0.001)
         back = decoded(world.network.in_flight("B", "A"), SnapshotAck)
         if back:

@@ -1,4 +1,4 @@
-"""Schedules about locks and fences."""
+"""Scripted tests of locks and fencing tokens."""
 
 from dataclasses import replace
 from typing import Any
@@ -45,19 +45,19 @@ from kvraft_chaos.simulation.world import World
 
 ATTACH_MS = 1_500
 ATTENDED = replace(REPLICA, bounds=Bounds(ApplyLimits(attach_ms=ATTACH_MS)))
-"""Clients must show signs of life soon."""
+"""Settings with a short timeout for clients to confirm their lock requests."""
 SHARED = LockMode.SHARED
 
 
 def lease(world: World, ttl_ms: int = 60_000) -> int:
-    """Grant a lease, which by default outlives the script."""
+    """Grant a lease. The default TTL is longer than any test."""
     granted = answered(world, "A", LeaseGrant(ttl_ms))
     assert isinstance(granted, LeaseResult)
     return granted.lease_id
 
 
 def asked(world: World, key: bytes, *names: bytes, node: str = "A", **more: Any) -> Result:
-    """Request locks; the key identifies the acquisition."""
+    """Request the named locks. `key` is the idempotency key of the lock request."""
     return answered(world, node, Acquire(key, names, **more))
 
 
@@ -69,35 +69,35 @@ def take(world: World, key: bytes, *names: bytes, **more: Any) -> AcquireResult:
 
 
 def stands(world: World, key: bytes) -> AcquireResult:
-    """Return the state of an acquisition on the leader."""
+    """Return the state of a lock request on the leader."""
     found = machine(world, "A").acquisition(key)
     assert found is not None, key
     return found
 
 
 def tokens(result: AcquireResult) -> tuple[int, ...]:
-    """Return the tokens of a granted acquisition."""
+    """Return the fencing tokens of a granted lock request."""
     return tuple(each.token for each in result.fences)
 
 
 def is_held(world: World, key: bytes) -> bool:
-    """Whether an acquisition is granted now."""
+    """Whether a lock request is currently granted."""
     return stands(world, key).standing is LockRequestState.GRANTED
 
 
 def changes(world: World) -> list[LockChange]:
-    """Return all changes of holders and waiters, in order."""
+    """Return all changes of lock holders and waiters, in order."""
     applied = world.shared.applied_log.at
     return [change for index in sorted(applied) for change in applied[index].lock_changes]
 
 
 @schedule(settings=SNAPSHOTS)
 def tokens_grow_through_a_restart(world: World) -> Findings:
-    """Nobody holds a lock when the state is saved."""
+    """Fencing tokens keep increasing after a restart from a snapshot in which no lock is held."""
     world.boot("A")
     first = take(world, b"first", b"lock", lease_id=lease(world))
     answered(world, "A", Release(b"first"))
-    world.run(0.3)  # so that no snapshot has the lock held
+    world.run(0.3)  # Let all nodes apply the release before they take their snapshots.
     name = restarted(world)
     second = answered(world, name, Acquire(b"second", (b"lock",), lease_id=first.lease_id))
     assert isinstance(second, AcquireResult)
@@ -106,7 +106,9 @@ def tokens_grow_through_a_restart(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def every_grant_has_a_token_of_its_own(world: World) -> Findings:
-    """A writer's release admits two readers in one revision."""
+    """Releasing an exclusive lock grants two shared requests in one revision, with different
+    tokens.
+    """
     world.boot("A")
     lease_id = lease(world)
     take(world, b"writer", b"lock", lease_id=lease_id)
@@ -121,7 +123,9 @@ def every_grant_has_a_token_of_its_own(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_ends_in_an_entry_is_not_granted_to(world: World) -> Findings:
-    """The leases of the holder and of the first waiter expire together."""
+    """The leases of a lock's holder and first waiter expire together, so the second waiter gets the
+    lock.
+    """
     world.boot("A")
     both = [WatchRequest(world, "A", LeaseGrant(TTL_MS)) for _ in range(2)]
     world.until(lambda: all(each.told for each in both))
@@ -149,7 +153,7 @@ def an_expired_holder_makes_room_at_once(world: World) -> Findings:
 
 @schedule(settings=ATTENDED)
 def a_grant_that_nobody_confirms_is_taken_back(world: World) -> Findings:
-    """Its lease lives on, because somebody else renews it."""
+    """An unconfirmed lock grant is withdrawn, even though its lease is still alive."""
     world.boot("A")
     lease_id = lease(world)
     take(world, b"silent", b"lock", lease_id=lease_id)
@@ -183,7 +187,7 @@ def a_wait_ends_in_time(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_cancel_that_overtakes_its_acquire_wins(world: World) -> Findings:
-    """The release goes through another node, and arrives first."""
+    """A release sent through another node arrives before the lock request that it cancels."""
     world.boot("A")
     lease_id = lease(world)
     answered(world, "B", Release(b"key"))
@@ -217,7 +221,9 @@ def no_reader_passes_a_waiting_writer(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_cycle_of_waits_is_refused(world: World) -> Findings:
-    """Each task has its own lease; the one that closes the cycle is refused."""
+    """Two owners wait for each other's locks. The request that would cause the deadlock is
+    rejected.
+    """
     world.boot("A")
     leases = [lease(world) for _ in range(2)]
     for owner, name, lease_id in zip((b"x", b"y"), (b"a", b"b"), leases, strict=True):
@@ -232,7 +238,7 @@ def a_cycle_of_waits_is_refused(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def two_tasks_on_one_lease_are_two_owners(world: World) -> Findings:
-    """The lease belongs to the process; the waiter is another of its tasks."""
+    """Two tasks share one lease, and one waits for the other's lock. This is not a deadlock."""
     world.boot("A")
     lease_id = lease(world)
     take(world, b"one has", b"a", owner=b"one", lease_id=lease_id)
@@ -246,7 +252,7 @@ def a_state_hash_sees_who_holds(world: World) -> Findings:
     world.boot("A")
     take(world, b"holder", b"lock", lease_id=lease(world))
     equal = digests(world)
-    odd = machine(world, "C")._places  # noqa: SLF001 - rot, by hand
+    odd = machine(world, "C")._places  # noqa: SLF001 - inject corruption
     place_id = odd.id_of(b"holder")
     assert place_id is not None
     odd.replace(place_id, odd.live(place_id)._replace(owner=b"somebody"))
@@ -255,7 +261,7 @@ def a_state_hash_sees_who_holds(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def several_locks_are_had_together_or_not_at_all(world: World) -> Findings:
-    """The first of the two locks is free; somebody holds the second."""
+    """A request for two locks must keep waiting while only the first lock is free."""
     world.boot("A")
     lease_id = lease(world)
     for name in (b"a", b"b"):
@@ -268,7 +274,7 @@ def several_locks_are_had_together_or_not_at_all(world: World) -> Findings:
     return findings(granted_in_part=early, never_granted=not is_held(world, b"both"))
 
 
-# -- Fences: after losing a lock, a client can no longer write
+# -- Fencing tokens: a client that lost a lock can no longer write
 
 
 KEY = b"job/1"
@@ -276,14 +282,18 @@ GUARD = GuardPrefix(b"job/", b"lock")
 
 
 def refusal(world: World, mutation: Mutation, *fences: Fence) -> Reason | None:
-    """Write with fences; return why it was refused, or None."""
+    """Write with fencing tokens. Return the reason for the rejection, or None if the write
+    succeeded.
+    """
     result = answered(world, "B", Request(mutation, fences=fences) if fences else mutation)
     return result.reason if isinstance(result, Refused) else None
 
 
 @schedule(settings=REPLICA)
 def who_lost_a_lock_writes_no_more(world: World) -> Findings:
-    """The lock has passed to the next client; the first one still has its token."""
+    """A client tries to write with its old fencing token after the lock has passed to another
+    client.
+    """
     world.boot("A")
     lease_id = lease(world)
     old = take(world, b"first", b"lock", lease_id=lease_id).fences

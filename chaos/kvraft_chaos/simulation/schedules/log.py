@@ -1,4 +1,4 @@
-"""Schedules about the log, snapshots, and disks after a crash."""
+"""Scripted tests of log replication, snapshots and crash recovery."""
 
 from dataclasses import replace
 
@@ -36,7 +36,7 @@ SNAPSHOTS = replace(PLAIN, snapshot_every=10, flow=replace(PLAIN.flow, log_tail_
 
 
 def write_many(world: World, name: str, count: int, pause: float = 0.02) -> list[Outcome]:
-    """Write one value after another."""
+    """Propose `count` writes on a node, with a pause after each one."""
     outcomes = []
     for _ in range(count):
         outcomes.append(world.write(name))
@@ -69,7 +69,7 @@ def duplicate_batches_never_truncate(world: World) -> Findings:
 
 @schedule()
 def a_large_entry_that_nobody_else_has_gives_way(world: World) -> Findings:
-    """A deposed leader keeps more entries than one message holds; the next leader replaces them."""
+    """A deposed leader has an oversized uncommitted entry, which the next leader must overwrite."""
     world.boot("A")
     world.cut_off("A", reset=True)
     world.write("A", "x" * (2 * PLAIN.flow.apply_bytes))
@@ -83,23 +83,25 @@ def a_large_entry_that_nobody_else_has_gives_way(world: World) -> Findings:
 
 @schedule(settings=replace(PLAIN, flow=replace(PLAIN.flow, append_bytes=2_000)))
 def the_tail_of_a_deposed_leader_is_never_committed(world: World) -> Findings:
-    """A follower commits as far as its log is known to equal the leader's (Raft, figure 2)."""
-    large = "v" * 1_200  # one an append
+    """A follower may commit only entries that are known to match the leader's log (Raft paper,
+    figure 2).
+    """
+    large = "v" * 1_200  # Only one value of this size fits in an AppendEntries message.
     world.boot("A")
     world.network.cut("B", "A", noticed=False)
     world.network.cut("C", "A", noticed=False)
     for _ in range(2):
-        world.write("A", large)  # all nodes store these, and A does not know it
+        world.write("A", large)  # All nodes store these writes, but A gets no acknowledgements.
     world.run(0.05)
     world.cut_off("A", reset=True)
     for _ in range(3):
-        world.write("A", large)  # nobody else stores these
+        world.write("A", large)  # Only A stores these writes.
     world.until(lambda: any(map(world.leads, "BC")))
     leader, other = ("B", "C") if world.leads("B") else ("C", "B")
     for _ in range(5):
         world.write(leader, large)
     world.run(0.5)
-    world.lead(other)  # it begins behind A's whole log
+    world.lead(other)  # The new leader's initial next index is beyond the end of A's log.
     world.heal()
     world.run(3.0)
     return findings(diverged=not world.converged())
@@ -113,13 +115,13 @@ def stale_ack_is_dropped(world: World) -> Findings:
         world.cut("B", name)
     world.network.cut("B", "A", noticed=False)
     old = write_many(world, "A", 6, pause=0.005)
-    world.run(0.1)  # B has stored them; its acknowledgements are on the way
+    world.run(0.1)  # B has stored the writes, and its acknowledgements are in flight.
     stale = [m for m in world.network.in_flight("B", "A") if decoded([m], AppendAck)]
     world.until(lambda: world.leader() in ("C", "D", "E"))
     world.lead("E")
     world.heal("E")
     world.until(lambda: world["A"].term == world["B"].term == world["E"].term)
-    world.run(0.5)  # E's log replaces the old writes on A and B
+    world.run(0.5)  # E's log overwrites the old writes on A and B.
     world.crash("E")
     world.hold_timers("B", "C", "D")
     for name in "CD":
@@ -223,7 +225,7 @@ def leader_counts_itself_only_when_durable(world: World) -> Findings:
 
 @schedule()
 def a_slow_disk_of_the_leader_delays_no_write(world: World) -> Findings:
-    """Any majority of disks commits, with or without the leader's own."""
+    """An entry commits once any majority has stored it, even without the leader's disk."""
     world.boot("A")
     world["A"].speed.extra = 0.05
     longest = 0.0
@@ -235,7 +237,9 @@ def a_slow_disk_of_the_leader_delays_no_write(world: World) -> Findings:
 
 @schedule(seeds=tuple(range(5)))
 def a_leader_ends_before_it_has_stored_what_it_acknowledged(world: World) -> Findings:
-    """It comes back while C is away: B must lead, and give it what only the others have stored."""
+    """The leader crashes before storing entries that its followers committed. It restarts while C
+    is down, so B must become leader and send it those entries.
+    """
     world.boot("A")
     write_many(world, "A", 5)
     node = world["A"]
@@ -267,7 +271,7 @@ def power_loss_is_no_second_vote(world: World) -> Findings:
     world.boot("A")
     world.hold_timers("B", "C")
     world.crash("A")
-    world.run(0.3)  # both followers know that the leader's process is gone
+    world.run(0.3)  # Let both followers notice that the leader's process has exited.
     world.cut("A", "C")
     world["B"].speed.extra = 0.5
     world.restart("A")
@@ -290,7 +294,7 @@ def lost_tail_does_not_commit_alone(world: World) -> Findings:
     write_many(world, "A", 5)
     world.cut_off("A", reset=True)
     alone = world.write("A")
-    world.run(0.05)  # only on A's disk
+    world.run(0.05)  # The write is now on A's disk only.
     lose_unsynced(world, *world.names)
     world.heal()
     world.restart("A")
@@ -306,9 +310,9 @@ def lost_tail_does_not_commit_alone(world: World) -> Findings:
 
 @schedule(settings=SNAPSHOTS, guards={"keep_committed": "forgot-acknowledged"})
 def a_node_alone_has_what_it_committed(world: World) -> Findings:
-    """After a power loss one node is back, and hears nobody: its own state is not an old one."""
+    """A node that restarts alone must restore all the state that it had committed."""
     world.boot("A")
-    write_many(world, "A", 17)  # the snapshot has some of them
+    write_many(world, "A", 17)  # The snapshot covers only some of these writes.
     world.run(0.2)
     expected = world["C"].applied
     world.crash(*world.names)
@@ -382,8 +386,8 @@ def entries_of_every_awkward_size_arrive(world: World) -> Findings:
 
 @schedule()
 def a_backlog_of_old_terms_commits_after_a_restart_of_all(world: World) -> Findings:
-    """After the power loss nothing is known to be committed, and all entries have older terms than
-    the leader's.
+    """After a cluster-wide power loss, a new leader must commit a long backlog of entries from
+    older terms.
     """
     world.boot("A")
     outcomes = [world.write("A") for _ in range(600)]
@@ -396,11 +400,14 @@ def a_backlog_of_old_terms_commits_after_a_restart_of_all(world: World) -> Findi
 
 @schedule()
 def apply_of_a_backlog_is_sliced(world: World) -> Findings:
-    """A running node applies at most one batch per tick, so that its loop stays responsive."""
+    """A node applies at most one batch per loop iteration, so that its event loop stays
+    responsive.
+    """
     world.boot("A")
     outcomes = [world.write("A") for _ in range(600)]
     world.until(lambda: all(outcome.done for outcome in outcomes) and world.converged())
-    lose_unsynced(world, "B")  # and the record of what is committed, which the start applies
+    # This also loses the commit index, so B cannot apply the entries during startup.
+    lose_unsynced(world, "B")
     world.restart("B")
     restarted, most = process(world, "B"), 0
     take = restarted.turn.take
@@ -411,7 +418,7 @@ def apply_of_a_backlog_is_sliced(world: World) -> Findings:
         take()
         most = max(most, len(restarted.ledger.history) - before)
 
-    restarted.turn.take = counted  # type: ignore[method-assign]  # to look on
+    restarted.turn.take = counted  # type: ignore[method-assign]  # instrumentation
     world.until(world.converged)
     return findings(too_much_in_a_tick=most > PLAIN.flow.apply_batch, nothing_applied=most == 0)
 
@@ -430,7 +437,7 @@ def write_all(world: World, count: int, leader: str = "A") -> None:
 
 
 def fall_behind(world: World, name: str, count: int = 100) -> None:
-    """Let a node miss so much that it needs a snapshot; A leads."""
+    """Stop a follower, and compact leader A's log so that the follower will need a snapshot."""
     world.crash(name)
     write_all(world, count)
     world["A"].post(world["A"].ledger.snapshot)
@@ -460,7 +467,9 @@ def an_old_snapshot_winds_nothing_back(world: World) -> Findings:
 
 @schedule(settings=FEW_CHUNKS)
 def an_installed_snapshot_cuts_the_log(world: World) -> Findings:
-    """A node with entries that nobody else has installs a snapshot, continues, and restarts."""
+    """A lagging follower installs a snapshot, appends more entries, and must then restart
+    cleanly.
+    """
     world.boot("A")
     world.cut_off("C", reset=True)
     write_all(world, 100)
@@ -485,14 +494,15 @@ def an_installed_snapshot_cuts_the_log(world: World) -> Findings:
 
 @schedule(settings=FEW_CHUNKS)
 def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
-    """C learns of term 2 only from a snapshot, which is durable before its log has the term."""
+    """C learns of a new term from a snapshot, and loses power before that term is in its log."""
     world.boot("A")
     world.crash("C")
-    world.lead("B")  # it assumes that C's log is as long as its own
+    world.lead("B")  # The new leader initially assumes that C's log is as long as its own.
     write_all(world, 100, "B")
     world["B"].post(world["B"].ledger.snapshot)
     world.run(0.5)
-    world["C"].speed.hangs = True  # affects the log only: another thread writes snapshots
+    # Only log writes hang, because a separate thread writes snapshots.
+    world["C"].speed.hangs = True
     world.restart("C")
     world.until(lambda: process(world, "C").counted("snapshots_installed") > 0)
     lose_unsynced(world, "C")
@@ -507,10 +517,12 @@ def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
 
 @schedule(settings=FEW_CHUNKS, seeds=tuple(range(5)))
 def a_leader_has_a_snapshot_of_what_its_log_lacks(world: World) -> Findings:
-    """The others have stored the entries, so the leader applies them, and its snapshot has them."""
+    """The leader's snapshot includes committed entries that only the followers have in their
+    logs.
+    """
     world.boot("A")
     node = world["A"]
-    node.speed.hangs = True  # affects the log only
+    node.speed.hangs = True  # Only log writes hang; snapshots can still be written.
     write_all(world, 50)
     node.post(node.ledger.snapshot)
     world.run(0.5)
@@ -546,8 +558,8 @@ def a_snapshot_being_sent_stays_readable(world: World) -> Findings:
 
 @schedule(settings=replace(FEW_CHUNKS, tick_delay=0.01))
 def a_snapshot_is_replaced_while_it_is_loaded(world: World) -> Findings:
-    """While C slowly loads A's snapshot, B becomes leader; its log reaches C, and C takes its own
-    snapshot.
+    """While C slowly loads A's snapshot, B becomes leader and catches C up from its log. C then
+    takes its own snapshot.
     """
     world.boot("A")
     fall_behind(world, "C")
@@ -564,8 +576,8 @@ def a_snapshot_is_replaced_while_it_is_loaded(world: World) -> Findings:
 
 @schedule(settings=replace(FEW_CHUNKS, tick_delay=0.02), seeds=(0, 1, 2))
 def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Findings:
-    """C has received A's snapshot, but its disk is busy with its own; the log of the next leader B
-    is newer.
+    """C receives A's snapshot while its disk is busy, and meanwhile catches up from the next
+    leader's log. The outdated snapshot must not replace a newer one.
     """
     world.boot("A")
     write_all(world, 30)
@@ -586,14 +598,14 @@ def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Fi
     node.speed.task = (0.001, 0.001)
     while not node.engine().status().counters["snapshots_taken"]:
         world.run(0.0002)
-    node.post(node.ledger.snapshot)  # before C's next tick
+    node.post(node.ledger.snapshot)  # Request the snapshot before C's next loop iteration.
     world.run(1.0)
     return findings(hole=node.engine().status().snapshot_index < node.log.first_index)
 
 
 @schedule(settings=FEW_CHUNKS, seeds=(0, 1, 2))
 def blocks_do_not_wait_for_the_loop(world: World) -> Findings:
-    """The thread that writes a snapshot is far ahead of what the loop knows."""
+    """The snapshot writer thread runs far ahead of its completion callbacks on the event loop."""
     world.boot("A")
     write_all(world, 300)
     world["A"].speed.task = (0.001, 0.05)
@@ -611,7 +623,7 @@ def blocks_do_not_wait_for_the_loop(world: World) -> Findings:
 
 @schedule()
 def a_damaged_snapshot_is_refused(world: World) -> Findings:
-    """One bit of the CURRENT snapshot flips; the node must refuse to start."""
+    """A bit flips in the current snapshot, so the node must refuse to start."""
     world.boot("A")
     write_all(world, 30)
     world.until(world.converged)
@@ -630,7 +642,9 @@ def a_damaged_snapshot_is_refused(world: World) -> Findings:
 
 
 def _explore(subject: type[Subject]) -> Findings:
-    """Explore the crashes of one workload; the test of crash states does much more."""
+    """Check the crash states of one storage workload, as a quick version of the full crash
+    tests.
+    """
     try:
         Explorer(seed=0).explore(subject(), depth=1)
     except Violation:
@@ -655,7 +669,9 @@ def crash_states_of_the_identity(_: World) -> Findings:
 
 @schedule()
 def a_failed_fsync_promises_nothing(world: World) -> Findings:
-    """B's disk fails an fsync while C is down, so entries on A and B must not be acknowledged."""
+    """An fsync fails on B while C is down, so the write has no quorum and must not be
+    acknowledged.
+    """
     world.boot("A")
     world.crash("C")
     node = world["B"]
@@ -682,7 +698,9 @@ def a_failed_fsync_promises_nothing(world: World) -> Findings:
 
 @schedule(seeds=tuple(range(8)))
 def all_are_killed_while_a_store_begins(world: World) -> Findings:
-    """`kvraft begin` was told to one node; then all end, with an empty log, or before they know."""
+    """All nodes are killed shortly after `kvraft bootstrap`, and must finish the bootstrap on
+    restart.
+    """
     for node in world.nodes.values():
         node.rejoin = True
         node.start()

@@ -1,4 +1,4 @@
-"""Members that come and go: the rules of the protocol, and bugs that others have published."""
+"""Scripted tests of membership changes, including bugs reported in other Raft implementations."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -17,13 +17,13 @@ from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, 
 from kvraft_chaos.simulation.world import World
 
 REAL = Settings(replica=True, flow=Flow(log_tail_bytes=0))
-"""The real replica; a snapshot leaves no log behind."""
+"""Settings that use the real replica, and discard the whole log at each snapshot."""
 SETTLE_S = 3.0
-"""Time for a learner to be promoted, for an election, or for a removed node to be told."""
+"""Seconds allowed for a learner's promotion, an election, or a node to learn of its removal."""
 
 
 def _begin(world: World, names: str) -> Cluster:
-    """Return a cluster of these members, which A leads."""
+    """Bootstrap a cluster of the named members, with A as the leader."""
     cluster = Cluster(world, names)
     cluster.boot()
     world.lead("A")
@@ -32,7 +32,9 @@ def _begin(world: World, names: str) -> Cluster:
 
 
 def _learners(cluster: Cluster, names: str) -> None:
-    """Start new members, and wait until they have their disks; nobody votes yet."""
+    """Add and start learners, and wait until their disk IDs are registered but they are not yet
+    voters.
+    """
     world = cluster.world
     for name in names:
         cluster.join(name, "A")
@@ -48,7 +50,7 @@ def _split(world: World, side: Iterable[str], other: Iterable[str]) -> None:
 
 
 def _serves(world: World) -> bool:
-    """Return whether a write is acknowledged soon."""
+    """Return whether the cluster acknowledges a write within a few seconds."""
     end = world.now + 2 * SETTLE_S
     while world.now < end:
         leader = world.leader()
@@ -74,12 +76,14 @@ def _snapshot(world: World, *names: str) -> None:
     world.run(0.3)
 
 
-# -- One voter at a time, from the append on
+# -- Voters change one at a time, and a change takes effect when it is appended
 
 
 @schedule(size=5, settings=REAL)
 def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
-    """The correction of 2015 to the Raft thesis; jgroups-raft #38."""
+    """A leader must commit an entry of its own term before it changes the membership. See the 2015
+    correction to the Raft thesis, and jgroups-raft #38.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     _learners(cluster, "E")
@@ -88,7 +92,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.until(lambda: "E" in _voters(world, "A"), SETTLE_S)
     for name in "BCD":
         world.reset("A", name)
-    _split(world, "AE", "BCD")  # only E gets its promotion
+    _split(world, "AE", "BCD")  # Only E receives the entry that promotes it.
     world.hold_timers("C", "D")
     world.until(lambda: world["B"].leads)
     term = world["B"].term
@@ -96,7 +100,8 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.cut("B", "D")
     world.release_timers()
     world.run(0.25)
-    cluster.remove("B", "A")  # B and C would be a majority of the rest
+    # If this removal were accepted, B and C would be a majority of the remaining voters.
+    cluster.remove("B", "A")
     world.write("B")
     world.run(0.2)
     world.crash("B", "C")
@@ -108,7 +113,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL, guards={"members_on_append": "leader-completeness"})
 def a_follower_forgets_that_changes_were_committed(world: World) -> Findings:
-    """Followers count by the old members, and elect a second leader: etcd #2397, #7625."""
+    """Followers must not elect a second leader under an outdated membership (etcd #2397, #7625)."""
     cluster = _begin(world, "ABC")
     _learners(cluster, "DE")
     world.cut_off("C")
@@ -127,7 +132,9 @@ def a_follower_forgets_that_changes_were_committed(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def two_changes_are_asked_for_at_once(world: World) -> Findings:
-    """PySyncObj takes a second change before the first is committed."""
+    """A second membership change must be rejected until the first is committed. PySyncObj's own
+    membership code allows both.
+    """
     cluster = _begin(world, "ABCDE")
     first, second = cluster.remove("A", "D"), cluster.remove("A", "E")
     reasons = [_reason(world, first), _reason(world, second)]
@@ -166,7 +173,11 @@ def a_disk_comes_back_during_a_change(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL)
 def the_leader_is_lost_while_it_removes_a_voter(world: World) -> Findings:
-    """A node whose log ends with its own removal neither stands nor votes (nats-server, 2026)."""
+    """The leader crashes while removing a voter, and the other nodes must still elect a leader.
+
+    In a nats-server bug (2026), a node whose log ended with its own removal neither campaigned nor
+    voted.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     world.run(0.4)
@@ -179,7 +190,7 @@ def the_leader_is_lost_while_it_removes_a_voter(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
 def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
-    """Nobody can vote once the leader is lost: octo-im #43."""
+    """A lagging node must vote for a new member that it does not know yet (octo-im #43)."""
     cluster = _begin(world, "ABC")
     world.crash("C")
     cluster.grow("D")
@@ -228,19 +239,25 @@ def _overwritten(world: World, *, by_snapshot: bool) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_change_is_overwritten_after_an_own_snapshot(world: World) -> Findings:
-    """A snapshot has a change that was not committed (nats-server, 2026)."""
+    """A node's own snapshot must not contain an uncommitted membership change (nats-server,
+    2026).
+    """
     return _overwritten(world, by_snapshot=False)
 
 
 @schedule(size=5, settings=REAL)
 def a_change_is_replaced_by_the_leaders_snapshot(world: World) -> Findings:
-    """A snapshot leaves such a change in force: openraft #1808."""
+    """Installing the leader's snapshot must undo an uncommitted membership change (openraft
+    #1808).
+    """
     return _overwritten(world, by_snapshot=True)
 
 
 @schedule(size=4, settings=REAL)
 def all_restart_with_their_first_settings(world: World) -> Findings:
-    """Promotions are lost, and removed members come back: etcd #19557, #19563, #20995."""
+    """A restart must not undo promotions or restore removed members (etcd #19557, #19563,
+    #20995).
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     _snapshot(world, "A")
@@ -258,7 +275,9 @@ def all_restart_with_their_first_settings(world: World) -> Findings:
 
 @schedule(size=4, settings=REAL)
 def a_learner_never_comes(world: World) -> Findings:
-    """It is promoted (etcd #15096), or costs the majority, and cannot be removed (etcd #3477)."""
+    """A learner that never starts must not be promoted (etcd #15096). It must not count towards the
+    quorum, and must be removable (etcd #3477).
+    """
     cluster = _begin(world, "ABC")
     cluster.join("D", "A")
     cluster.add("A", "D")
@@ -271,7 +290,9 @@ def a_learner_never_comes(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def one_voter_waits_for_two_learners(world: World) -> Findings:
-    """Two voters are both needed (etcd #6420); a new address promotes a learner (etcd #21736)."""
+    """A single-node cluster must not grow to just two voters (etcd #6420), and an address change
+    must not promote a learner (etcd #21736).
+    """
     cluster = _begin(world, "A")
     _learners(cluster, "B")
     world.crash("B")
@@ -286,7 +307,9 @@ def one_voter_waits_for_two_learners(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def the_first_node_restarts_alone_after_it_has_grown(world: World) -> Findings:
-    """It replays the log, and takes itself for a cluster of one (nats-server, 2026)."""
+    """While replaying its log, the founding node must not act as a single-node cluster again
+    (nats-server, 2026).
+    """
     cluster = _begin(world, "A")
     cluster.grow("B", "C")
     world.run(0.1)
@@ -319,7 +342,9 @@ def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
 
 @schedule(size=4, settings=replace(REAL, flow=Flow(append_bytes=2_500, window_appends=1)))
 def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
-    """The leader dials it before the node of `--join` has said which cluster this is."""
+    """The leader dials a joining node before that node has learned the cluster ID from its `--join`
+    peer.
+    """
     cluster = _begin(world, "ABC")
     for _ in range(100):
         world.write("A")
@@ -346,7 +371,7 @@ def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
 
 @schedule(size=6, settings=REAL)
 def a_member_is_added_while_another_is_down(world: World) -> Findings:
-    """That is refused, though a majority is there: etcd #16798, #21667."""
+    """Adding a member must succeed while a minority is down (etcd #16798, #21667)."""
     cluster = _begin(world, "ABCDE")
     world.crash("E")
     cluster.join("F", "B")
@@ -369,14 +394,14 @@ def a_learner_has_too_little_memory(world: World) -> Findings:
     return found
 
 
-# -- Removing
+# -- Removing members
 
 
 @schedule(size=4, settings=REAL)
 def the_leader_is_removed(world: World) -> Findings:
-    """It goes on leading, and answers reads from the past: etcd #22652."""
+    """A removed leader must not stay in office and serve stale reads (etcd #22652)."""
     cluster = _begin(world, "ABC")
-    world["D"].memory_limit = 32 << 20  # so that it stays a learner
+    world["D"].memory_limit = 32 << 20  # With too little memory, D stays a learner.
     _learners(cluster, "D")
     world.transfer("A", "D")
     world.run(0.3)
@@ -404,7 +429,9 @@ def the_node_with_the_newest_data_is_not_removed(world: World) -> Findings:
 
 @schedule(size=6, settings=REAL)
 def removed_nodes_come_back(world: World) -> Findings:
-    """They disturb (hashicorp/raft #524), or their votes count (nats-server, 2026)."""
+    """Removed nodes must not disrupt the cluster (hashicorp/raft #524), and their votes must not
+    count (nats-server, 2026).
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D", "E")
     world.lead("D")
@@ -446,12 +473,12 @@ def a_name_is_added_again_while_its_removed_node_runs(world: World) -> Findings:
     return findings(removed_disk_votes="C" in cluster.voters or world["C"].process is not None)
 
 
-# -- Moving
+# -- Changing addresses
 
 
 @schedule(size=3, settings=REAL)
 def members_move_one_after_the_other(world: World) -> Findings:
-    """No other node is restarted, and each has the first addresses in its settings."""
+    """Members change their addresses one at a time, without updating the other nodes' settings."""
     cluster = _begin(world, "ABC")
     for name in "BCA":
         world.crash(name)
@@ -463,7 +490,9 @@ def members_move_one_after_the_other(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Findings:
-    """The connection is made at another address than the next dial would go to."""
+    """A member's old address is announced while the leader is dialing the new address. The leader
+    must record the address that it actually connected to.
+    """
     cluster = _begin(world, "ABC")
     leader, old, new = world["A"], world["B"].addresses.own, cluster.new_address("B")
     world.crash("B")
@@ -473,7 +502,8 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     world.until(lambda: world.network.dialled("A", "B") == new)
     late = encode(Moved(process(world, "A").engine.term, "B", old))
     world.heal()
-    for _ in range(100):  # repeated during the dial, as B and C keep telling the new address
+    # Repeat the stale message during the dial, because B and C keep announcing the new address.
+    for _ in range(100):
         leader.post(lambda: leader.engine().on_message("C", late))
         world.run(0.001)
     world.run(SETTLE_S)
@@ -482,7 +512,9 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
 
 @schedule(size=5, settings=REAL)
 def all_members_move_while_they_are_stopped(world: World) -> Findings:
-    """The first three know each other's new addresses, the others only that of one of them."""
+    """All members move. A, B and C know each other's new addresses, whereas D and E each know only
+    one.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABCDE")
@@ -498,7 +530,9 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def all_members_move_and_join_by_an_alias(world: World) -> Findings:
-    """The leader reaches a member at another address than that one tells."""
+    """The leader reaches a member through an alias that differs from the member's announced
+    address.
+    """
     cluster = _begin(world, "ABC")
     world.crash(*"ABC")
     at = {name: cluster.new_address(name) for name in "ABC"}
@@ -511,7 +545,7 @@ def all_members_move_and_join_by_an_alias(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
-    """Its settings have no address for it, so it tells the one in the log."""
+    """A leader without a configured address announces the address recorded for it in the log."""
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     world.lead("D")
@@ -526,7 +560,9 @@ def a_leader_that_listens_on_every_address_is_found(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
-    """It belongs to a new cluster, and has a mistyped address."""
+    """An empty node from another cluster connects by mistake, and must not replace the stopped
+    member that has the same name.
+    """
     cluster = _begin(world, "ABC")
     disk_id = application(world["A"]).machine.members["C"].disk_id
     world.wipe("C")
@@ -539,7 +575,9 @@ def an_empty_node_dials_while_its_namesake_is_down(world: World) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def copies_at_new_addresses_leave_the_originals_alone(world: World) -> Findings:
-    """A, B and D stand for copies; C and E are originals, at the addresses in the copies' logs."""
+    """Copies of A, B and D start at new addresses. They must not dial the original C and E, whose
+    addresses are still in their logs.
+    """
     cluster = _begin(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABD")

@@ -1,4 +1,4 @@
-"""Clusters in one network whose nodes have the same names."""
+"""Scripted tests of two clusters that share a network and use the same node names."""
 
 from collections.abc import Mapping, Sequence
 
@@ -10,18 +10,24 @@ from kvraft_chaos.simulation.world import World
 
 SEEDS = range(1, 7)
 PATIENCE_S = 60.0
-"""Time for both clusters to find their own nodes: half of all dials reach the other one."""
+"""Seconds allowed for both clusters to form, given that half of all dials reach the wrong
+cluster.
+"""
 
 
 class SameMoment(Operators):
-    """A cluster and a copy of it, which start at the same moment: nobody knows who was first."""
+    """Two clusters with the same node names start simultaneously, so only their cluster names
+    distinguish them.
+    """
 
     def __init__(self, seed: int, size: int, switches: Switches) -> None:
-        """Begin with the cluster alone."""
+        """Create the first cluster only."""
         super().__init__(seed, size, switches, ["neighbours"])
 
     def play(self, *, copied: bool) -> Findings:
-        """Return what goes wrong; without `copied`, both are new clusters."""
+        """Run the test, and return its violations. The second cluster is a copy of the first if
+        `copied` is true; otherwise both clusters are new.
+        """
         world = self._world
         with world:
             own = dict(world.nodes)
@@ -71,7 +77,7 @@ def _boots(nodes: Mapping[str, SimulatedNode]) -> set[int]:
 
 
 def _heard_by(nodes: Mapping[str, SimulatedNode]) -> set[int]:
-    """Return the processes that these nodes take for members."""
+    """Return the boot IDs of the processes that the given nodes accept as peers."""
     running = [node for node in nodes.values() if node.process]
     return {hello.boot_id for each in running for hello in each.engine().known_peers().values()}
 
@@ -81,7 +87,9 @@ def _clusters(nodes: Mapping[str, SimulatedNode]) -> set[int]:
 
 
 def _serve(clusters: Sequence[Mapping[str, SimulatedNode]], acknowledged: set[int]) -> bool:
-    """Return whether all nodes are members, one of each cluster leads, and none lacks a write."""
+    """Return whether each cluster has one leader, and all nodes are members with every acknowledged
+    write.
+    """
     return all(
         sum(node.leads for node in nodes.values()) == 1
         and all(

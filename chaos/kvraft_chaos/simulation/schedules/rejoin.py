@@ -1,4 +1,4 @@
-"""Schedules about members: lost disks, operators' mistakes, and upgrades."""
+"""Scripted tests of lost disks, operator mistakes and upgrades."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -35,8 +35,7 @@ from kvraft_chaos.simulation.schedules.clients import REPLICA, answered, digests
 from kvraft_chaos.simulation.schedules.log import SNAPSHOTS
 from kvraft_chaos.simulation.world import World
 
-# -- Lost disks: a node that rejoins must not vote, acknowledge or serve reads until it has caught
-# up
+# -- Lost disks: a rejoining node must not count towards a quorum until it has caught up
 
 
 def rejoin(world: World, name: str) -> None:
@@ -51,7 +50,7 @@ def _another_leads(world: World, name: str) -> bool:
 
 
 def others_fail_in_turn(world: World, first: str, names: list[str]) -> set[int]:
-    """Let the other nodes fail one after another; no acknowledged write may be missing."""
+    """Fail the named nodes one after another, and return any acknowledged writes that were lost."""
     lost = set()
     for name in names:
         world.crash(name, power=True)
@@ -78,7 +77,9 @@ def a_lost_disk_comes_back_and_then_the_others_fail_in_turn(world: World) -> Fin
 
 
 def write_without_the_third(world: World, first: str, joining: str) -> Findings:
-    """Lose the third member once one that joins has its place, then write, and cut the power."""
+    """Crash the third member as soon as the joining node's disk ID is registered. Then write, cut
+    the power, and check that the two remaining nodes recover.
+    """
     before = world[first].ledger.state.disks[joining]
     world.until(lambda: world[first].ledger.state.disks[joining] != before)
     (third,) = {*world.names} - {first, joining}
@@ -97,7 +98,9 @@ def write_without_the_third(world: World, first: str, joining: str) -> Findings:
 
 @schedule()
 def who_has_a_new_disk_votes_after_a_power_loss(world: World) -> Findings:
-    """Whatever the two left have acknowledged together, they serve together again."""
+    """A rejoined node and one other node acknowledge a write, and must recover from a power loss
+    without the third node.
+    """
     world.boot("A")
     world.write("A")
     world.run(0.3)
@@ -107,16 +110,17 @@ def who_has_a_new_disk_votes_after_a_power_loss(world: World) -> Findings:
 
 @schedule()
 def an_old_ack_is_read_while_the_node_rejoins(world: World) -> Findings:
-    """C is slow. A write is committed by B's old acknowledgement, read after B has lost its
-    disk.
+    """B's acknowledgement reaches the leader and commits a write after B has lost its disk. The
+    write must survive, although C does not have it yet.
     """
     world.boot("A")
     world.cut_off("C", reset=True)
     world.network.links["B", "A"].delay = (0.5, 0.5)
     write = world.write("A")
-    world.run(0.3)  # B has stored it; its acknowledgement is on the way
+    world.run(0.3)  # B has stored the write, and its acknowledgement is in flight.
     acks = decoded(world.network.in_flight("B", "A"), AppendAck)
-    world.crash("B", power=True)  # silently, so what is on the way still arrives
+    # A power loss sends no reset, so the acknowledgement still arrives.
+    world.crash("B", power=True)
     world["B"].wipe()
     world.run(0.4)
     acknowledged = write.acknowledged
@@ -138,7 +142,9 @@ def an_old_ack_is_read_while_the_node_rejoins(world: World) -> Findings:
 
 @schedule(guards={"rejoin_burned_vote": "votes-twice-in-a-term"})
 def a_rejoining_node_does_not_vote_again_in_the_term(world: World) -> Findings:
-    """With its old disk B voted in this term; with its new one it must not vote in it again."""
+    """B may have voted in the current term with its old disk, so it must not vote again in that
+    term.
+    """
     world.boot("A")
     world.write("A")
     world.run(0.3)
@@ -160,13 +166,14 @@ def a_rejoining_node_does_not_vote_again_in_the_term(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "stale-read"})
 def echoes_of_a_rejoining_node_serve_no_stale_read(world: World) -> Findings:
-    """A does not know that it was deposed by B (with its old disk) and C; B's new disk meets A
-    first.
+    """A does not know that B and C have deposed it. B then rejoins with an empty disk and reaches A
+    first, but must not confirm A's leadership for a read.
     """
     world.boot("A")
     world.write("A", "old")
     world.run(0.3)
-    world["A"].clock.set_rate(0.05)  # A considers itself leader for long
+    # Slow A's clock, so that A keeps considering itself the leader.
+    world["A"].clock.set_rate(0.05)
     world.cut_off("A", reset=True)
     world.until(lambda: world.leader() in ("B", "C"))
     world.lead("C")
@@ -186,7 +193,9 @@ def echoes_of_a_rejoining_node_serve_no_stale_read(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "lost"})
 def the_vote_of_a_rejoining_node_elects_nobody(world: World) -> Findings:
-    """A write is only on A and on B's old disk, so B's new disk and C must not elect C."""
+    """A write exists only on A and on B's lost disk, so the rejoining B must not help to elect
+    C.
+    """
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -225,8 +234,8 @@ def killed_while_rejoining_and_started_without_the_flag(world: World) -> Finding
 
 @schedule()
 def who_has_not_heard_of_a_new_disk_votes_for_it(world: World) -> Findings:
-    """B has stored the entry about C's new disk but does not know that it is committed; A and C
-    continue, and A dies.
+    """B has stored the entry that registers C's new disk, but does not know that it is committed.
+    When A crashes, B must still vote for C.
     """
     world.boot("A")
     world.write("A")
@@ -246,7 +255,9 @@ def who_has_not_heard_of_a_new_disk_votes_for_it(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "elected-with-a-replaced-disk"})
 def a_replaced_disk_elects_nobody(world: World) -> Findings:
-    """A and B have stored that C has another disk; then A dies, and C still runs on its old one."""
+    """A and B have stored an entry that replaces C's disk ID. When A crashes, votes from C's old
+    disk must not count.
+    """
     world.boot("A")
     world.write("A")
     world.run(0.3)
@@ -262,14 +273,17 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
         return sum(world[name].engine().status().counters["terms_led"] for name in "BC")
 
     before = terms_led()
-    world.run(5.0)  # count terms: a wrongly elected leader steps down once it applies the entry
+    # Count the terms led, because a wrongly elected leader steps down once it applies the entry.
+    world.run(5.0)
     has_led = terms_led() > before
     return findings(elected_with_a_replaced_disk=has_led, refused=outcome.failure)
 
 
 @schedule()
 def what_an_outsider_says_of_its_log_stops_no_leader(world: World) -> Findings:
-    """It may follow two leaders of one term, if a copy of the cluster has gone on by itself."""
+    """A rejoining node that reports an impossible log position must not stop the leader. Such a
+    node may have followed the leader of a copied cluster in the same term.
+    """
     world.boot("A")
     world.crash("C")
     rejoin(world, "B")
@@ -301,7 +315,7 @@ def the_leader_changes_between_request_and_commit(world: World) -> Findings:
     world.boot("A")
     world.write("A")
     world.run(0.3)
-    world.cut("A", "C")  # A can propose the disk, but nobody can commit it
+    world.cut("A", "C")  # A can propose B's new disk ID, but cannot commit it without C.
     rejoin(world, "B")
     world.until(lambda: ledger(world, "A").join_requests)
     world.run(0.02)
@@ -363,7 +377,9 @@ def a_wiped_disk_without_the_flag_is_refused_by_every_peer(world: World) -> Find
 
 @schedule(guards={"disk_identity+hear_all": "leader-completeness"})
 def a_wiped_disk_without_the_flag_elects_nobody(world: World) -> Findings:
-    """A write is only on A and on B's old disk; C and an empty B must not elect a leader."""
+    """A write exists only on A and on B's lost disk, so C and an empty B must not elect a
+    leader.
+    """
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -378,9 +394,7 @@ def a_wiped_disk_without_the_flag_elects_nobody(world: World) -> Findings:
 
 @schedule()
 def a_slot_that_was_empty_joins_without_a_flag(world: World) -> Findings:
-    """C did not exist when the cluster began, so it has never voted and may join without the
-    flag.
-    """
+    """C was excluded from the bootstrap and has never voted, so it may join without `--rejoin`."""
     for name in "AB":
         world[name].start()
     world.run(0.5)
@@ -398,16 +412,20 @@ def a_slot_that_was_empty_joins_without_a_flag(world: World) -> Findings:
     return findings(not_a_member=disks != {"A", "B", "C"}, lost=world.lost())
 
 
-# -- Operators' mistakes: beginning a cluster by accident, or with the wrong members
+# -- Operator mistakes: bootstrapping a cluster by accident, or with the wrong members
 
 
 SEEDS = range(9, 15)
-"""The first one fails without the guards of these schedules."""
+"""Seeds for the operator mistake tests. The first seed fails if their safety checks are
+disabled.
+"""
 
 
 @schedule(guards={"hear_all": "begins-beside-the-data"})
 def two_volumes_are_not_mounted(world: World) -> Findings:
-    """A and B find empty disks and have no flag; C has all the data, and refuses them."""
+    """A and B start with empty disks and without `--rejoin`. They must not bootstrap a new cluster,
+    because C still has the data.
+    """
     world.boot("C")
     write = world.write("C")
     world.until(lambda: write.acknowledged)
@@ -429,7 +447,9 @@ def two_volumes_are_not_mounted(world: World) -> Findings:
 
 @schedule(size=5, guards={"compare_names": "two-majorities"})
 def three_names_of_five_are_left(world: World) -> Findings:
-    """A and B are told of three members, whose majority is not a majority of the five."""
+    """A and B of a five-node cluster restart with only three names in `--peers`, and must not form
+    a second majority.
+    """
     world.boot("C")
     write = world.write("C")
     world.until(lambda: write.acknowledged)
@@ -445,7 +465,9 @@ def three_names_of_five_are_left(world: World) -> Findings:
 
 
 def run_mistakes(world: World, kind: str, seeds: Iterable[int] = SEEDS) -> Findings:
-    """Let operators make mistakes of one kind; return whether a run fails."""
+    """Run random operator mistakes of one kind, and return the violations of the first failed
+    run.
+    """
     for seed in seeds:
         run = Operators(seed, len(world.names), world.settings.switches, [kind]).run()
         if run.violations:
@@ -463,17 +485,19 @@ def copies_run_beside_their_nodes(world: World) -> Findings:
     return run_mistakes(world, "copies")
 
 
-# -- Upgrades: a newer version is used once every member knows it
+# -- Upgrades: the cluster uses a newer version only when every member supports it
 
 
 def versions(world: World) -> set[int]:
-    """Return the versions in use."""
+    """Return the cluster versions that the nodes currently use."""
     return {machine(world, name).version for name in world.names}
 
 
 @schedule(settings=REPLICA)
 def a_cluster_waits_for_its_last_node(world: World) -> Findings:
-    """C runs an older release until the end. What an action does depends on the version."""
+    """The cluster version must not advance until the last node, C, is upgraded. The test uses a
+    JSON update whose result depends on the version.
+    """
     world["C"].command_version = FIRST_VERSION
     begin = Update(b"j", (Action(ActionKind.SET, b'{"price":0.10}'),))
     count = Update(b"j", (Action(ActionKind.JSON_ADD, 1, "/n"),))
@@ -501,7 +525,9 @@ def a_cluster_waits_for_its_last_node(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def an_upgrade_lets_no_disk_in(world: World) -> Findings:
-    """C comes back with a newer release and an empty disk. It counts once it has asked for that."""
+    """C returns with a newer release and an empty disk. Recording its version must not register its
+    disk ID before C asks to rejoin.
+    """
     world["C"].command_version = FIRST_VERSION
     world.boot("A")
     world.run(5.0)

@@ -1,4 +1,4 @@
-"""Schedules about service: what a majority must go on doing whatever the others do."""
+"""Scripted tests of availability: a healthy majority must keep serving requests."""
 
 from dataclasses import replace
 
@@ -18,7 +18,7 @@ from kvraft_chaos.simulation.schedules.log import FEW_CHUNKS, fall_behind
 from kvraft_chaos.simulation.world import World
 
 LIMIT = 3.0
-"""Seconds for an election after a split vote, and a write."""
+"""Seconds allowed for an election with one split vote, followed by a write."""
 
 
 @schedule()
@@ -38,14 +38,15 @@ def a_majority_serves_while_a_node_stays_away(world: World) -> Findings:
 
 @schedule(settings=replace(FEW_CHUNKS, replica=True))
 def an_own_snapshot_waits_for_that_of_the_leader(world: World) -> Findings:
-    """C is asked for a snapshot of its own while it installs the leader's."""
+    """C is asked to take its own snapshot while it installs the leader's snapshot."""
     world.boot("A")
     for number in range(300):
         world.write("A", key=f"k{number}")
         world.run(0.002)
     fall_behind(world, "C")
     node = world["C"]
-    node.speed.task = (0.03, 0.03)  # so that there is time to begin another one
+    # Slow the disk, so that there is time to start a second snapshot.
+    node.speed.task = (0.03, 0.03)
     arrived = arrivals(world, "A", "C")
     node.start()
     world.until(lambda: any(is_last(chunk) for chunk in decoded(arrived, SnapshotChunk)))
@@ -59,7 +60,7 @@ def an_own_snapshot_waits_for_that_of_the_leader(world: World) -> Findings:
     node.post(node.ledger.snapshot)
     world.until(lambda: process(world, "C").counted("snapshots_installed") > 0)
     world.until(world.converged)
-    world.run(3.0)  # what was begun is still written
+    world.run(3.0)  # Let any started snapshots reach the disk.
     begun = [path for path in created if path != f"{CURRENT}{TEMPORARY}"]
     return findings(begun_again=len(begun) > 1)
 
@@ -70,7 +71,9 @@ def is_last(chunk: SnapshotChunk) -> bool:
 
 @schedule(settings=replace(FEW_CHUNKS, replica=True))
 def a_node_without_memory_for_two_states_starts_again(world: World) -> Findings:
-    """C cannot hold the leader's state beside its own, and reads it when its process starts."""
+    """C lacks the memory to load the leader's snapshot next to its own state, so it restarts and
+    loads the snapshot at startup.
+    """
     world.boot("A")
     for number in range(300):
         world.write("A", key=f"k{number}")
