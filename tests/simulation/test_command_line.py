@@ -166,7 +166,7 @@ def test_bad_seeds_are_named(text, capsys):
 def test_bad_jobs_are_named(text, capsys):
     with pytest.raises(SystemExit, match="2"):
         main([f"--jobs={text}"])
-    assert "jobs are processes, 1 or more" in capsys.readouterr().err
+    assert f"invalid number of jobs {text!r}: use 1 or more" in capsys.readouterr().err
 
 
 def test_seeds_include_both_ends():

@@ -98,4 +98,4 @@ def test_a_file_that_is_no_plan_is_named(tmp_path, capsys, text, says):
 def test_a_plan_says_all_else(other, capsys):
     with pytest.raises(SystemExit, match="2"):
         main(["--plan", "plan.json", *other])
-    assert "--plan goes with" in capsys.readouterr().err
+    assert "--plan cannot be combined with" in capsys.readouterr().err

@@ -145,8 +145,8 @@ def test_the_command_line_runs_a_workload(played, monkeypatch, capsys):
     ("arguments", "words"),
     [
         (["--workload", "nothing"], "choose from"),
-        (["--workload", "set", "--mutants"], "--workload goes with --seeds"),
-        (["--workload", "set", "--replay", "x.json"], "--workload goes with --seeds"),
+        (["--workload", "set", "--mutants"], "--workload cannot be combined with"),
+        (["--workload", "set", "--replay", "x.json"], "--workload cannot be combined with"),
     ],
 )
 def test_an_unknown_workload_is_named(arguments, words, capsys):

@@ -38,53 +38,85 @@ def seeds_of(text: str) -> range:
     try:
         seeds = range(int(first), int(last or first) + 1)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"seeds are A-B or one number, not {text!r}") from None
+        raise argparse.ArgumentTypeError(f"invalid seeds {text!r}: use A-B or one number") from None
     if not seeds:
-        raise argparse.ArgumentTypeError(f"no seeds in {text!r}: the first is above the last")
+        raise argparse.ArgumentTypeError(
+            f"invalid seeds {text!r}: the first is greater than the last"
+        )
     return seeds
 
 
 def _jobs(text: str) -> int:
     if not text.isdecimal() or not int(text):
-        raise argparse.ArgumentTypeError(f"jobs are processes, 1 or more, not {text!r}")
+        raise argparse.ArgumentTypeError(f"invalid number of jobs {text!r}: use 1 or more")
     return int(text)
 
 
 def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m kvraft_chaos.simulation",
-        description="Run the real node through random faults on virtual time; one seed is one run.",
-        epilog="Example: --seeds 1-200 --jobs 2. Exit status 0: no violation, 1: a violation, "
-        "3: a failure file did not repeat with the code that wrote it.",
+        description="Test the real server code under random faults, with simulated time, disks "
+        "and networks. Each seed determines one reproducible run.",
+        epilog="Example: --seeds 1-200 --jobs 2. The exit status is 0 if all checks passed, 1 if a "
+        "check failed, 2 for invalid arguments, and 3 if --replay did not reproduce a run although "
+        "the code is unchanged.",
     )
-    parser.add_argument("--seeds", type=seeds_of, metavar="A-B", help="default: 1-20")
-    parser.add_argument("--nodes", type=int, choices=(3, 5, 7), default=3)
+    parser.add_argument(
+        "--seeds",
+        type=seeds_of,
+        metavar="A-B",
+        help="range of seeds to run, or a single seed (default: 1-20, or 1-5 with --mutants)",
+    )
+    parser.add_argument(
+        "--nodes", type=int, choices=(3, 5, 7), default=3, help="number of nodes (default: 3)"
+    )
     _add_what_happens(parser)
-    parser.add_argument("--jobs", type=_jobs, default=1, metavar="N", help="processes")
-    parser.add_argument("--json", action="store_true", help="one JSON object, for programs")
-    parser.add_argument("--trace", action="store_true", help="print what happened in the first run")
-    parser.add_argument("--keep", type=Path, metavar="DIR", help="write each failure to a file")
+    parser.add_argument(
+        "--jobs", type=_jobs, default=1, metavar="N", help="number of worker processes (default: 1)"
+    )
+    parser.add_argument("--json", action="store_true", help="print the report as JSON")
+    parser.add_argument("--trace", action="store_true", help="print the log of the first run")
+    parser.add_argument(
+        "--keep",
+        type=Path,
+        metavar="DIR",
+        help="write a failure file for each failed run to DIR, for use with --replay",
+    )
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
         "--mutant",
         choices=MUTANTS,
         metavar="NAME",
-        help="make this mistake; stop at the first violation",
+        help="inject the named bug (a mutant), and stop at the first failed run",
     )
-    which.add_argument("--list-mutants", action="store_true", help="print names and mistakes")
-    which.add_argument("--mutants", action="store_true", help="try all; exit 1 if one gets away")
-    which.add_argument("--replay", type=Path, metavar="FILE", help="repeat a failure file")
+    which.add_argument(
+        "--list-mutants", action="store_true", help="list the bugs that can be injected"
+    )
+    which.add_argument(
+        "--mutants",
+        action="store_true",
+        help="inject each bug in turn, and exit with status 1 if any is not detected",
+    )
+    which.add_argument(
+        "--replay", type=Path, metavar="FILE", help="repeat the run in a failure file"
+    )
     options = parser.parse_args(arguments)
     if options.workload and (options.mutants or options.replay):
-        parser.error("--workload goes with --seeds: mutants have schedules, a file names its own")
+        parser.error("--workload cannot be combined with --mutants or --replay")
     settings = (options.workload, options.upgrade_from, options.liveness, options.keep)
     if options.plan and (options.mutants or options.replay or any(settings)):
-        parser.error("--plan goes with --seeds, --mutant and --jobs: it says all else")
+        parser.error(
+            "--plan cannot be combined with --mutants, --replay, --workload, --upgrade-from, "
+            "--liveness or --keep"
+        )
     has_own_faults = options.workload in (OPERATORS, DAMAGE, MEMBERS)
     if has_own_faults and (options.liveness or options.upgrade_from):
-        parser.error(f"--workload {options.workload} has faults of its own")
+        parser.error(
+            f"--workload {options.workload} cannot be combined with --liveness or --upgrade-from, "
+            "because it injects its own faults"
+        )
     if options.liveness and (options.mutants or options.replay or options.upgrade_from):
-        parser.error("--liveness goes with --seeds, --nodes, --workload and --mutant")
+        parser.error("--liveness cannot be combined with --mutants, --replay or --upgrade-from")
     return options
 
 
@@ -94,25 +126,26 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
         "--workload",
         choices=(*WORKLOADS, OPERATORS, DAMAGE, MEMBERS),
         metavar="NAME",
-        help=f"clients of one: {', '.join(WORKLOADS)}; or {OPERATORS}, who make mistakes; "
-        f"or {DAMAGE} to the files of running nodes; or {MEMBERS} that come and go",
+        help=f"run a named client workload ({', '.join(WORKLOADS)}), or a scenario: "
+        f"{OPERATORS} (operator mistakes), {DAMAGE} (file corruption on running nodes) or "
+        f"{MEMBERS} (membership changes); the default is a random mix of client operations",
     )
     parser.add_argument(
         "--upgrade-from",
         type=Path,
         metavar="DIR",
-        help="source of an older release: its nodes are replaced during each run",
+        help="simulate a rolling upgrade from the older release whose source code is in DIR",
     )
     parser.add_argument(
         "--plan",
         type=Path,
         metavar="FILE",
-        help="plan.json of a run on real processes: its nodes, workload and faults",
+        help="take the nodes, workload and faults from the plan.json of a test on real processes",
     )
     parser.add_argument(
         "--liveness",
         action="store_true",
-        help="at the end, faults outside a majority never heal, and the majority must serve",
+        help="keep a minority of the nodes faulty, and check that the majority serves clients",
     )
 
 
@@ -241,7 +274,11 @@ def _replay(options: argparse.Namespace) -> int:
         _out(f"seed {failure.seed}, {failure.size} nodes{clients}, ")
         _out(f"mutant: {failure.mutant or 'none'}\n")
         _out("".join(f"  {fault}\n" for fault in failure.shrunk))
-        _out("the same code as then\n" if same else f"other code: then {failure.versions}\n")
+        _out(
+            "same code as the recorded run\n"
+            if same
+            else f"recorded with other code: {failure.versions}\n"
+        )
         _out(f"the same trace: {'yes' if exact else 'no'}\n")
         for run in filter(lambda run: run.violations, runs[-1:]):
             _explain(run)

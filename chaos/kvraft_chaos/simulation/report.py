@@ -135,4 +135,5 @@ def print_mutants(verdicts: Sequence[Verdict]) -> None:
     console = Console(markup=False, emoji=False)
     console.print(table)
     count = sum(each.caught for each in verdicts)
-    console.print(f"{count} of {len(verdicts)} caught; seeds: random ones until one fails")
+    console.print(f"{count} of {len(verdicts)} caught")
+    console.print("The seeds column shows how many random runs it took to detect the mutant.")
