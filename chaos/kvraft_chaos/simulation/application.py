@@ -203,9 +203,7 @@ class Ledger:
         self._tell_members()
 
     def on_leading(self, term: int) -> None:
-        """Record the term. In a new cluster, also bootstrap once the peers have reported their disk
-        IDs.
-        """
+        """Record the term, and bootstrap a new cluster once the peers report their disk IDs."""
         assert self._engine is not None
         self.leading.append(term)
         self.led_at.append((term, self._engine.status().applied_index))
@@ -230,9 +228,7 @@ class Ledger:
         """Do nothing, because the consensus engine itself fails the pending proposals."""
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose a log entry that registers a rejoining node's new disk ID, unless one is
-        pending.
-        """
+        """Propose a rejoining node's new disk ID, unless that proposal is already pending."""
         del command_version
         assert self._engine is not None
         self.join_requests += 1
@@ -361,9 +357,7 @@ class OldCore:
         self._machine = release.StateMachine()
 
     def apply(self, index: int, payload: bytes, results: Sequence[Result]) -> None:
-        """Apply a stored log entry, and report any difference from the current version's
-        results.
-        """
+        """Apply a log entry, and report any difference from the current version's results."""
         told = self._machine.apply(index, self._release.decode_entry(payload))
         if _comparable(told) != _comparable(results):
             detail = f"{self._name}, an older node, has other results at entry {index}"
@@ -473,7 +467,7 @@ class Store(Replica):
         return View(self.history, Registers(machine), machine.cluster_id, disks)
 
     def apply(self, index: int, payload: bytes) -> AppliedBatch:
-        """Apply an entry, and compare the result with that of other nodes."""
+        """Apply a log entry, and check that the results match those of the other nodes."""
         applied_log = self._applied_log
         applied = applied_log.at.get(index)
         batch = super().apply(index, payload)
@@ -497,15 +491,13 @@ class Store(Replica):
         super()._submit_own(command, done)
 
     def compare_state(self) -> None:
-        """Compare the whole state with that of other nodes at this index."""
+        """Check that this node's state matches the other nodes' state at the same index."""
         self._applied_log.compare_state(self.name, self.machine)
         if self._old is not None:
             self._old.compare_state(self.machine)
 
     def adopt(self, loading: Loading, index: int) -> None:
-        """Install a loaded snapshot, and restore the operation history up to the snapshot's
-        index.
-        """
+        """Install a loaded snapshot, and restore the operation history up to its index."""
         super().adopt(loading, index)
         if self._old is not None:
             self._old.load(self.machine)

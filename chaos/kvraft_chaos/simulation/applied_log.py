@@ -158,9 +158,7 @@ class AppliedLog:
     def compare(
         self, name: str, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
     ) -> None:
-        """Check that a node applied the same entry, with the same results, as the first node
-        did.
-        """
+        """Check that a node applied the same entry, with the same results, as the first node."""
         applied = self.at[index]
         if payload != applied.payload:
             self.report("state-divergence", f"{name} applied another entry {index} than others")
@@ -287,9 +285,7 @@ class MutationTally:
                 self.fail(each, unknown=True)
 
     def check_read(self, what: str, index: int, asked: int) -> int:
-        """Check that the state at `index` is recent enough for a linearizable read, and return its
-        revision.
-        """
+        """Check that a linearizable read at `index` is not stale, and return its revision."""
         self.done += 1
         return self.applied_log.check_read(what, index, asked)
 
@@ -349,9 +345,7 @@ def bare(command: Command) -> Command:
 
 
 def first_told(result: Result) -> Result | None:
-    """Return the original result of a deduplicated request, or None if it was too large to store
-    completely.
-    """
+    """Return a deduplicated request's original result, or None if it was too large to store."""
     if not isinstance(result, Replayed):
         return result
     return None if result.omitted else result.result

@@ -51,9 +51,7 @@ SLOWEST = 1.02
 
 @dataclass(frozen=True, slots=True)
 class NoAnswer:
-    """The outcome of a call that got no response. `code` is the gRPC status that the client
-    sees.
-    """
+    """A call that got no response. `code` is the gRPC status that the client sees."""
 
     code: str
 
@@ -107,9 +105,7 @@ class Call(Promise[T | NoAnswer]):
         self.limit = limit
         self.answers = 0
         self.deadline: float | None = None
-        """Simulated time by which the node must respond, or None until the request reaches the
-        node.
-        """
+        """Simulated time by which the node must respond, or None until the request arrives."""
 
 
 class ClientNetwork:
@@ -277,9 +273,7 @@ class ClientNetwork:
 
 
 QUIET = 2.0
-"""Seconds without a response after which the client probes an endpoint before sending a
-mutation.
-"""
+"""Idle time, in seconds, after which the client probes an endpoint before sending a mutation."""
 RESEND_S = 8.0
 """Seconds for which a client may retry with the same request ID. This is less than half of the
 server's retention time for idempotency keys.

@@ -132,9 +132,7 @@ class DirectoryNode:
         self.pending: list[dict[str, Node | None]] = []
 
     def bind(self, change: dict[str, "Node | None"]) -> None:
-        """Atomically add, replace or remove directory entries. A value of None removes the
-        entry.
-        """
+        """Atomically add, replace or remove directory entries. None removes an entry."""
         _bind(self.cached, change)
         self.pending.append(change)
 
@@ -234,9 +232,7 @@ class Step:
 
 
 class Crash(BaseException):
-    """Simulates a process crash during an I/O step. A write stores only its first `written`
-    bytes.
-    """
+    """A process crash during an I/O step. A write stores only its first `written` bytes."""
 
     def __init__(self, written: int = 0) -> None:
         super().__init__(written)
@@ -264,9 +260,7 @@ class SimulatedDisk:
         self._locks.clear()
 
     def power_loss(self, chance: Chance, loss: Loss | None = None) -> None:
-        """Simulate a power loss. `loss` selects which unsynced data is lost; the default is
-        random.
-        """
+        """Simulate a power loss. `loss` selects the unsynced data to drop (default: random)."""
         self.kill()
         self._root.lose(chance, lambda: loss or chance.pick(tuple(Loss)))
 
@@ -571,7 +565,7 @@ class DiskSpeed:
 
 
 class SimulatedWriter:
-    """Group commit in simulated time, with the interface of `LogWriter`."""
+    """A simulated `LogWriter`, which batches log writes and fsyncs in simulated time."""
 
     def __init__(
         self,
@@ -603,9 +597,7 @@ class SimulatedWriter:
             self._after(self._speed.draw(self._chance, self._speed.fsync), self._write)
 
     def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
-        """Run `fn` on the simulated background thread, in FIFO order, and then call
-        `done(result)`.
-        """
+        """Queue `fn` on the simulated background thread, and pass its result to `done`."""
         self._tasks.append((fn, done))  # type: ignore[arg-type]  # the pair belongs together
         if len(self._tasks) == 1:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)

@@ -32,9 +32,7 @@ from kvraft_chaos.simulation.runs import run_seed
 T = TypeVar("T")
 
 RUNS_MAX = 60
-"""Maximum number of runs for minimizing a fault plan. A typical plan of 12 faults needs about
-30.
-"""
+"""Maximum number of runs for minimizing a fault plan. A plan of 12 faults needs about 30."""
 
 
 def ddmin(
@@ -184,9 +182,7 @@ def replay(failure: Failure) -> list[Run]:
 
 
 def same_code(failure: Failure) -> bool:
-    """Whether the current code wrote the failure file, in which case a replay must match
-    exactly.
-    """
+    """Whether the current code wrote the failure file, so that a replay must match exactly."""
     return failure.versions == versions()
 
 

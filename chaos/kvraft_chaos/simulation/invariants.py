@@ -12,9 +12,7 @@ from itertools import combinations
 from typing import Protocol
 
 MATCHING_WINDOW = 200
-"""Number of recent entries that the log matching check compares. Earlier checks covered the
-rest.
-"""
+"""Number of recent entries that each log matching check compares between two nodes."""
 RETENTION_WINDOW = 8
 """Number of recent committed entries whose replicas are counted in each periodic check."""
 
@@ -85,9 +83,7 @@ class Observed(Protocol):
 
     @property
     def disk_lost(self) -> bool:
-        """Whether the node's disk is corrupt, or was lost and the node has not yet become a voter
-        again.
-        """
+        """Whether the node's disk is corrupt, or was lost and the node is not yet a voter again."""
         ...
 
 
@@ -119,9 +115,7 @@ class Invariants:
         self.leaders: dict[int, str] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
         self.committed_in: dict[int, int] = {}
-        """The term in which each log index was committed, which can be later than the entry's
-        term.
-        """
+        """The term in which each entry was committed, which can be later than its own term."""
         self._voters: set[str] = set()
         """The voters according to the node that committed the newest entry."""
         self.max_committed = 0

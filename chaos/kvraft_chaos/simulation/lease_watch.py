@@ -85,9 +85,7 @@ def _period(leader: SimulatedNode) -> float:
 RATE_ERROR = 0.01
 """Maximum allowed clock drift, as a fraction of elapsed time."""
 ROUNDING = 0.005
-"""Tolerance in seconds for millisecond rounding of timestamps and for the latency of clock
-reads.
-"""
+"""Tolerance, in seconds, for timestamp rounding and for the latency of clock reads."""
 SLACK = 0.5
 """Extra seconds allowed for committing a lease's expiry and the log entries ahead of it."""
 
@@ -98,9 +96,7 @@ class Timed:
 
     limit_ms: int
     begun: float
-    """Simulated time at which the lease's latest renewal, or the lock request, was first
-    applied.
-    """
+    """Simulated time at which the lease was last renewed, or the lock wait started."""
     excused: float
     """The value of `Availability.excused` when the timer started."""
 
@@ -153,9 +149,7 @@ class LeaseWatch:
         self.acked.setdefault(lease_id, []).append(Acked(ttl_ms, sent_true, index))
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        """Check the leases and lock waits that an entry expired, and start timers for new or
-        renewed ones.
-        """
+        """Check the expirations in an entry, and start timers for new leases and lock waits."""
         for lease_id in self.model.expired:
             self.expired += 1
             self._check_end(lease_id, applied)

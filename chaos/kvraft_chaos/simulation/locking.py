@@ -128,9 +128,7 @@ class ServedAcquisition:
 
 
 def acquiring(command: Acquire) -> Serve[CallResult[News]]:
-    """Return a request handler that opens a lock acquisition stream and sends its first
-    response.
-    """
+    """Return a handler that opens a lock acquisition stream and sends its first response."""
     return partial(_acquire, command)
 
 
@@ -231,9 +229,7 @@ class LockHolder:
         self._model, self._leases = watches
         self._kept: dict[int, None] = {}
         self._earlier = frozenset(notebook.open)
-        """Idempotency keys from before the last restart. The start times of their leases are
-        unknown.
-        """
+        """Keys of lock requests from before the restart, whose lease start times are unknown."""
         self._now: Callable[[], float] = process.now
 
     def crash(self) -> None:
@@ -309,9 +305,7 @@ class LockHolder:
         return said
 
     async def confirm(self, held: Held) -> bool:
-        """Confirm a lock grant, and return False if the server reports that the lock is no longer
-        held.
-        """
+        """Confirm a lock grant. Return False if the server says that the lock is not held."""
         confirm = Confirm(held.command.key)
         sent = await self._sending.without_identity(confirm, Effect.REPEATABLE, ATTEMPT_S)
         if sent is None:
@@ -396,9 +390,7 @@ class LockHolder:
             clock.ended()
 
     async def write(self, mutation: Mutation, fences: tuple[Fence, ...]) -> Sent | None:
-        """Send a write with fencing tokens, randomly using a session, an idempotency key or no
-        request ID.
-        """
+        """Send a write with fencing tokens, using a randomly chosen kind of request ID or none."""
         chance = self.process.chance
         seconds = chance.between(0.5, 3.0)
         match chance.below(4):
@@ -462,13 +454,11 @@ MIX: dict[str, int] = {
     "borrowed": 1,
 }
 NO_OWNER, TRIES, SHARED_LEASE, STREAMED, FORGETFUL = 0.2, 0.15, 0.4, 0.5, 0.12
-"""Probabilities of lock request variants. A "forgetful" client neither confirms nor releases its
-lock.
-"""
+"""Probabilities of lock request variants. A forgetful client never confirms or releases a lock."""
 
 
 class Locking:
-    """All lock activity of one client process."""
+    """Runs the random lock operations of one client process."""
 
     def __init__(self, holder: LockHolder, life: int, kinds: Sequence[str]) -> None:
         """Prepare the lock tasks. `life` is a unique process number, and `kinds` lists the action
@@ -511,16 +501,12 @@ class Locking:
             await self._doings[chance.pick(self._kinds)](owner)
 
     async def _guard(self) -> bool:
-        """Create the guarded prefixes, which must exist before any client increments the
-        counter.
-        """
+        """Create the guarded prefixes before any client increments the counter."""
         told = [await self._holder.write(each, ()) for each in GUARDS]
         return all(each is not None and isinstance(each.result, GuardResult) for each in told)
 
     async def _come_back(self, command: Acquire) -> None:
-        """Resume a lock request from before the restart, using its idempotency key, and then
-        release it.
-        """
+        """Resume a lock request from before the restart, and then release the lock."""
         held = await self._holder.acquire(command, self._patience(), streamed=self._draw(STREAMED))
         if held is not None:
             await self._hold(held)
@@ -573,9 +559,7 @@ class Locking:
         await self._holder.write(Put(self._chance.pick((COUNTER, *GUARDED)), b"-1"), ())
 
     async def _stale(self, owner: bytes) -> None:
-        """Write with the fencing token of a shared or released lock. The server must reject the
-        write.
-        """
+        """Write with the token of a shared or released lock, which the server must reject."""
         mode = self._chance.pick((LockMode.SHARED, LockMode.EXCLUSIVE))
         held = await self._take((COUNTER_LOCK,), owner, mode)
         if held is None:

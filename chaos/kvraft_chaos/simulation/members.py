@@ -42,14 +42,10 @@ Change = Callable[[Configure], Configure | Refused]
 
 
 class Cluster:
-    """The operator's view of a simulated cluster: its machines and the membership recorded in the
-    log.
-    """
+    """The operator's view of a simulated cluster: its machines and its recorded membership."""
 
     def __init__(self, world: World, first: Sequence[str]) -> None:
-        """Configure the initial members listed in `first`. Other machines stay off until they
-        join.
-        """
+        """Configure the initial members in `first`. Other machines stay off until they join."""
         self.world = world
         self.in_use = set(first)
         """The machines whose nodes are restarted after they exit."""
@@ -99,9 +95,7 @@ class Cluster:
                 shared.count(what)
 
     def boot(self) -> None:
-        """Start the initial members, and wait until they have bootstrapped and recorded their
-        addresses.
-        """
+        """Start the initial members, and wait until the log contains their addresses."""
         for name in self._first:
             self.world[name].start()
         self.world.until(lambda: all(self.world[it].ledger.state.cluster_id for it in self._first))
@@ -175,15 +169,11 @@ class MemberNemesis(Nemesis):
         super().__init__(world)
         self._cluster = cluster
         self._machines = dict(world.nodes)
-        """All machines, including the non-members that are removed from the world at the end of the
-        run.
-        """
+        """All machines, including non-members, which the final checks leave out."""
         self._chance = Chance(seed, "operator")
         self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
         self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
-        """Target cluster size. Up to this size, the operator adds members more often than it
-        removes them.
-        """
+        """Target cluster size, up to which the operator prefers adding members to removing them."""
         self._removed_at = float("-inf")
 
     # -- faults
@@ -212,9 +202,7 @@ class MemberNemesis(Nemesis):
             super()._start(node)
 
     def _may_lose_a_disk(self) -> bool:
-        """Whether a disk may be lost now: all members are healthy, and no removal is in
-        progress.
-        """
+        """Whether a disk may be lost now: all members are healthy, and no removal is pending."""
         nodes = [self._world[name] for name in self._cluster.members]
         is_quiet = self._world.now > self._removed_at + 2 * DEADLINE
         return (
@@ -238,9 +226,7 @@ class MemberNemesis(Nemesis):
         self._wipe_and_rejoin(fault)
 
     def _point_to_a_member(self, node: SimulatedNode) -> None:
-        """Configure `--join` on a node, unless its `--peers` still contains a voter's current
-        address.
-        """
+        """Set `--join` on a node, unless its `--peers` still has a voter's current address."""
         others = sorted(self._cluster.voters - {node.name})
         given = node.addresses.peers
         if others and not any(given.get(it) == self._world[it].addresses.own for it in others):
@@ -263,17 +249,13 @@ class MemberNemesis(Nemesis):
         return self._chance.pick(self._cluster.members)
 
     def _is_settled(self) -> bool:
-        """Return whether every voter has an intact disk and is at the address recorded in the
-        log.
-        """
+        """Return whether every voter has an intact disk and is at its recorded address."""
         cluster = self._cluster
         is_whole = not any(self._world[name].disk_lost for name in cluster.voters)
         return is_whole and cluster.is_recorded(cluster.voters)
 
     def _add(self) -> None:
-        """Add one or two members, with empty or old disks. The new nodes may start late or
-        never.
-        """
+        """Add one or two members with empty or old disks. The nodes may start late or never."""
         cluster, chance = self._cluster, self._chance
         free = [name for name in self._world.names if name not in cluster.members]
         names = chance.sample(free, min(len(free), chance.pick((1, 1, 2))))
@@ -300,9 +282,7 @@ class MemberNemesis(Nemesis):
             self._point_to_a_member(node)
 
     def _move_all_now_and_then(self) -> None:
-        """Occasionally restart all members at new addresses, with an updated `--peers` or
-        `--join`.
-        """
+        """Occasionally restart all members at new addresses, with updated settings."""
         world, chance = self._world, self._chance
         leader = world.leader()
         if leader is None or not self._is_settled() or chance.happens(0.6):
@@ -336,9 +316,7 @@ class MemberNemesis(Nemesis):
 
 
 class Probe:
-    """A light load of writes and linearizable reads on random nodes, used instead of full
-    clients.
-    """
+    """A light load of writes and linearizable reads on random nodes."""
 
     def __init__(self, world: World, seed: int) -> None:
         self._world = world
@@ -366,9 +344,7 @@ class Probe:
 
 
 class MembersCampaign(Campaign):
-    """A run with membership changes, under either the full client workload or a faster, light
-    load.
-    """
+    """A run with membership changes, under either the full client workload or a light load."""
 
     def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
         self._is_light = bool(seed % WITH_CLIENTS)

@@ -72,9 +72,7 @@ class ModelWatch:
             self.applied_log.report("wrong-tokens", detail)
 
     def check_state(self, machine: StateMachine) -> None:
-        """Compare the final state with the reference model, to detect changes that produced no
-        event.
-        """
+        """Compare the final state with the model, to detect changes that produced no event."""
         model = self.model
         entries = machine.page(b"", None, limit=ALL, max_bytes=1 << 40).entries
         leases = [each.lease_id for each in machine.list_leases(0, ALL)[0]]

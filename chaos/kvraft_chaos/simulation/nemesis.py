@@ -99,9 +99,7 @@ _AMOUNT: dict[str, tuple[float, float]] = {
 PAUSES = (0.7, 1.2, 2.0)
 """Mean intervals between faults, in seconds. Each run picks one value, and faults may overlap."""
 AT_ONCE, AT_ONCE_SECONDS = 0.4, (0.001, 0.3)
-"""Probability that a fault closely follows the previous fault, and the range of that gap in
-seconds.
-"""
+"""Probability that a fault closely follows the previous fault, and the gap's range in seconds."""
 SAME_NODE = 0.6
 """Probability that two closely spaced faults hit the same node."""
 
@@ -134,9 +132,7 @@ def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[Fault]:
 
 
 def _draw(chance: Chance, bounds: tuple[float, float]) -> float:
-    """Return a random value within `bounds`, from either a uniform or a log-uniform
-    distribution.
-    """
+    """Return a random value within `bounds`, from a uniform or log-uniform distribution."""
     low, _ = bounds
     if low > 0.0 and chance.happens(0.5):
         return chance.spread(*bounds)
@@ -176,14 +172,12 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
 
 
 def _proven(starts: list[tuple[int, int]], durable: int) -> int:
-    """Return the start of the first record that no later record proves to be durable."""
+    """Return the offset of the first log record that is not known to have been fsynced."""
     return next((at for sequence, at in starts if sequence > durable), 0)
 
 
 def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
-    """Flip a bit that the node must detect. Return its location, or None if there is no such
-    bit.
-    """
+    """Flip a bit that the node must detect. Return its location, or None if no bit qualifies."""
     spots = guarded_spots(disk, disk_id)
     if not spots:
         return None
@@ -197,17 +191,11 @@ def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
 
 
 WHOLE_SECONDS = 3.0
-"""A `slow_link` fault that lasts longer than this many seconds slows all outgoing links of the
-node.
-"""
+"""A `slow_link` fault longer than this many seconds slows all outgoing links of the node."""
 WHOLE_CLIENT_SECONDS = 4.0
-"""A client fault that lasts longer than this many seconds affects the client's links to all
-nodes.
-"""
+"""A client fault longer than this many seconds affects the client's links to all nodes."""
 STOP_SECONDS = (1.0, 2.0)
-"""Shutdown timeouts for transferring leadership and for finishing requests, as in the real
-server.
-"""
+"""Shutdown timeouts for transferring leadership and finishing requests, as in the real server."""
 STOP_LOOK_SECONDS = 0.01
 AGAIN_SECONDS = 0.1
 """Downtime of a process that is restarted immediately, in seconds."""
@@ -372,9 +360,7 @@ class Nemesis:
         self._after(fault.seconds, partial(self._start, node))
 
     def _disk_full(self, fault: Fault) -> None:
-        """Fill a node's disk. The leader must reject writes that need space, or else the node
-        stops.
-        """
+        """Fill a node's disk. The node must reject writes that need space, or stop."""
         disk = self._node(fault).disk
         disk.fill(left=int(fault.amount))
 
@@ -540,9 +526,7 @@ class Nemesis:
         self._after(fault.seconds, end)
 
     def _client_links(self, fault: Fault) -> list[ClientLink]:
-        """Return the client links that a fault affects: the link to one node, or the links to all
-        nodes.
-        """
+        """Return the client's links that a fault affects, either to one node or to all nodes."""
         client, node = fault.nodes
         every = fault.seconds > WHOLE_CLIENT_SECONDS
         links = self._world.front.links

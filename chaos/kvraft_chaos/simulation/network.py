@@ -26,9 +26,7 @@ class Reach(Enum):
 
 
 class NodeHost(Protocol):
-    """The interface through which the network accesses a node, whether or not the node is
-    running.
-    """
+    """The interface through which the network accesses a running or stopped node."""
 
     name: str
 
@@ -45,9 +43,7 @@ class NodeHost(Protocol):
         ...
 
     def resolve(self, target: str) -> str:
-        """Return the node that a new connection to `target` actually reaches, as a DNS lookup
-        would.
-        """
+        """Return the node that a new connection to `target` reaches, as a DNS lookup would."""
         ...
 
     def reach(self) -> Reach:
@@ -142,9 +138,7 @@ class Connection:
     receiver: LinkReceiver = field(init=False)
     source_open: bool = True
     is_up: bool = False
-    """Whether the source node may send: the handshake is complete, and the source has not seen a
-    close.
-    """
+    """Whether the source node has completed the handshake and has not seen a close."""
     target_open: bool = False
     """Whether the target node has accepted the HELLO message and has not seen a close."""
     pipe: deque[bytes] = field(default_factory=deque)
@@ -169,9 +163,7 @@ class Connection:
         return self.source_open and not self.is_up
 
     def next_departure(self, now: float, delay: float) -> float | None:
-        """Send one chunk of queued data. Return its arrival time, or None if the socket buffer is
-        full.
-        """
+        """Send one queued chunk. Return its arrival time, or None if the socket buffer is full."""
         if self.pipe_bytes >= SOCKET_BYTES:
             return None
         data = self.sender.next_bytes(self.flow.piece_bytes)
@@ -197,9 +189,7 @@ class Connection:
         self.stalled = 0
 
     def messages_in_flight(self) -> list[bytes]:
-        """Return the complete messages in flight. The next chunk must start at a message
-        boundary.
-        """
+        """Return the complete messages in flight. The next chunk must start a new message."""
         reader = LinkReceiver(self.flow)
         reader.pieces = self.receiver.pieces
         return [message for data in self.pipe for message in reader.feed(data)]
@@ -348,9 +338,7 @@ class Network:
         self._accepted: dict[tuple[str, str], Connection] = {}
         """For each link, the connection that the target node has accepted."""
         self._waiting: dict[tuple[str, str], int] = {}
-        """The links that are in reconnect backoff, each with the serial number of its backoff
-        timer.
-        """
+        """The links that are in reconnect backoff, each with the serial number of its timer."""
         self._urgent: set[tuple[str, str]] = set()
         """The links that will skip their next reconnect backoff."""
         self._boots: dict[tuple[str, str], int] = {}
@@ -387,9 +375,7 @@ class Network:
             self._dial(source, target)
 
     def _introduce(self, source: str) -> None:
-        """Request a HELLO message from the `--join` address, and retry until the node no longer
-        needs it.
-        """
+        """Request a HELLO message from the `--join` address, retrying as long as necessary."""
         host = self.hosts[source]
         if not host.dials(ANY_MEMBER):
             return
@@ -567,9 +553,7 @@ class Network:
         return [] if connection is None else connection.messages_in_flight()
 
     def _both(self, key: tuple[str, str]) -> list[Connection]:
-        """Return a link's connections. There are two if the source and target use different
-        connections.
-        """
+        """Return a link's connections. Its source and target may be using different connections."""
         found = [each for each in (self._open.get(key), self._accepted.get(key)) if each]
         return found[:1] if len(found) == 2 and found[0] is found[1] else found
 
@@ -640,9 +624,7 @@ class Network:
         source.engine().on_outbound_up(link.target, answer, connection.address)
 
     def _boot_seen(self, name: str, peer: str, hello: Hello) -> None:
-        """Record a peer's boot ID. If the peer has restarted, close the connections to its old
-        process.
-        """
+        """Record a peer's boot ID, and close old connections if the peer has restarted."""
         before = self._boots.get((name, peer))
         self._boots[name, peer] = hello.boot_id
         if before is None or before == hello.boot_id:
@@ -667,9 +649,7 @@ class Network:
         refused: bool = False,
         told: Problem | None = None,
     ) -> None:
-        """Handle a failed connection attempt. `told` is the rejection that the peer sent, if
-        any.
-        """
+        """Handle a failed connection attempt. `told` is the peer's rejection, if it sent one."""
         if not connection.is_dialling:
             return
         link = connection.link
@@ -714,9 +694,7 @@ class Network:
                 del self._accepted[key]
 
     def _end(self, connection: Connection, by: str) -> None:
-        """Close a connection. Node `by` is notified immediately, and the other node after the link
-        latency.
-        """
+        """Close a connection. Notify node `by` now, and the other node after the link latency."""
         link = connection.link
         self._tell(connection, by)
         other = link.target if by == link.source else link.source

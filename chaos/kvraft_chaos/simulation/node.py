@@ -172,9 +172,7 @@ class LiveLog:
 
 
 def stored_log(disk: SimulatedDisk, name: str) -> LiveLog:
-    """Return the log that a restart would find, by running the real recovery on a copy of the
-    disk.
-    """
+    """Return the log that a restart would find, by running recovery on a copy of the disk."""
     twin = disk.clone()
     try:
         directory = DataDirectory.open(twin, DATA, name, rejoin=False, new_disk_id=1)

@@ -37,15 +37,11 @@ from kvraft_chaos.simulation.world import World
 
 
 SEEDS_APART = 1 << 32
-"""Offset between the random seeds of two machines, so that nodes with the same name generate
-different IDs.
-"""
+"""Offset between machines' random seeds, so that nodes with the same name get different IDs."""
 
 
 class Names:
-    """A simulated DNS server that resolves a member name to any machine running a node of that
-    name.
-    """
+    """A simulated DNS server that resolves a member name to any machine that runs that member."""
 
     def __init__(self, chance: Chance) -> None:
         self._chance = chance
@@ -62,18 +58,14 @@ class Names:
             self._machines.setdefault(machine.node.name, []).append(machine)
 
     def hears(self, machine: "Machine", hello: Hello) -> None:
-        """Record that a machine received a HELLO message, to detect first contact with a copied
-        node.
-        """
+        """Record a received HELLO message, to detect the first contact with a copied node."""
         if self._copies and not self.have_met:
             boots = {one.hello().boot_id for one in self._copies if one.node.process is not None}
             self.have_met = (machine in self._copies) is not (hello.boot_id in boots)
             self.met_at = machine.network.now if self.have_met else inf
 
     def look_up(self, member: str) -> "Machine | None":
-        """Return a random machine that runs the named member, or None if the name is not
-        registered.
-        """
+        """Return a random machine that runs the member, or None if the name is not registered."""
         found = self._machines.get(member, [])
         running = [machine for machine in found if machine.node.process is not None]
         return self._chance.pick(running or found) if found else None
@@ -88,9 +80,7 @@ class Machine:
     def __init__(
         self, name: str, member: str, number: int, shared: ClusterEnvironment, names: Names
     ) -> None:
-        """Create machine `name`, which runs the node `member`. `number` must be unique per
-        machine.
-        """
+        """Create machine `name` for the node `member`. `number` must be unique per machine."""
         assert isinstance(shared.network, Network)
         self.name = name
         self._names = names
@@ -127,9 +117,7 @@ class Machine:
         return found.name
 
     def engine(self) -> "Machine":
-        """Return this machine, which translates names before it passes events to the consensus
-        engine.
-        """
+        """Return this machine, which translates names and forwards events to the engine."""
         return self
 
     def post(self, action: Callable[[], object]) -> None:
@@ -283,9 +271,7 @@ RESTORED_INDEX = 2
 
 
 def draw_lean_settings(seed: int, switches: Switches) -> Settings:
-    """Return random settings that use the minimal ledger, because these runs test only
-    consensus.
-    """
+    """Return random settings with the minimal ledger, because these runs test only consensus."""
     settings = draw_settings(seed, switches)
     return replace(settings, replica=False, snapshot_every=Chance(seed, "lean").pick((0, 15, 40)))
 
@@ -311,9 +297,7 @@ class Operators:
         self._spares: dict[str, Machine] = {}
         """The spare machines that currently run a node."""
         self._copied: dict[str, int] = {}
-        """The members' original disk IDs. The dict is filled only while a copy of the cluster is
-        running.
-        """
+        """The members' original disk IDs, recorded only while a copy of the cluster is running."""
         self._astray: set[str] = set()
         """Members that were unreachable when a copy of the cluster appeared. They may need an
         operator's help, because a copy may have replaced them, or they may have joined the copied
@@ -449,9 +433,7 @@ class Operators:
                 self._start(node)
 
     def _is_apart(self, node: SimulatedNode) -> bool:
-        """Whether a node rejects the leader's history, because the node has joined the copied
-        cluster.
-        """
+        """Whether a node rejects the leader's history after joining the copied cluster."""
         leader = self._world.leader()
         told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
         return told is Code.HISTORY_MISMATCH
@@ -545,9 +527,7 @@ class Operators:
                 self._report("another-cluster", f"{node.name} is in {found}")
 
     def _change_disks(self) -> Callable[[], None]:
-        """Start some nodes with a wrong disk: an empty disk, another node's disk, or a restored
-        backup.
-        """
+        """Start some nodes with an empty disk, another node's disk, or a restored backup."""
         world, chance = self._world, self._chance
         count = chance.integer(1, len(world.names))
         chosen = [world.nodes[name] for name in chance.sample(world.names, count)]
@@ -593,9 +573,7 @@ class Operators:
             node.wiped = False
 
     def _change_names(self) -> Callable[[], None]:
-        """Start some nodes with a different `--peers` list, possibly including new nodes from that
-        list.
-        """
+        """Start some nodes, possibly including new ones, with a different `--peers` list."""
         world, chance = self._world, self._chance
         names = world.names
         others = [name for name in "DEFGH" if name not in names][:2]
@@ -637,9 +615,7 @@ class Operators:
         return found
 
     def _run_copies(self) -> Callable[[], None]:
-        """Copy some data directories, and run nodes on the copies while the originals keep
-        running.
-        """
+        """Copy some data directories, and run nodes on the copies alongside the originals."""
         world, chance = self._world, self._chance
         copied = chance.sample(world.names, chance.integer(1, min(len(SPARES), len(world.names))))
         if chance.happens(0.3):
@@ -706,9 +682,7 @@ class Operators:
         return self._end_sharing
 
     def _restart_beside(self, copies: Mapping[str, SimulatedNode], how: str) -> None:
-        """Restart nodes while the copied cluster runs: none, one at a time, or both clusters at
-        once.
-        """
+        """Restart nodes while the copied cluster runs, either one at a time or all at once."""
         world, chance = self._world, self._chance
         world.log.append(f"{world.now:9.4f} restarts: {how}")
         if how == "in turn":
@@ -725,9 +699,7 @@ class Operators:
             self._start_all(everyone, 0.3)
 
     def _is_exposed(self, node: SimulatedNode) -> bool:
-        """Whether a node still has the same disk ID as its copy, and has had no chance to rotate
-        it.
-        """
+        """Whether a node has had no chance to rotate the disk ID that it shares with its copy."""
         if node.ledger.state.disks.get(node.name) != self._copied.get(node.name):
             return False
         links = self._world.network.links.values()
@@ -784,9 +756,7 @@ class Operators:
         self._names.share([*self._machines.values()])
 
     def _write_there(self, nodes: dict[str, SimulatedNode]) -> None:
-        """Write to the copied cluster periodically. The original cluster must never see these
-        writes.
-        """
+        """Keep writing to the copied cluster. The original cluster must never see the writes."""
         if not self._spares:
             return
         for node in nodes.values():

@@ -25,9 +25,7 @@ class SimulatedTime:
     world: World
 
     def wait(self, timeout: float) -> bool:
-        """Advance simulated time. Always returns False, because a simulated run is never
-        interrupted.
-        """
+        """Advance simulated time, and return False because a simulation is never interrupted."""
         self.world.run(timeout)
         return False
 
@@ -90,9 +88,7 @@ class PlannedCampaign(Campaign):
         self._world.log.append(f"{self._world.now:9.4f} {mark.type} {mark.name} {mark.detail}")
 
     def _watch(self, cluster: SimulatedCluster, present: dict[str, bool]) -> None:
-        """Poll the nodes, and add a timeline event whenever a member becomes available or
-        unavailable.
-        """
+        """Poll the nodes, and record when each member becomes available or unavailable."""
         for name, before in present.items():
             node = cluster.node(name)
             answers = node.process is not None and not node.paused and not node.disk_lost

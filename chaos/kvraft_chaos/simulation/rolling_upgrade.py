@@ -58,9 +58,7 @@ class RollingUpgrade:
                 self._replace(node.name, None)
 
     def judge(self) -> None:
-        """Check that all nodes use the newest cluster version, and that a limit change has
-        succeeded.
-        """
+        """Check that all nodes use the newest cluster version, and that a limit was changed."""
         if not self.changed:
             self._world.invariants.report("not-upgraded", "no limit could be changed")
         for node in self._world.nodes.values():

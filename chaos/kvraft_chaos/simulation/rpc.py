@@ -69,9 +69,7 @@ class ServedNode:
 
 
 class _Lane:
-    """One direction of a call. Messages arrive in order, and are delayed while the link is
-    partitioned.
-    """
+    """One direction of a call. Messages arrive in order, and a partition delays them."""
 
     def __init__(
         self, world: Grpc, link: ClientLink, broken: Callable[[], None], *, answers: bool = False

@@ -1,6 +1,4 @@
-"""Runs simulations for one or many seeds, and checks whether they detect injected bugs
-(mutants).
-"""
+"""Runs simulations for one or many seeds, and checks whether they detect injected bugs."""
 
 import gc
 from collections.abc import Generator, Iterator
@@ -103,9 +101,7 @@ def run_seeds(
     planned: Plan | None = None,
     liveness: bool = False,
 ) -> Generator[Run]:
-    """Run the seeds in `jobs` processes, and yield the results in order. Close the generator to
-    stop early.
-    """
+    """Run the seeds in `jobs` processes, and yield the results in order until closed."""
     one = partial(run_seed, size=size, mutant=mutant, workload=workload)
     others = {"released": released, "planned": planned, "liveness": liveness}
     one = partial(one, **{name: value for name, value in others.items() if value})

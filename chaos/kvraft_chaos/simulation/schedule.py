@@ -30,9 +30,7 @@ class Schedule:
     size: int = 3
     settings: Settings = field(default_factory=Settings)
     guards: Mapping[str, str] = field(default_factory=dict)
-    """The expected violation for each disabled safety check. A key can join several checks with
-    "+".
-    """
+    """The expected violation for each disabled safety check, or for several joined by "+"."""
     seeds: tuple[int, ...] = (0,)
 
     def run(self, off: str = "", seed: int = 0) -> Findings:
@@ -66,9 +64,7 @@ def schedule(
 
 
 def findings(**bad: object) -> Findings:
-    """Return the names of the true arguments. Each argument is a condition that indicates a
-    violation.
-    """
+    """Return the names of the true arguments, each of which indicates a violation."""
     return {name.replace("_", "-") for name, fact in bad.items() if fact}
 
 

@@ -66,18 +66,14 @@ class UnresolvedMutation:
 
 @dataclass(slots=True)
 class Notebook:
-    """A client's unresolved requests, by idempotency key. This record survives a crash of the
-    client.
-    """
+    """A client's unresolved requests, by idempotency key. This record survives a client crash."""
 
     open: dict[bytes, UnresolvedMutation] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class Sent:
-    """The result of a mutation, with the send time of the first attempt that may have been
-    applied.
-    """
+    """A mutation's result, with the send time of the first attempt that may have been applied."""
 
     result: Result
     sent_at: float
@@ -164,9 +160,7 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Sent | None:
-        """Send a mutation in the current session. If its outcome is unknown, save it to be resolved
-        later.
-        """
+        """Send a mutation in the current session. An unknown outcome is resolved later."""
         came = await self.next_in_session(mutation, condition, seconds, fences)
         if isinstance(came, UnresolvedMutation):
             self.doubts.append(came)
@@ -300,9 +294,7 @@ class Sending:
         return self._tell(unresolved.asked, came)
 
     async def clear_up(self, seconds: float) -> None:
-        """Settle one mutation with an unknown outcome, by retrying it or by asking for its
-        outcome.
-        """
+        """Settle one mutation with an unknown outcome, by retrying it or querying its outcome."""
         for key, unresolved in self.notebook.open.items():
             if not unresolved.in_flight:
                 in_time = self._now() - unresolved.sent_true + seconds < RESEND_S
@@ -317,9 +309,7 @@ class Sending:
             await self.resolve(self.doubts.pop(0))
 
     async def resolve(self, unresolved: UnresolvedMutation) -> Resolved | None:
-        """Ask the server for the final outcome of a session mutation. Return None if it remains
-        unknown.
-        """
+        """Query the final outcome of a session mutation. Return None if it remains unknown."""
         identity = unresolved.request.identity
         assert isinstance(identity, SessionRequestId)
         resolved = await self._resolve(unresolved, identity)
@@ -346,9 +336,7 @@ class Sending:
 
 
 def _sent(came: Answered[MutationResult]) -> Sent | None:
-    """Extract the mutation's result, or return None if the server could not store it for a
-    retry.
-    """
+    """Return the mutation's result, or None if the server could not store it for a retry."""
     told = came.reply.value
     result = first_told(told.result)
     if result is None:

@@ -27,9 +27,7 @@ class SimulatedLinks:
     """Applies Toxiproxy faults to simulated links. Implements the `Links` interface."""
 
     def __init__(self, world: World, machines: Mapping[str, str]) -> None:
-        """Wrap a simulated network. `machines` maps the plan's node names to the simulator's node
-        names.
-        """
+        """Wrap a simulated network. `machines` maps the plan's node names to simulated nodes."""
         self._world, self._machines = world, machines
         self._toxics: dict[str, dict[str, Toxic]] = defaultdict(dict)
         self._off: set[str] = set()
@@ -68,9 +66,7 @@ class SimulatedLinks:
         self._apply(name)
 
     def _silent(self, name: str, stream: str) -> bool:
-        """Whether the link would drop requests after a `timeout` toxic is added in direction
-        `stream`.
-        """
+        """Whether the link would drop requests after adding a `timeout` toxic on `stream`."""
         given = self._toxics[name].values()
         return stream == "upstream" or ("timeout", "upstream") in {each[:2] for each in given}
 
@@ -95,9 +91,7 @@ class SimulatedLinks:
                 self._world.front.reset(client, to)
 
     def _apply(self, name: str) -> None:
-        """Set the link's latency, bandwidth and partition state from all of its Toxiproxy
-        faults.
-        """
+        """Set the link's latency, bandwidth and partition state from its Toxiproxy faults."""
         source, _, node = name.partition("-to-")
         given = self._toxics[name].values()
         lost = {stream for kind, stream, _ in given if kind == "timeout"}
@@ -123,7 +117,7 @@ def _added(delay: tuple[float, float], low: float, high: float) -> tuple[float, 
 
 
 def _rate(toxic: Toxic) -> float:
-    """Return the bytes per second that a toxic lets through."""
+    """Return the bandwidth that a Toxiproxy fault allows, in bytes per second."""
     kind, _, attributes = toxic
     if kind == "bandwidth":
         return 1_000.0 * attributes["rate"]

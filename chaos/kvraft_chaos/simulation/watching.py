@@ -190,9 +190,7 @@ class Subscription:
         )
 
     def received(self, changes: Sequence[Change], through: int) -> None:
-        """Check a watch response, which claims that all events up to revision `through` were
-        delivered.
-        """
+        """Check a watch response, which claims to complete all revisions up to `through`."""
         for change in changes:
             self._hand_out(change)
         self.events += len(changes)
@@ -381,9 +379,7 @@ class ClientWatch:
         bookmark.told.received(message.changes[repeated:], position.through)
 
     def _greeted(self, message: Message) -> None:
-        """Check that a watch without a start revision starts after all previously applied
-        writes.
-        """
+        """Check that a watch without a start revision starts after all earlier writes."""
         spec, size = self._bookmark.spec, self._bounds.replica.watch_message_bytes
         assert spec is not None
         if message.revision < self._begun:

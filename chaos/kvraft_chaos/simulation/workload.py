@@ -92,9 +92,7 @@ MIX: dict[str, int] = {
     "describe": 2,
     "state_hash": 1,
 }
-"""Relative frequencies of the operations. Lease renewal tasks send further keepalives and all
-revocations.
-"""
+"""Relative frequencies of the operations. Separate tasks also renew and revoke leases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,9 +118,7 @@ class Numbers:
     """Generates unique numeric values for writes."""
 
     def __init__(self, chance: Chance, large: float) -> None:
-        """Create a generator. `large` is the fraction of values that are padded with leading
-        zeros.
-        """
+        """Create a generator. `large` is the fraction of values padded with leading zeros."""
         self._chance = chance
         self._large = large
         self.last = 0
@@ -155,9 +151,7 @@ WORDS, DOCUMENT, HIGHEST = b"a/0", b"j/0", b"h/0"
 FIRSTS = tuple(f"b/{number}".encode() for number in range(8))
 """Write-once keys, which an invariant makes immutable."""
 AMOUNT = 60
-"""Maximum amount of a transfer. It exceeds half the opening balance, so many transfers are
-rejected.
-"""
+"""Maximum amount of a transfer. It exceeds half the opening balance, so many transfers fail."""
 
 Send = Callable[[Mutation, Condition | None], Awaitable[object]]
 
@@ -168,17 +162,13 @@ class Changes:
     def __init__(
         self, chance: Chance, numbers: Numbers, seen: Mapping[bytes, KeyValue | None], send: Send
     ) -> None:
-        """Create a generator. `seen` holds the newest entry that the client has seen for each
-        key.
-        """
+        """Create a generator. `seen` holds the client's newest known entry for each key."""
         self._chance = chance
         self._numbers = numbers
         self._seen = seen
         self._send = send
         self._is_open = False
-        """Whether the accounts are funded and protected. An earlier transfer could overdraw an
-        account.
-        """
+        """Whether the accounts are funded and their invariants are set, so transfers can start."""
 
     async def open_bank(self) -> None:
         """Fund the accounts, unless another client already has, and set their invariants."""
@@ -188,9 +178,7 @@ class Changes:
         self._is_open = await self.invariant() and funded is not None
 
     async def invariant(self) -> bool:
-        """Set two invariants: balances are never negative, and the keys in `FIRSTS` are
-        immutable.
-        """
+        """Set two invariants: balances are never negative, and the `FIRSTS` keys are immutable."""
         told = await self._send(SetInvariant(BANK, is_prefix=True, minimum=0), None)
         await self._send(SetInvariant(b"b/", is_prefix=True, immutable=True), None)
         return told is not None
@@ -313,9 +301,7 @@ PAGE_BYTES = 1 << 20
 TIMEOUT = (0.5, 4.0)
 """Range of client call timeouts, in seconds."""
 BACK = 90
-"""Maximum age of a historical read, in revisions. The oldest such revisions are already
-compacted.
-"""
+"""Maximum age of a historical read, in revisions. Some of these revisions are already compacted."""
 
 
 class Reads:
@@ -341,9 +327,7 @@ class Reads:
         self._anywhere = anywhere
 
     async def ask(self, look: Callable[[StateMachine], T]) -> Answered[T] | Failed:
-        """Run a linearizable read on the node that the client's policy chooses, or on a random
-        node.
-        """
+        """Run a linearizable read on the node that the client would choose, or on a random node."""
         seconds = self._chance.between(*TIMEOUT)
         if self._chance.happens(self._anywhere):
             return await self._process.once(view(look), seconds)
@@ -373,9 +357,7 @@ class Reads:
             self._saw_page(start, came.reply.value, revision)
 
     def _saw_page(self, start: bytes, page: Page, revision: int) -> None:
-        """Check a page against the reference model, including that the keys it omits did not
-        exist.
-        """
+        """Check a page against the reference model, including that the omitted keys were absent."""
         found = {entry.key: entry for entry in page.entries}
         last = page.entries[-1].key if page.more else KEYS[-1]
         for key in KEYS:
@@ -410,9 +392,7 @@ class Reads:
                 self._model.check_read(key, revision, found.get(key))
 
     def _before_now(self) -> int:
-        """Return a random past revision. Any node that serves a linearizable read must have applied
-        it.
-        """
+        """Return a random past revision, which any node serving a linearizable read must have."""
         return max(1, self._tally.applied_log.revision - self._chance.below(BACK))
 
     def _is_gone(self, value: object, revision: int) -> bool:
@@ -425,16 +405,12 @@ class Reads:
 
 
 def read_at(machine: StateMachine, key: bytes, revision: int) -> KeyValue | Reason | None:
-    """Read a key at a revision, or return the reason for which the service would reject the
-    read.
-    """
+    """Read a key at a revision, or return the reason why the service would reject the read."""
     return _refusal(machine, revision) or machine.get_at(key, revision)
 
 
 def list_at(machine: StateMachine, revision: int) -> Page | Reason:
-    """List the test keys at a revision, or return the reason for which the service would reject the
-    read.
-    """
+    """List the test keys at a revision, or return the reason why the service would refuse."""
     return _refusal(machine, revision) or machine.page_at(
         KEYS[0], None, revision, limit=len(KEYS), max_bytes=PAGE_BYTES
     )
@@ -458,9 +434,7 @@ HELD = (0.5, 8.0)
 """Range of durations for which a client keeps renewing a lease, in seconds."""
 
 IN_SESSION, UNDER_KEY = 0.5, 0.15
-"""Fractions of mutations sent in a session and with an idempotency key. The rest have no request
-ID.
-"""
+"""Fractions of mutations sent in a session and with an idempotency key; the rest use neither."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -688,9 +662,7 @@ class Workload:
             await self._mutate(LeaseKeepAlive(lease_id), effect=Effect.REPEATABLE)
 
     async def _keep(self, lease: LeaseResult, sent_at: float) -> None:
-        """Renew a lease for a random time, as the real client does. Then revoke it or let it
-        expire.
-        """
+        """Renew a lease for a random time, and then revoke it or let it expire."""
         now, lease_id = self.process.now, lease.lease_id
         clock = LeaseClock(lease.ttl_ms / 1000.0, sent_at)
         self._watch.holders[lease_id] = Holder(clock, now)

@@ -131,9 +131,7 @@ def _resumed(script: Script) -> Script:
 
 
 class WorkloadClients:
-    """The clients of a run with a named workload. This class has the same interface as
-    `Clients`.
-    """
+    """The clients of a run with a named workload, with the same interface as `Clients`."""
 
     def __init__(self, world: World, seed: int, horizon: float, workload: str) -> None:
         self._world = world
@@ -186,9 +184,7 @@ class WorkloadClients:
             self.crashes += client.crash(seconds)
 
     def judge(self) -> None:
-        """Run the final reads on the recovered cluster, and check the history with the workload's
-        checkers.
-        """
+        """Run the final reads on the recovered cluster, and then run the workload's checkers."""
         world = self._world
         world.until(lambda: all(each.over for each in self._clients.values()))
         self._alone("finals", self._workload.finals(), FINALS_SECONDS)

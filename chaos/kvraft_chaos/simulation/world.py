@@ -58,9 +58,7 @@ class World:
         settings: Settings | None = None,
         spares: Sequence[str] = (),
     ) -> None:
-        """Create a cluster. `spares` names extra machines on the network, which the caller sets
-        up.
-        """
+        """Create a cluster. `spares` names extra machines, which the caller sets up."""
         self.settings = settings or Settings()
         self.names = [chr(ord("A") + i) for i in range(size)]
         self.scheduler = Scheduler()

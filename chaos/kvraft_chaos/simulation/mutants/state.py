@@ -1,6 +1,4 @@
-"""Injected bugs in the state machine: deduplication, transactions, history, watches and
-responses.
-"""
+"""Injected bugs in the state machine: leases, deduplication, transactions, history and watches."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

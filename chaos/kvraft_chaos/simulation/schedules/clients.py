@@ -187,9 +187,7 @@ def cluster_time_never_runs_backwards(world: World) -> Findings:
 
 @schedule(settings=SNAPSHOTS)
 def a_revision_is_given_once(world: World) -> Findings:
-    """Deleting the newest key, taking snapshots and restarting all nodes must not lower the
-    revision.
-    """
+    """The revision must not decrease when all nodes restart after the newest key was deleted."""
     world.boot("A")
     first = answered(world, "A", put("k", 1))
     assert isinstance(first, PutResult)
@@ -215,9 +213,7 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
 
 
 def digests(world: World) -> list[str]:
-    """Return all nodes' state hashes at the same index, without reporting a mismatch as a
-    violation.
-    """
+    """Return all nodes' state hashes at the same index, without reporting a mismatch."""
     told: list[list[StateHash] | Denied] = []
     node = replica(world, "A")
     world["A"].post(lambda: node.state_hash(node.now() + DEADLINE, told.append))
@@ -343,9 +339,7 @@ def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_refusal_is_told_again(world: World) -> Findings:
-    """A retry of a rejected request gets the same rejection, even if the request would now
-    succeed.
-    """
+    """A retry of a rejected request gets the same rejection, even if it would now succeed."""
     world.boot("A")
     answered(world, "A", SetInvariant(b"acct/", is_prefix=True, minimum=0))
     request = said(add(b"acct/0", -5))
@@ -388,9 +382,7 @@ def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
 
 @schedule(settings=SHORT)
 def a_key_is_kept_for_as_long_as_is_said(world: World) -> Findings:
-    """An idempotency key deduplicates retries during its retention time, and is forgotten
-    afterwards.
-    """
+    """An idempotency key deduplicates retries during its retention time, but not afterwards."""
     world.boot("A")
     request = said(add(b"c", 1))
     answered(world, "A", request)
@@ -431,9 +423,7 @@ def a_session_id_is_given_once(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_key_speaks_for_itself_after_failover(world: World) -> Findings:
-    """The leader crashes after committing a request, so the client retries it with the same
-    idempotency key.
-    """
+    """A retry with the same idempotency key is deduplicated after the leader has crashed."""
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     request = said(Put(b"k", b"7"))
@@ -472,9 +462,7 @@ def _balances(world: World, name: str) -> list[int]:
 
 @schedule(settings=REPLICA)
 def a_refused_operation_takes_all_with_it(world: World) -> Findings:
-    """A transaction credits one account and then overdraws another. Neither change may be
-    applied.
-    """
+    """A transaction credits one account and overdraws another, so neither change may apply."""
     _open_bank(world)
     told = answered(world, "B", Txn(None, (_add(RICH, 50), _add(POOR, -50))))
     balances = _balances(world, "A")
@@ -545,9 +533,7 @@ def the_past_is_the_same_after_a_restart(world: World) -> Findings:
 
 @schedule(settings=SHORT_PAST)
 def what_is_forgotten_is_refused(world: World) -> Findings:
-    """Reads at compacted or future revisions are rejected, and reads at retained revisions
-    succeed.
-    """
+    """Reads at retained revisions succeed, but reads at compacted or future revisions fail."""
     world.boot("A")
     first = answered(world, "A", put("k", 0))
     assert isinstance(first, PutResult)
@@ -643,9 +629,7 @@ def a_slow_watch_misses_nothing(world: World) -> Findings:
 
 @schedule(settings=SLOW)
 def a_mark_of_progress_promises_what_was_handed_out(world: World) -> Findings:
-    """After a watch message reports revision R, no later message may contain an event at or before
-    R.
-    """
+    """After a watch message reports a revision, later messages contain only newer events."""
     world.boot("A")
     for number in range(6 * BUFFER):
         answered(world, "A", put("k", number))

@@ -1,6 +1,4 @@
-"""Scripted tests in which nodes run on copies of data directories, alongside or instead of the
-originals.
-"""
+"""Scripted tests in which nodes run on copies of data directories."""
 
 from collections.abc import Sequence
 
@@ -133,9 +131,7 @@ class Copied(Operators):
             return findings(keeps_its_identity=nodes["A"].ledger.state.disks["C"] == disks["C"])
 
     def _let_c_lose_its_place(self) -> None:
-        """Invalidate C's disk ID by briefly running a copy of A while C is down, and then restart
-        C.
-        """
+        """Invalidate C's disk ID by briefly running a copy of A while C is down, then start C."""
         world, leader = self._world, self._world.nodes["A"]
         world.boot("A")
         world.crash("C")
@@ -427,9 +423,7 @@ def originals_and_copies_start_together(world: World) -> Findings:
 
 @schedule(guards={"distrust_process": "refused"})
 def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
-    """The leader rejects an old copy of B for missing entries, but must accept the real B
-    afterwards.
-    """
+    """The leader rejects an outdated copy of B, but must accept the real B afterwards."""
     world.boot("A")
     copy = world["B"].disk.clone()
     writes = [world.write("A") for _ in range(20)]

@@ -99,9 +99,7 @@ def a_healed_log_has_the_own_vote(world: World) -> Findings:
 
 @schedule()
 def two_damaged_directories_are_not_both_set_aside(world: World) -> Findings:
-    """B has quarantined its corrupt data and is still rejoining, so C must not quarantine its
-    own.
-    """
+    """C must not quarantine its corrupt data while B is rejoining after doing the same."""
     world.boot("A")
     write_all(world, 30)
     world.until(world.converged)

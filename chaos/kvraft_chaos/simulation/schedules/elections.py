@@ -234,9 +234,7 @@ def writes_in_flight_are_answered_before_a_hand_over(world: World) -> Findings:
 
 @schedule()
 def writes_held_during_a_failed_hand_over_are_answered(world: World) -> Findings:
-    """All writes that were held back during a failed leadership transfer are proposed
-    afterwards.
-    """
+    """All writes held back during a failed leadership transfer are proposed afterwards."""
     world.boot("A")
     world.network.cut("B", "A")  # B receives all messages, but its responses do not reach A.
     world.write("A")
@@ -250,9 +248,7 @@ def writes_held_during_a_failed_hand_over_are_answered(world: World) -> Findings
 
 @schedule()
 def leadership_is_not_handed_to_who_has_gone_silent(world: World) -> Findings:
-    """A transfer to a paused node with open connections must be rejected without delaying
-    writes.
-    """
+    """A leadership transfer to a paused node must be rejected without delaying writes."""
     world.boot("A")
     world["B"].pause()
     world.run(0.5)
@@ -271,9 +267,7 @@ def leadership_is_not_handed_to_who_has_gone_silent(world: World) -> Findings:
 
 @schedule(seeds=(0, 1, 2))
 def a_hand_over_of_long_ago_deposes_nobody(world: World) -> Findings:
-    """B is paused when it is told to take over leadership, and must ignore that message a minute
-    later.
-    """
+    """B is paused during a leadership transfer, and must ignore the transfer a minute later."""
     world.boot("A")
     world.run(0.1)
     world.transfer("A", "B")
@@ -313,9 +307,7 @@ def stalled_leader_disk_hands_over(world: World) -> Findings:
 
 @schedule()
 def reads_at_a_follower_keep_no_stalled_leader(world: World) -> Findings:
-    """Follower reads trigger heartbeats, but must not keep a leader with a stalled disk in
-    office.
-    """
+    """Heartbeats triggered by follower reads must not keep a leader with a stalled disk alive."""
     return stalled_leader_disk(world, read_at="B")
 
 
@@ -345,9 +337,7 @@ PATIENT = replace(PLAIN, timing=replace(TIMING, disk_stall_ms=60_000))
 
 @schedule(settings=replace(PATIENT))
 def without_the_limit_nobody_takes_over(world: World) -> Findings:
-    """Control test: without the disk stall timeout, a leader with a stalled disk is never
-    replaced.
-    """
+    """Control test: without the disk stall timeout, a stalled leader is never replaced."""
     return {"it-handed-over"} if stalled_leader_disk(world) != {"no-hand-over"} else set()
 
 
@@ -372,9 +362,7 @@ def a_middlebox_reset_deposes_nobody(world: World) -> Findings:
 
 @schedule(guards={"send_time_contact": "leads-on-old-answers"})
 def contact_dates_from_when_the_question_was_sent(world: World) -> Findings:
-    """Heartbeat responses keep arriving, but with ever longer delays, so the leader must step
-    down.
-    """
+    """Heartbeat responses keep arriving, but with growing delays, so the leader must step down."""
     world.boot("A")
     for step in range(12):
         for name in "BC":
@@ -552,9 +540,7 @@ def many_reads_cut_nobody_off_who_is_far(world: World) -> Findings:
 
 @schedule()
 def a_follower_reads_only_what_it_has_applied(world: World) -> Findings:
-    """On a slow link, a read index response overtakes the entries that the follower must apply
-    first.
-    """
+    """A read index response overtakes the entries that the follower must apply first."""
     world.boot("A")
     world.write("A", "old")
     world.until(lambda: world["B"].ledger.state.registers.get("k") == "old")

@@ -106,9 +106,7 @@ def tokens_grow_through_a_restart(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def every_grant_has_a_token_of_its_own(world: World) -> Findings:
-    """Releasing an exclusive lock grants two shared requests in one revision, with different
-    tokens.
-    """
+    """Two shared locks that are granted in the same revision get different fencing tokens."""
     world.boot("A")
     lease_id = lease(world)
     take(world, b"writer", b"lock", lease_id=lease_id)
@@ -123,9 +121,7 @@ def every_grant_has_a_token_of_its_own(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def what_ends_in_an_entry_is_not_granted_to(world: World) -> Findings:
-    """The leases of a lock's holder and first waiter expire together, so the second waiter gets the
-    lock.
-    """
+    """If a lock's holder and first waiter expire together, the second waiter gets the lock."""
     world.boot("A")
     both = [WatchRequest(world, "A", LeaseGrant(TTL_MS)) for _ in range(2)]
     world.until(lambda: all(each.told for each in both))
@@ -221,9 +217,7 @@ def no_reader_passes_a_waiting_writer(world: World) -> Findings:
 
 @schedule(settings=REPLICA)
 def a_cycle_of_waits_is_refused(world: World) -> Findings:
-    """Two owners wait for each other's locks. The request that would cause the deadlock is
-    rejected.
-    """
+    """Two owners request each other's locks, and the request that would deadlock is rejected."""
     world.boot("A")
     leases = [lease(world) for _ in range(2)]
     for owner, name, lease_id in zip((b"x", b"y"), (b"a", b"b"), leases, strict=True):
@@ -282,18 +276,14 @@ GUARD = GuardPrefix(b"job/", b"lock")
 
 
 def refusal(world: World, mutation: Mutation, *fences: Fence) -> Reason | None:
-    """Write with fencing tokens. Return the reason for the rejection, or None if the write
-    succeeded.
-    """
+    """Write with fencing tokens, and return the rejection reason, or None on success."""
     result = answered(world, "B", Request(mutation, fences=fences) if fences else mutation)
     return result.reason if isinstance(result, Refused) else None
 
 
 @schedule(settings=REPLICA)
 def who_lost_a_lock_writes_no_more(world: World) -> Findings:
-    """A client tries to write with its old fencing token after the lock has passed to another
-    client.
-    """
+    """A client tries to write with its old fencing token after another client got the lock."""
     world.boot("A")
     lease_id = lease(world)
     old = take(world, b"first", b"lock", lease_id=lease_id).fences

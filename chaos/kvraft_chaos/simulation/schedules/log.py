@@ -83,9 +83,7 @@ def a_large_entry_that_nobody_else_has_gives_way(world: World) -> Findings:
 
 @schedule(settings=replace(PLAIN, flow=replace(PLAIN.flow, append_bytes=2_000)))
 def the_tail_of_a_deposed_leader_is_never_committed(world: World) -> Findings:
-    """A follower may commit only entries that are known to match the leader's log (Raft paper,
-    figure 2).
-    """
+    """A follower may commit only entries known to match the leader's log (Raft, figure 2)."""
     large = "v" * 1_200  # Only one value of this size fits in an AppendEntries message.
     world.boot("A")
     world.network.cut("B", "A", noticed=False)
@@ -386,9 +384,7 @@ def entries_of_every_awkward_size_arrive(world: World) -> Findings:
 
 @schedule()
 def a_backlog_of_old_terms_commits_after_a_restart_of_all(world: World) -> Findings:
-    """After a cluster-wide power loss, a new leader must commit a long backlog of entries from
-    older terms.
-    """
+    """After all nodes lose power, a new leader must commit a long backlog from older terms."""
     world.boot("A")
     outcomes = [world.write("A") for _ in range(600)]
     world.until(lambda: all(outcome.done for outcome in outcomes) and world.converged())
@@ -400,9 +396,7 @@ def a_backlog_of_old_terms_commits_after_a_restart_of_all(world: World) -> Findi
 
 @schedule()
 def apply_of_a_backlog_is_sliced(world: World) -> Findings:
-    """A node applies at most one batch per loop iteration, so that its event loop stays
-    responsive.
-    """
+    """A node applies at most one batch per loop iteration, to keep its event loop responsive."""
     world.boot("A")
     outcomes = [world.write("A") for _ in range(600)]
     world.until(lambda: all(outcome.done for outcome in outcomes) and world.converged())
@@ -446,7 +440,7 @@ def fall_behind(world: World, name: str, count: int = 100) -> None:
 
 @schedule(settings=FEW_CHUNKS)
 def an_old_snapshot_winds_nothing_back(world: World) -> Findings:
-    """The chunks of a snapshot that was installed long ago arrive again."""
+    """An old snapshot is delivered to a follower again, and must not roll back its log."""
     world.boot("A")
     fall_behind(world, "C")
     seen = arrivals(world, "A", "C")
@@ -467,9 +461,7 @@ def an_old_snapshot_winds_nothing_back(world: World) -> Findings:
 
 @schedule(settings=FEW_CHUNKS)
 def an_installed_snapshot_cuts_the_log(world: World) -> Findings:
-    """A lagging follower installs a snapshot, appends more entries, and must then restart
-    cleanly.
-    """
+    """A lagging follower installs a snapshot, appends more entries, and must restart cleanly."""
     world.boot("A")
     world.cut_off("C", reset=True)
     write_all(world, 100)
@@ -517,9 +509,7 @@ def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
 
 @schedule(settings=FEW_CHUNKS, seeds=tuple(range(5)))
 def a_leader_has_a_snapshot_of_what_its_log_lacks(world: World) -> Findings:
-    """The leader's snapshot includes committed entries that only the followers have in their
-    logs.
-    """
+    """The leader's snapshot includes committed entries that are only in the followers' logs."""
     world.boot("A")
     node = world["A"]
     node.speed.hangs = True  # Only log writes hang; snapshots can still be written.
@@ -642,9 +632,7 @@ def a_damaged_snapshot_is_refused(world: World) -> Findings:
 
 
 def _explore(subject: type[Subject]) -> Findings:
-    """Check the crash states of one storage workload, as a quick version of the full crash
-    tests.
-    """
+    """Check the crash states of one storage workload, as a quick version of the crash tests."""
     try:
         Explorer(seed=0).explore(subject(), depth=1)
     except Violation:
@@ -669,9 +657,7 @@ def crash_states_of_the_identity(_: World) -> Findings:
 
 @schedule()
 def a_failed_fsync_promises_nothing(world: World) -> Findings:
-    """An fsync fails on B while C is down, so the write has no quorum and must not be
-    acknowledged.
-    """
+    """An fsync fails on B while C is down, so the write must not be acknowledged."""
     world.boot("A")
     world.crash("C")
     node = world["B"]
@@ -698,9 +684,7 @@ def a_failed_fsync_promises_nothing(world: World) -> Findings:
 
 @schedule(seeds=tuple(range(8)))
 def all_are_killed_while_a_store_begins(world: World) -> Findings:
-    """All nodes are killed shortly after `kvraft bootstrap`, and must finish the bootstrap on
-    restart.
-    """
+    """All nodes are killed just after `kvraft bootstrap`, and must finish it after a restart."""
     for node in world.nodes.values():
         node.rejoin = True
         node.start()

@@ -32,9 +32,7 @@ def _begin(world: World, names: str) -> Cluster:
 
 
 def _learners(cluster: Cluster, names: str) -> None:
-    """Add and start learners, and wait until their disk IDs are registered but they are not yet
-    voters.
-    """
+    """Add and start learners, and wait for their disk IDs to be registered before promotion."""
     world = cluster.world
     for name in names:
         cluster.join(name, "A")
@@ -239,25 +237,19 @@ def _overwritten(world: World, *, by_snapshot: bool) -> Findings:
 
 @schedule(size=5, settings=REAL)
 def a_change_is_overwritten_after_an_own_snapshot(world: World) -> Findings:
-    """A node's own snapshot must not contain an uncommitted membership change (nats-server,
-    2026).
-    """
+    """A snapshot must not contain an uncommitted membership change (nats-server, 2026)."""
     return _overwritten(world, by_snapshot=False)
 
 
 @schedule(size=5, settings=REAL)
 def a_change_is_replaced_by_the_leaders_snapshot(world: World) -> Findings:
-    """Installing the leader's snapshot must undo an uncommitted membership change (openraft
-    #1808).
-    """
+    """Installing a snapshot must undo an uncommitted membership change (openraft #1808)."""
     return _overwritten(world, by_snapshot=True)
 
 
 @schedule(size=4, settings=REAL)
 def all_restart_with_their_first_settings(world: World) -> Findings:
-    """A restart must not undo promotions or restore removed members (etcd #19557, #19563,
-    #20995).
-    """
+    """A restart must not undo promotions or removals (etcd #19557, #19563, #20995)."""
     cluster = _begin(world, "ABC")
     cluster.grow("D")
     _snapshot(world, "A")
@@ -342,9 +334,7 @@ def the_only_voter_loses_power_as_it_is_elected(world: World) -> Findings:
 
 @schedule(size=4, settings=replace(REAL, flow=Flow(append_bytes=2_500, window_appends=1)))
 def a_learner_restarts_before_it_has_applied_anything(world: World) -> Findings:
-    """The leader dials a joining node before that node has learned the cluster ID from its `--join`
-    peer.
-    """
+    """The leader dials a joining node before that node has learned the cluster ID."""
     cluster = _begin(world, "ABC")
     for _ in range(100):
         world.write("A")
@@ -512,9 +502,7 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
 
 @schedule(size=5, settings=REAL)
 def all_members_move_while_they_are_stopped(world: World) -> Findings:
-    """All members move. A, B and C know each other's new addresses, whereas D and E each know only
-    one.
-    """
+    """All members move. A, B and C know each other's new addresses; D and E know one each."""
     cluster = _begin(world, "ABC")
     cluster.grow("D", "E")
     world.crash(*"ABCDE")
@@ -530,9 +518,7 @@ def all_members_move_while_they_are_stopped(world: World) -> Findings:
 
 @schedule(size=3, settings=REAL)
 def all_members_move_and_join_by_an_alias(world: World) -> Findings:
-    """The leader reaches a member through an alias that differs from the member's announced
-    address.
-    """
+    """The leader reaches a member through an alias instead of the member's announced address."""
     cluster = _begin(world, "ABC")
     world.crash(*"ABC")
     at = {name: cluster.new_address(name) for name in "ABC"}

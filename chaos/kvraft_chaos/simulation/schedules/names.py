@@ -10,9 +10,7 @@ from kvraft_chaos.simulation.world import World
 
 SEEDS = range(1, 7)
 PATIENCE_S = 60.0
-"""Seconds allowed for both clusters to form, given that half of all dials reach the wrong
-cluster.
-"""
+"""Seconds allowed for both clusters to form, although half of all dials reach the wrong one."""
 
 
 class SameMoment(Operators):
@@ -87,9 +85,7 @@ def _clusters(nodes: Mapping[str, SimulatedNode]) -> set[int]:
 
 
 def _serve(clusters: Sequence[Mapping[str, SimulatedNode]], acknowledged: set[int]) -> bool:
-    """Return whether each cluster has one leader, and all nodes are members with every acknowledged
-    write.
-    """
+    """Return whether each cluster has one leader, and every node has all acknowledged writes."""
     return all(
         sum(node.leads for node in nodes.values()) == 1
         and all(

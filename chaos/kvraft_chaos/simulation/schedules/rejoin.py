@@ -142,9 +142,7 @@ def an_old_ack_is_read_while_the_node_rejoins(world: World) -> Findings:
 
 @schedule(guards={"rejoin_burned_vote": "votes-twice-in-a-term"})
 def a_rejoining_node_does_not_vote_again_in_the_term(world: World) -> Findings:
-    """B may have voted in the current term with its old disk, so it must not vote again in that
-    term.
-    """
+    """B may have voted in this term with its old disk, so it must not vote again in this term."""
     world.boot("A")
     world.write("A")
     world.run(0.3)
@@ -193,9 +191,7 @@ def echoes_of_a_rejoining_node_serve_no_stale_read(world: World) -> Findings:
 
 @schedule(guards={"rejoin_silence+disk_identity+hear_all": "lost"})
 def the_vote_of_a_rejoining_node_elects_nobody(world: World) -> Findings:
-    """A write exists only on A and on B's lost disk, so the rejoining B must not help to elect
-    C.
-    """
+    """A write exists only on A and on B's lost disk, so the rejoining B must not vote for C."""
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -377,9 +373,7 @@ def a_wiped_disk_without_the_flag_is_refused_by_every_peer(world: World) -> Find
 
 @schedule(guards={"disk_identity+hear_all": "leader-completeness"})
 def a_wiped_disk_without_the_flag_elects_nobody(world: World) -> Findings:
-    """A write exists only on A and on B's lost disk, so C and an empty B must not elect a
-    leader.
-    """
+    """A write exists only on A and on B's lost disk, so an empty B must not help to elect C."""
     world.boot("A")
     world.cut("A", "C")
     write = world.write("A")
@@ -416,9 +410,7 @@ def a_slot_that_was_empty_joins_without_a_flag(world: World) -> Findings:
 
 
 SEEDS = range(9, 15)
-"""Seeds for the operator mistake tests. The first seed fails if their safety checks are
-disabled.
-"""
+"""Seeds for the operator mistake tests. The first seed fails without their safety checks."""
 
 
 @schedule(guards={"hear_all": "begins-beside-the-data"})
@@ -465,9 +457,7 @@ def three_names_of_five_are_left(world: World) -> Findings:
 
 
 def run_mistakes(world: World, kind: str, seeds: Iterable[int] = SEEDS) -> Findings:
-    """Run random operator mistakes of one kind, and return the violations of the first failed
-    run.
-    """
+    """Run random operator mistakes of one kind, and return the first failed run's violations."""
     for seed in seeds:
         run = Operators(seed, len(world.names), world.settings.switches, [kind]).run()
         if run.violations:
