@@ -327,7 +327,7 @@ def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | Non
     if target is Target.NUMBER:
         value = number(record[0])
         return None if value is None else _compare(clause, value)
-    return _decide_place(clause, budget.read(record[0]))
+    return _decide_json(clause, budget.read(record[0]))
 
 
 def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
@@ -339,7 +339,7 @@ def _decide_no_key(clause: Clause, lookups: _Lookups) -> bool | None:
     return lookups.holds(clause.key, token) is (clause.operator is Operator.EQ)
 
 
-def _decide_place(clause: Clause, document: JsonValue | Unreadable) -> bool | None:
+def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | None:
     if isinstance(document, Unreadable):
         return None
     value = find(document, clause.pointer)

@@ -101,9 +101,9 @@ class Sessions:
 
     def _forget_use(self, session_id: int, used_ms: int) -> None:
         use = used_ms << _ID_BITS | session_id
-        place = bisect_left(self._due, use)
-        assert self._due[place] == use, session_id
-        del self._due[place]
+        position = bisect_left(self._due, use)
+        assert self._due[position] == use, session_id
+        del self._due[position]
 
 
 # -- Stored outcomes
@@ -315,19 +315,9 @@ class Deduplication:
 
     __slots__ = ("outcomes", "sessions")
 
-    def __init__(
-        self,
-        next_session_id: int = 1,
-        sessions: Sessions | None = None,
-        outcomes: Outcomes | None = None,
-    ) -> None:
-        self.sessions = Sessions(next_session_id) if sessions is None else sessions
+    def __init__(self, next_session_id: int = 1, outcomes: Outcomes | None = None) -> None:
+        self.sessions = Sessions(next_session_id)
         self.outcomes = Outcomes() if outcomes is None else outcomes
-
-    @property
-    def session_count(self) -> int:
-        """Return the number of open sessions."""
-        return len(self.sessions)
 
     def open(self, now_ms: int, limits: ApplyLimits) -> SessionResult | Refused:
         """Open a session."""

@@ -1,7 +1,8 @@
 """A frozen view of the state at one index, and its canonical encoding in small blocks."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import IntEnum
+from functools import partial
 from hashlib import blake2b
 from itertools import chain
 from struct import Struct
@@ -20,11 +21,11 @@ from kvraft.core.commands import (
 )
 from kvraft.core.deduplication import Deduplication, split_sequence
 from kvraft.core.history import History
-from kvraft.core.keyspace import Keyspace, Table
+from kvraft.core.keyspace import K, Keyspace, Table, TableView, V
 from kvraft.core.layouts import I64, TEXT_8, U8, U32, sized
 from kvraft.core.leases import LeaseRecord
 from kvraft.core.limits import SNAPSHOT_BLOCK_BYTES, ApplyLimits
-from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_place
+from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_lock_request
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
@@ -149,33 +150,6 @@ HASH_BYTES = 32
 class FrozenState:
     """The state at one index, readable until released while the machine continues."""
 
-    __slots__ = (
-        "_cluster_id",
-        "_cluster_name",
-        "_configuration",
-        "_counters",
-        "_ended",
-        "_ended_table",
-        "_events",
-        "_guards",
-        "_history",
-        "_identities",
-        "_invariants",
-        "_keyed",
-        "_keys",
-        "_keyspace",
-        "_leases",
-        "_limits",
-        "_members",
-        "_places",
-        "_places_table",
-        "_records",
-        "_sequences",
-        "_sessions",
-        "_version",
-        "state_bytes",
-    )
-
     def __init__(
         self,
         counters: Counters,
@@ -188,48 +162,40 @@ class FrozenState:
         limits: ApplyLimits,
         leases: Table[int, LeaseRecord],
         keyspace: Keyspace,
-        identities: Deduplication,
+        deduplication: Deduplication,
         invariants: tuple[SetInvariant, ...],
         history: History,
-        places: Table[int, LockRequest],
+        lock_requests: Table[int, LockRequest],
         ended: Table[int, EndedRecord],
         guards: tuple[GuardPrefix, ...],
     ) -> None:
-        """Freeze the tables; `members` must not be changed in place."""
-        self._counters = counters
-        self._cluster_id = cluster_id
-        self._cluster_name = cluster_name
-        self._version = version
-        self._members = members
-        self._configuration = configuration
-        self._limits = limits
-        self._leases = leases
-        self._keyspace = keyspace
-        self._records = leases.freeze()
-        self._keys = keyspace.freeze()
-        self._identities = identities
-        self._sessions = identities.sessions.table.freeze()
-        self._sequences = identities.outcomes.sequences.freeze()
-        self._keyed = identities.outcomes.keyed.freeze()
-        self._invariants = invariants
-        self._history = history
-        self._events = history.freeze()
-        self._places_table = places
-        self._places = places.freeze()
-        self._ended_table = ended
-        self._ended = ended.freeze()
-        self._guards = guards
+        self.index, self.revision = counters.applied_index, counters.revision
         self.state_bytes = keyspace.size_bytes
+        self._head = b"".join(
+            (
+                MAGIC,
+                section(Section.COUNTERS, COUNTERS.pack(*counters)),
+                _cluster(cluster_id, version, cluster_name),
+                _members(members, configuration),
+                _limits(limits),
+            )
+        )
+        self._invariants = invariants
+        self._guards = guards
+        self._events = history.freeze()
+        self._releases: list[Callable[[], None]] = [partial(history.release, self._events)]
+        self._leases = self._freeze(leases)
+        self._keys = self._freeze(keyspace)
+        self._sessions = self._freeze(deduplication.sessions.table)
+        self._sequences = self._freeze(deduplication.outcomes.sequences)
+        self._keyed = self._freeze(deduplication.outcomes.keyed)
+        self._lock_requests = self._freeze(lock_requests)
+        self._ended = self._freeze(ended)
 
-    @property
-    def index(self) -> int:
-        """The log index of this state."""
-        return self._counters.applied_index
-
-    @property
-    def revision(self) -> int:
-        """The store's revision."""
-        return self._counters.revision
+    def _freeze(self, table: Table[K, V]) -> TableView[K, V]:
+        view = table.freeze()
+        self._releases.append(partial(table.release, view))
+        return view
 
     def blocks(self) -> Iterator[bytes]:
         """Yield the encoding in blocks of at most SNAPSHOT_BLOCK_BYTES, about 1 ms of work each.
@@ -245,7 +211,7 @@ class FrozenState:
             self._outcome_pieces(),
             self._invariant_pieces(),
             self._history_pieces(),
-            self._place_pieces(),
+            self._lock_request_pieces(),
             self._guard_pieces(),
             (section(Section.END, b""),),
         ):
@@ -254,29 +220,15 @@ class FrozenState:
 
     def release(self) -> None:
         """Release this state; it cannot be read any more."""
-        self._leases.release(self._records)
-        self._keyspace.release(self._keys)
-        self._identities.sessions.table.release(self._sessions)
-        self._identities.outcomes.sequences.release(self._sequences)
-        self._identities.outcomes.keyed.release(self._keyed)
-        self._history.release(self._events)
-        self._places_table.release(self._places)
-        self._ended_table.release(self._ended)
+        for release in self._releases:
+            release()
 
     def _heads(self) -> Iterator[bytes]:
-        yield b"".join(
-            (
-                MAGIC,
-                section(Section.COUNTERS, COUNTERS.pack(*self._counters)),
-                _cluster(self._cluster_id, self._version, self._cluster_name),
-                _members(self._members, self._configuration),
-                _limits(self._limits),
-            )
-        )
+        yield self._head
 
     def _lease_pieces(self) -> Iterator[bytes]:
-        yield section(Section.LEASES, U32.pack(len(self._records)))
-        for chunk in self._records.chunks():
+        yield section(Section.LEASES, U32.pack(len(self._leases)))
+        for chunk in self._leases.chunks():
             yield b"".join(
                 [
                     LEASE.pack(lease_id, ttl_ms, deadline_ms, key is not None)
@@ -343,11 +295,12 @@ class FrozenState:
                     size = 0
             yield b"".join(parts)
 
-    def _place_pieces(self) -> Iterator[bytes]:
-        yield section(Section.PLACES, I64.pack(len(self._places)))
-        for places in self._places.chunks():
+    def _lock_request_pieces(self) -> Iterator[bytes]:
+        yield section(Section.PLACES, I64.pack(len(self._lock_requests)))
+        for lock_requests in self._lock_requests.chunks():
             yield from _joined(
-                sized(U32, encode_place(place_id, record)) for place_id, record in places
+                sized(U32, encode_lock_request(request_id, record))
+                for request_id, record in lock_requests
             )
         yield section(Section.ENDED_PLACES, I64.pack(len(self._ended)))
         for ended in self._ended.chunks():

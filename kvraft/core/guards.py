@@ -20,25 +20,26 @@ from kvraft.core.validation import shown
 _TOKENS_SHOWN = 4
 
 
-def refuse_fences(places: LockRequests, fences: tuple[Fence, ...]) -> Refused | None:
+def refuse_fences(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> Refused | None:
     """Return the refusal for the first invalid fence, or None."""
     for fence in fences:
-        if places.holder(fence) is None:
-            return _stale(places, fence)
+        if lock_requests.holder(fence) is None:
+            return _stale(lock_requests, fence)
     return None
 
 
-def exclusive_locks(places: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
+def exclusive_locks(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
     """Return the locks that these fences hold exclusively."""
     return frozenset(
         fence.lock
         for fence in fences
-        if places.holder(fence) is not None and places.locks[fence.lock].held == LockMode.EXCLUSIVE
+        if lock_requests.holder(fence) is not None
+        and lock_requests.locks[fence.lock].held == LockMode.EXCLUSIVE
     )
 
 
-def _stale(places: LockRequests, fence: Fence) -> Refused:
-    tokens = places.tokens_of(fence.lock, _TOKENS_SHOWN + 1)
+def _stale(lock_requests: LockRequests, fence: Fence) -> Refused:
+    tokens = lock_requests.tokens_of(fence.lock, _TOKENS_SHOWN + 1)
     held = "nobody holds it"
     if tokens:
         names = ", ".join(map(str, tokens[:_TOKENS_SHOWN]))

@@ -124,9 +124,9 @@ class Lock:
         """Return the ids of the waiting places from `start` up to, but without, `end`."""
         return self.queue[bisect_left(self.queue, start) : bisect_left(self.queue, end)]
 
-    def position(self, place_id: int) -> int:
+    def position(self, request_id: int) -> int:
         """Return the number of places that wait before one."""
-        return bisect_left(self.queue, place_id)
+        return bisect_left(self.queue, request_id)
 
 
 class LockRequests:
@@ -140,7 +140,7 @@ class LockRequests:
         "_names",
         "_of_lease",
         "_of_owner",
-        "_own_place",
+        "_own_request",
         "entry_count",
         "locks",
         "next_id",
@@ -162,7 +162,7 @@ class LockRequests:
         self._lease_locks: dict[int, int] = {}  # lease_id -> number of locks of its places
         self._of_owner: dict[bytes, set[int]] = {}
         self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # owner and lock -> place
-        self._own_place: dict[int, int] = {}  # lease_id -> the place that it was granted for
+        self._own_request: dict[int, int] = {}  # lease_id -> the place that it was granted for
         # Deadline and id in one integer: sorts by (deadline, id).
         self._due = SortedList()
 
@@ -171,10 +171,10 @@ class LockRequests:
 
     # -- reading
 
-    def live(self, place_id: int) -> LockRequest:
+    def live(self, request_id: int) -> LockRequest:
         """Return a place that must exist."""
-        record = self.table.get(place_id)
-        assert record is not None, place_id
+        record = self.table.get(request_id)
+        assert record is not None, request_id
         return record
 
     def id_of(self, key: bytes) -> int | None:
@@ -189,9 +189,7 @@ class LockRequests:
     def tokens_of(self, name: bytes, limit: int) -> tuple[int, ...]:
         """Return the tokens of a lock's first holders."""
         lock = self.locks.get(name)
-        if lock is None:
-            return ()
-        return tuple(token for token, _ in zip(lock.holders, range(limit), strict=False))
+        return () if lock is None else tuple(islice(lock.holders, limit))
 
     def names_from(self, start: bytes) -> Iterator[bytes]:
         """Iterate over the names of locks in use from `start` on, in order."""
@@ -208,8 +206,8 @@ class LockRequests:
 
     def work_of(self, lease_id: int) -> int:
         """Return the work of ending a lease's places, as counted in `touched_entries`."""
-        places = self._of_lease.get(lease_id, ())
-        return self.lock_count(lease_id) + PLACE_ENTRIES * len(places)
+        requests = self._of_lease.get(lease_id, ())
+        return self.lock_count(lease_id) + PLACE_ENTRIES * len(requests)
 
     def of_owner(self, owner: bytes) -> list[int]:
         """Return the ids of an owner's places, in order; places without an owner have no index."""
@@ -219,13 +217,13 @@ class LockRequests:
         """Return the number of an owner's places."""
         return len(self._of_owner.get(owner, ()))
 
-    def place_of(self, owner: bytes, name: bytes) -> int | None:
+    def request_of(self, owner: bytes, name: bytes) -> int | None:
         """Return the place with which an owner holds a lock or waits for it, or None."""
         return self._by_owner_lock.get((owner, name))
 
-    def own_place(self, lease_id: int) -> int | None:
+    def own_request(self, lease_id: int) -> int | None:
         """Return the place that a lease was granted for."""
-        return self._own_place.get(lease_id)
+        return self._own_request.get(lease_id)
 
     def due(self, now_ms: int) -> Iterator[int]:
         """Iterate over the places that are due, by (deadline, id)."""
@@ -245,86 +243,86 @@ class LockRequests:
         self.next_id = chosen + 1
         return chosen
 
-    def add(self, place_id: int, record: LockRequest) -> None:
+    def add(self, request_id: int, record: LockRequest) -> None:
         """Add a place, queued or granted, behind all others."""
         assert record.key not in self._by_key, record.key
-        self.table.put(place_id, record)
-        self._by_key[record.key] = place_id
+        self.table.put(request_id, record)
+        self._by_key[record.key] = request_id
         self.entry_count += len(record.names)
-        self._of_lease.setdefault(record.lease_id, set()).add(place_id)
+        self._of_lease.setdefault(record.lease_id, set()).add(request_id)
         self._lease_locks[record.lease_id] = self.lock_count(record.lease_id) + len(record.names)
         if record.owner:
-            self._of_owner.setdefault(record.owner, set()).add(place_id)
-            self._by_owner_lock.update(((record.owner, name), place_id) for name in record.names)
+            self._of_owner.setdefault(record.owner, set()).add(request_id)
+            self._by_owner_lock.update(((record.owner, name), request_id) for name in record.names)
         if record.own_lease:
-            self._own_place[record.lease_id] = place_id
-        self._schedule(place_id, record)
+            self._own_request[record.lease_id] = request_id
+        self._schedule(request_id, record)
         for number, name in enumerate(record.names):
             lock = self.locks.get(name)
             if lock is None:
                 self.locks[name] = lock = Lock(record.mode, record.capacity)
                 self._names.add(name)
             if record.tokens:
-                lock.holders[record.tokens[number]] = place_id
+                lock.holders[record.tokens[number]] = request_id
             else:
-                lock.queue.append(place_id)
+                lock.queue.append(request_id)
 
-    def replace(self, place_id: int, record: LockRequest) -> None:
+    def replace(self, request_id: int, record: LockRequest) -> None:
         """Change the deadlines of a place."""
-        old = self.live(place_id)
+        old = self.live(request_id)
         if record != old:
-            self._unschedule(place_id, old)
-            self.table.put(place_id, record)
-            self._schedule(place_id, record)
+            self._unschedule(request_id, old)
+            self.table.put(request_id, record)
+            self._schedule(request_id, record)
 
-    def grant(self, place_id: int, record: LockRequest) -> None:
+    def grant(self, request_id: int, record: LockRequest) -> None:
         """Make a queued place a holder; `record` has the tokens."""
-        self.replace(place_id, record)
+        self.replace(request_id, record)
         for name, token in zip(record.names, record.tokens, strict=True):
             lock = self.locks[name]
-            del lock.queue[bisect_left(lock.queue, place_id)]
+            del lock.queue[bisect_left(lock.queue, request_id)]
             lock.held = record.mode
-            lock.holders[token] = place_id
+            lock.holders[token] = request_id
 
-    def remove(self, place_id: int) -> LockRequest:
+    def remove(self, request_id: int) -> LockRequest:
         """Remove a place, and return its record."""
-        record = self.table.remove(place_id)
-        self._unschedule(place_id, record)
+        record = self.table.remove(request_id)
+        self._unschedule(request_id, record)
         del self._by_key[record.key]
         self.entry_count -= len(record.names)
-        _discard(self._of_lease, record.lease_id, place_id)
+        _discard(self._of_lease, record.lease_id, request_id)
         left = self._lease_locks.pop(record.lease_id) - len(record.names)
         if left:
             self._lease_locks[record.lease_id] = left
         if record.owner:
-            _discard(self._of_owner, record.owner, place_id)
+            _discard(self._of_owner, record.owner, request_id)
             for name in record.names:
                 del self._by_owner_lock[record.owner, name]
         if record.own_lease:
-            del self._own_place[record.lease_id]
+            del self._own_request[record.lease_id]
         for number, name in enumerate(record.names):
             lock = self.locks[name]
             if record.tokens:
                 del lock.holders[record.tokens[number]]
             else:
-                del lock.queue[bisect_left(lock.queue, place_id)]
+                del lock.queue[bisect_left(lock.queue, request_id)]
             if not lock.holders and not lock.queue:
                 del self.locks[name]
                 self._names.remove(name)
         return record
 
-    def _schedule(self, place_id: int, record: LockRequest) -> None:
+    def _schedule(self, request_id: int, record: LockRequest) -> None:
         if record.deadline_ms is not None:
-            self._due.add(record.deadline_ms << _ID_BITS | place_id)
+            self._due.add(record.deadline_ms << _ID_BITS | request_id)
 
-    def _unschedule(self, place_id: int, record: LockRequest) -> None:
+    def _unschedule(self, request_id: int, record: LockRequest) -> None:
         if record.deadline_ms is not None:
-            self._due.remove(record.deadline_ms << _ID_BITS | place_id)
+            self._due.remove(record.deadline_ms << _ID_BITS | request_id)
 
 
-def _discard(index: dict[K, set[int]], key: K, place_id: int) -> None:
+def _discard(index: dict[K, set[int]], key: K, request_id: int) -> None:
     members = index[key]
-    members.remove(place_id)
+    members.remove(request_id)
     if not members:
         del index[key]
 
@@ -334,12 +332,12 @@ def _discard(index: dict[K, set[int]], key: K, place_id: int) -> None:
 
 
 def heads_all(
-    places: LockRequests, place_id: int, record: LockRequest, limits: ApplyLimits
+    requests: LockRequests, request_id: int, record: LockRequest, limits: ApplyLimits
 ) -> bool:
     """Return whether a queued place can be granted now."""
     for name in record.names:
-        lock = places.locks[name]
-        if lock.queue[0] != place_id or not admits(lock, record, limits):
+        lock = requests.locks[name]
+        if lock.queue[0] != request_id or not admits(lock, record, limits):
             return False
     return True
 
@@ -356,7 +354,7 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
 
 
 def pending_locks(
-    places: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
+    requests: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
     """Return the locks among `names` whose first place could be granted, one for each place.
 
@@ -364,10 +362,10 @@ def pending_locks(
     """
     pending: set[bytes] = set()
     for name in names:
-        lock = places.locks.get(name)
+        lock = requests.locks.get(name)
         if lock is not None and lock.queue:
-            record = places.live(lock.queue[0])
-            if not record.is_late(now_ms) and heads_all(places, lock.queue[0], record, limits):
+            record = requests.live(lock.queue[0])
+            if not record.is_late(now_ms) and heads_all(requests, lock.queue[0], record, limits):
                 pending.add(record.names[0])
     return pending
 
@@ -399,13 +397,13 @@ class EndedLockRequests:
         number = self._numbers.get(key)
         return None if number is None else self.table.get(number)
 
-    def add(self, forget_ms: int, place_id: int, key: bytes, ending: int) -> None:
+    def add(self, forget_ms: int, request_id: int, key: bytes, ending: int) -> None:
         """Remember how an acquisition ended; its key must not be there yet."""
         assert key not in self._numbers, key
-        number = ended_number(forget_ms, place_id)
+        number = ended_number(forget_ms, request_id)
         self._numbers[key] = number
         self._next_ms = min(self._next_ms, forget_ms)
-        self.table.put(number, (forget_ms, place_id, key, ending))
+        self.table.put(number, (forget_ms, request_id, key, ending))
 
     def age_out(self, now_ms: int, budget: int) -> None:
         """Forget up to `budget` endings that are due, the earliest first."""
@@ -418,58 +416,61 @@ class EndedLockRequests:
         self._next_ms = inf if first is None else first >> _ID_BITS
 
 
-def ended_number(forget_ms: int, place_id: int) -> int:
+def ended_number(forget_ms: int, request_id: int) -> int:
     """Return the number under which an ending is stored, which sorts by both arguments."""
-    return forget_ms << _ID_BITS | place_id
+    return forget_ms << _ID_BITS | request_id
 
 
 # -- Descriptions of locks and acquisitions; they only read
 
 
 _HOLDERS_SHOWN = 16  # tokens of holders in an answer to a waiter
-_PLACES_LISTED = 4  # holders, and waiters, of each lock in a list
+_REQUESTS_LISTED = 4  # holders, and waiters, of each lock in a list
 _BLOCKERS_SHOWN = 16  # most owners in one chain
 
 
-def standing(places: LockRequests, place_id: int) -> AcquireResult:
+def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
     """Return the state of an existing place."""
-    record = places.live(place_id)
+    record = requests.live(request_id)
     if record.tokens:
         fences = tuple(map(Fence, record.names, record.tokens))
-        return AcquireResult(place_id, LockRequestState.GRANTED, record.lease_id, fences)
-    locks = [places.locks[name] for name in record.names]
+        return AcquireResult(request_id, LockRequestState.GRANTED, record.lease_id, fences)
+    locks = [requests.locks[name] for name in record.names]
     tokens = (token for lock in locks for token in lock.holders)
     return AcquireResult(
-        place_id,
+        request_id,
         LockRequestState.QUEUED,
         record.lease_id,
-        position=max(lock.position(place_id) for lock in locks),
+        position=max(lock.position(request_id) for lock in locks),
         holders=tuple(islice(tokens, _HOLDERS_SHOWN)),
     )
 
 
-def describe_lock(places: LockRequests, name: bytes, limit: int) -> LockDescription | None:
+def describe_lock(requests: LockRequests, name: bytes, limit: int) -> LockDescription | None:
     """Return a lock with its first holders and waiters; None if it is not in use."""
-    lock = places.locks.get(name)
-    return None if lock is None else _described(places, name, lock, limit)
+    lock = requests.locks.get(name)
+    return None if lock is None else _described(requests, name, lock, limit)
 
 
 def list_locks(
-    places: LockRequests, after: bytes | None, prefix: bytes, limit: int
+    requests: LockRequests, after: bytes | None, prefix: bytes, limit: int
 ) -> tuple[list[LockDescription], bool]:
     """Return locks after `after`, each with its first few places, and whether more follow."""
     start = prefix if after is None else max(prefix, after + b"\0")
-    names = list(islice(places.names_from(start), limit + 1))
+    names = list(islice(requests.names_from(start), limit + 1))
     names = [name for name in names if name.startswith(prefix)]
-    found = [_described(places, name, places.locks[name], _PLACES_LISTED) for name in names[:limit]]
+    found = [
+        _described(requests, name, requests.locks[name], _REQUESTS_LISTED) for name in names[:limit]
+    ]
     return found, len(names) > limit
 
 
-def _described(places: LockRequests, name: bytes, lock: Lock, limit: int) -> LockDescription:
+def _described(requests: LockRequests, name: bytes, lock: Lock, limit: int) -> LockDescription:
     holders = [
-        _place(places, place_id, token) for token, place_id in islice(lock.holders.items(), limit)
+        _request_description(requests, request_id, token)
+        for token, request_id in islice(lock.holders.items(), limit)
     ]
-    waiters = [_place(places, place_id, 0) for place_id in lock.queue[:limit]]
+    waiters = [_request_description(requests, request_id, 0) for request_id in lock.queue[:limit]]
     return LockDescription(
         name,
         lock.capacity,
@@ -480,53 +481,55 @@ def _described(places: LockRequests, name: bytes, lock: Lock, limit: int) -> Loc
     )
 
 
-def _place(places: LockRequests, place_id: int, token: int) -> LockRequestDescription:
-    record = places.live(place_id)
+def _request_description(
+    requests: LockRequests, request_id: int, token: int
+) -> LockRequestDescription:
+    record = requests.live(request_id)
     return LockRequestDescription(
-        place_id, record.owner, record.lease_id, record.mode, token, record.since_ms
+        request_id, record.owner, record.lease_id, record.mode, token, record.since_ms
     )
 
 
-def blockers(places: LockRequests, name: bytes) -> list[str]:
+def blockers(requests: LockRequests, name: bytes) -> list[str]:
     """Return the chain of owners in each other's way, from the first waiter for a lock on."""
-    lock = places.locks.get(name)
+    lock = requests.locks.get(name)
     if lock is None or not lock.queue:
         return []
     waiting: int | None = lock.queue[0]
     seen: set[int] = set()
-    found = [_who(places, lock.queue[0])]
+    found = [_owner_name(requests, lock.queue[0])]
     while waiting is not None and waiting not in seen and len(found) < _BLOCKERS_SHOWN:
         seen.add(waiting)
-        obstacle = _obstacle(places, waiting)
+        obstacle = _obstacle(requests, waiting)
         if obstacle is None:
             break
-        found.append(_who(places, obstacle))
-        waiting = _waiting_of(places, obstacle)
+        found.append(_owner_name(requests, obstacle))
+        waiting = _waiting_of(requests, obstacle)
     return found
 
 
-def _who(places: LockRequests, place_id: int) -> str:
-    owner = places.live(place_id).owner
-    return owner.decode(errors="backslashreplace") if owner else f"place {place_id}"
+def _owner_name(requests: LockRequests, request_id: int) -> str:
+    owner = requests.live(request_id).owner
+    return owner.decode(errors="backslashreplace") if owner else f"place {request_id}"
 
 
-def _obstacle(places: LockRequests, place_id: int) -> int | None:
+def _obstacle(requests: LockRequests, request_id: int) -> int | None:
     """Return the place that a waiting one waits for: a holder or, without one, the first waiter."""
-    for name in places.live(place_id).names:
-        lock = places.locks[name]
+    for name in requests.live(request_id).names:
+        lock = requests.locks[name]
         first = next(iter(lock.holders.values()), lock.queue[0])
-        if first != place_id:
+        if first != request_id:
             return first
     return None
 
 
-def _waiting_of(places: LockRequests, place_id: int) -> int | None:
+def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
     """Return the place at which a place's owner waits itself, or None."""
-    record = places.live(place_id)
+    record = requests.live(request_id)
     if not record.tokens:
-        return place_id
-    others = places.of_owner(record.owner)
-    return next((other for other in others if not places.live(other).tokens), None)
+        return request_id
+    others = requests.of_owner(record.owner)
+    return next((other for other in others if not requests.live(other).tokens), None)
 
 
 # -- Deadlocks: whether a new wait would close a cycle of owners that wait for each other
@@ -541,7 +544,7 @@ def _waiting_of(places: LockRequests, place_id: int) -> int | None:
 
 
 _SHOWN_STEPS = 16  # most steps of a cycle in a message, as gRPC limits metadata to 8 KiB
-_FEW_PLACES = 16  # up to so many places of an owner are checked before a search
+_FEW_REQUESTS = 16  # up to so many places of an owner are checked before a search
 
 
 class Step(NamedTuple):
@@ -559,8 +562,8 @@ class SearchTooLongError(Exception):
 class Search:
     """One search, for a place that is not in the table yet."""
 
-    def __init__(self, places: LockRequests, record: LockRequest, steps: int) -> None:
-        self._places = places
+    def __init__(self, requests: LockRequests, record: LockRequest, steps: int) -> None:
+        self._lock_requests = requests
         self._steps_left = steps
         self._record = record
         # place in the way -> the waiting place (0: the new one) and the lock
@@ -575,26 +578,26 @@ class Search:
         """Return the shortest cycle that the new place would close, or None."""
         edges, owner = self._edges, self._record.owner
         while self._open:
-            place_id, record = self._open.popleft()
+            request_id, record = self._open.popleft()
             for name in record.names:
-                for other_id, other in self._obstacles(place_id, record, name):
+                for other_id, other in self._obstacles(request_id, record, name):
                     if other_id in edges:
                         continue
-                    edges[other_id] = (place_id, name)
+                    edges[other_id] = (request_id, name)
                     if other.owner == owner:
                         return self._way_to(other_id)
                     self._follow(other_id, other)
         return None
 
     def _obstacles(
-        self, place_id: int, record: LockRequest, name: bytes
+        self, request_id: int, record: LockRequest, name: bytes
     ) -> list[tuple[int, LockRequest]]:
         """Return the places in the way in one queue that were not visited yet."""
-        lock = self._places.locks.get(name)
+        lock = self._lock_requests.locks.get(name)
         if lock is None or (lock.mode == LockMode.COUNTED and lock.capacity > 1):
             return []
         shared = record.mode == LockMode.SHARED
-        end = place_id or self._places.next_id
+        end = request_id or self._lock_requests.next_id
         walked = self._walked.get((name, shared))
         if walked is not None and walked >= end:
             return []
@@ -602,35 +605,35 @@ class Search:
         ids = list(lock.holders.values()) if walked is None else []
         ids += lock.between(walked or 0, end)
         self._spend(len(ids))
-        found = [(other_id, self._places.live(other_id)) for other_id in ids]
+        found = [(other_id, self._lock_requests.live(other_id)) for other_id in ids]
         if not shared:
             return found
         return [each for each in found if each[1].mode != LockMode.SHARED]
 
-    def _follow(self, place_id: int, record: LockRequest) -> None:
+    def _follow(self, request_id: int, record: LockRequest) -> None:
         """Continue with what the owner of a place in the way waits for."""
         if not record.owner:
             if not record.tokens:
-                self._through[place_id] = place_id
-                self._open.append((place_id, record))
+                self._through[request_id] = request_id
+                self._open.append((request_id, record))
             return
         if record.owner in self._owners:
             return
         self._owners.add(record.owner)
-        self._spend(self._places.owner_count(record.owner))
-        for other_id in self._places.of_owner(record.owner):
-            waiting = record if other_id == place_id else self._places.live(other_id)
+        self._spend(self._lock_requests.owner_count(record.owner))
+        for other_id in self._lock_requests.of_owner(record.owner):
+            waiting = record if other_id == request_id else self._lock_requests.live(other_id)
             if not waiting.tokens:
-                self._through[other_id] = place_id
+                self._through[other_id] = request_id
                 self._open.append((other_id, waiting))
 
     def _way_to(self, other_id: int) -> list[Step]:
         way: list[Step] = []
         while other_id:
-            place_id, name = self._edges[other_id]
-            waiting = self._places.live(place_id) if place_id else self._record
-            way.append(Step(waiting, name, self._places.live(other_id)))
-            other_id = self._through.get(place_id, 0)
+            request_id, name = self._edges[other_id]
+            waiting = self._lock_requests.live(request_id) if request_id else self._record
+            way.append(Step(waiting, name, self._lock_requests.live(other_id)))
+            other_id = self._through.get(request_id, 0)
         return way[::-1]
 
     def _spend(self, steps: int) -> None:
@@ -640,46 +643,46 @@ class Search:
 
 
 def refuse_deadlock(
-    places: LockRequests, record: LockRequest, limits: ApplyLimits
+    requests: LockRequests, record: LockRequest, limits: ApplyLimits
 ) -> Refused | None:
     """Return the refusal of a wait that would deadlock, or None.
 
     An owner with no other place cannot close a cycle.
     """
-    if not record.owner or not places.owner_count(record.owner):
+    if not record.owner or not requests.owner_count(record.owner):
         return None
-    if _is_short(places, limits) and _is_awaited_by_nobody(places, record):
+    if _is_short(requests, limits) and _is_awaited_by_nobody(requests, record):
         return None
-    return search_deadlock(places, record, limits)
+    return search_deadlock(requests, record, limits)
 
 
-def _is_short(places: LockRequests, limits: ApplyLimits) -> bool:
+def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
     """Return whether any search must stay within its limit.
 
     A search that exceeds the limit is refused, so it must not be skipped. Each search visits each
     queue once for readers and once for others, and each owner once.
     """
-    return 2 * places.entry_count + len(places) <= limits.deadlock_steps
+    return 2 * requests.entry_count + len(requests) <= limits.deadlock_steps
 
 
-def _is_awaited_by_nobody(places: LockRequests, record: LockRequest) -> bool:
+def _is_awaited_by_nobody(requests: LockRequests, record: LockRequest) -> bool:
     """Return whether nobody waits, or would wait, for another place of the owner, who has few."""
-    if places.owner_count(record.owner) > _FEW_PLACES:
+    if requests.owner_count(record.owner) > _FEW_REQUESTS:
         return False
-    for place_id in places.of_owner(record.owner):
-        for name in places.live(place_id).names:
-            queue = places.locks[name].queue
-            if name in record.names or (queue and queue[-1] != place_id):
+    for request_id in requests.of_owner(record.owner):
+        for name in requests.live(request_id).names:
+            queue = requests.locks[name].queue
+            if name in record.names or (queue and queue[-1] != request_id):
                 return False
     return True
 
 
 def search_deadlock(
-    places: LockRequests, record: LockRequest, limits: ApplyLimits
+    requests: LockRequests, record: LockRequest, limits: ApplyLimits
 ) -> Refused | None:
     """Search for a cycle that a wait would close; return the refusal, or None."""
     try:
-        cycle = Search(places, record, limits.deadlock_steps).cycle()
+        cycle = Search(requests, record, limits.deadlock_steps).cycle()
     except SearchTooLongError:
         message = (
             "the search for a deadlock looks at more places than the limit deadlock_steps,"
@@ -709,7 +712,7 @@ def _whose(record: LockRequest) -> str:
 
 
 # A wait may end beyond the last int64: both its begin and its length are at most that.
-_PLACE = Struct("<qBB2qQ3q")
+_LOCK_REQUEST = Struct("<qBB2qQ3q")
 """place_id, options, mode, capacity, lease_id, wait_deadline_ms, attach_deadline_ms, max_hold_ms,
 since_ms."""
 _GRANTED, _OWN_LEASE, _WAIT, _ATTACH, _MAX_HOLD = 1, 2, 4, 8, 16
@@ -718,7 +721,7 @@ _ENDED = Struct("<2qB")  # forget_ms, place_id, ending
 _SIZED_ENDED = Struct("<I2qB")  # the same, after the size of all that follows
 
 
-def encode_place(place_id: int, record: LockRequest) -> bytes:
+def encode_lock_request(request_id: int, record: LockRequest) -> bytes:
     """Encode a place."""
     options = (
         (bool(record.tokens) and _GRANTED)
@@ -727,8 +730,8 @@ def encode_place(place_id: int, record: LockRequest) -> bytes:
         | (record.attach_deadline_ms is not None and _ATTACH)
         | (record.max_hold_ms is not None and _MAX_HOLD)
     )
-    head = _PLACE.pack(
-        place_id,
+    head = _LOCK_REQUEST.pack(
+        request_id,
         options,
         record.mode,
         record.capacity,
@@ -743,9 +746,9 @@ def encode_place(place_id: int, record: LockRequest) -> bytes:
     return b"".join((head, both, NAMES.encode(record.names), *tokens))
 
 
-def read_place(reader: Reader) -> tuple[int, LockRequest]:
+def read_lock_request(reader: Reader) -> tuple[int, LockRequest]:
     """Read a place and its id; a granted one has a token for each of its names."""
-    place_id, options, mode, capacity, lease_id, *numbers, since_ms = reader.unpack(_PLACE)
+    request_id, options, mode, capacity, lease_id, *numbers, since_ms = reader.unpack(_LOCK_REQUEST)
     if options & ~(_GRANTED | _OWN_LEASE | _WAIT | _ATTACH | _MAX_HOLD):
         refused(reader, f"unknown options {options:#04x}")
     if mode not in _MODES:
@@ -756,7 +759,7 @@ def read_place(reader: Reader) -> tuple[int, LockRequest]:
     ]
     key, owner = BYTES_8.read(reader), BYTES_8.read(reader)
     names = NAMES.read(reader)
-    return place_id, LockRequest(
+    return request_id, LockRequest(
         key,
         names,
         mode,
@@ -776,12 +779,12 @@ def encode_ended(records: Iterable[EndedRecord]) -> list[bytes]:
     """Encode endings, each preceded by its size, as there are many of them."""
     pack, size = _SIZED_ENDED.pack, _ENDED.size
     return [
-        pack(size + len(key), forget_ms, place_id, ending) + key
-        for forget_ms, place_id, key, ending in records
+        pack(size + len(key), forget_ms, request_id, ending) + key
+        for forget_ms, request_id, key, ending in records
     ]
 
 
 def read_ended(reader: Reader) -> EndedRecord:
     """Read an ending."""
-    forget_ms, place_id, ending = reader.unpack(_ENDED)
-    return forget_ms, place_id, reader.rest(), ending
+    forget_ms, request_id, ending = reader.unpack(_ENDED)
+    return forget_ms, request_id, reader.rest(), ending

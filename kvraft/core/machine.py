@@ -54,7 +54,7 @@ from kvraft.core.locks import (
     heads_all,
     pending_locks,
     refuse_deadlock,
-    standing,
+    request_state,
 )
 from kvraft.core.results import (
     AcquireResult,
@@ -100,7 +100,7 @@ class StateMachine(State):
         self.changes = []
         self.lock_changes = []
         count = len(entry.commands)
-        self._identities.age_out(self.cluster_time_ms, self.limits, count)
+        self._deduplication.age_out(self.cluster_time_ms, self.limits, count)
         self._ended.age_out(self.cluster_time_ms, self.limits.expiries_per_entry + 2 * count)
         self._grants_left = self.limits.grants_per_entry
         self._expire()
@@ -136,11 +136,13 @@ class StateMachine(State):
             case Confirm():
                 return self._confirm(command)
             case Resolve():
-                return self._identities.resolve(command.identity, self.cluster_time_ms, self.limits)
+                return self._deduplication.resolve(
+                    command.identity, self.cluster_time_ms, self.limits
+                )
             case SessionOpen():
-                return self._identities.open(self.cluster_time_ms, self.limits)
+                return self._deduplication.open(self.cluster_time_ms, self.limits)
             case SessionClose():
-                return self._identities.close(command.session_id)
+                return self._deduplication.close(command.session_id)
             case Bootstrap():
                 return self._bootstrap(command)
             case MemberDisk():
@@ -166,13 +168,13 @@ class StateMachine(State):
         if identity is None:
             return self._decide(command)
         digest = command.digest or request_hash(command.mutation, command.condition, command.fences)
-        known = self._identities.find(identity, digest, self.cluster_time_ms, self.limits)
+        known = self._deduplication.find(identity, digest, self.cluster_time_ms, self.limits)
         if known is not None:
             return known
         result = self._decide(command)
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:
             return result  # not recorded: the request may succeed later
-        self._identities.record(
+        self._deduplication.record(
             identity,
             digest,
             result,
@@ -185,10 +187,10 @@ class StateMachine(State):
     def _decide(self, command: Request) -> Result:
         plan = self._plan()
         if command.fences:
-            refused = refuse_fences(self._places, command.fences)
+            refused = refuse_fences(self._lock_requests, command.fences)
             if refused is not None:
                 return refused
-            plan.held = exclusive_locks(self._places, command.fences)
+            plan.held = exclusive_locks(self._lock_requests, command.fences)
             plan.cause = Cause.FENCED
         if command.condition is not None:
             missed = unmet(plan, command.condition)
@@ -200,7 +202,7 @@ class StateMachine(State):
 
     def _plan(self) -> Plan:
         plan = Plan(self._keyspace, self._leases, self._invariants, self.limits, self.revision + 1)
-        plan.places = self._places
+        plan.lock_requests = self._lock_requests
         if keeps_numbers(self.version):
             plan.keeps_numbers = True
         if self._guards.count:
@@ -292,7 +294,7 @@ class StateMachine(State):
             if not keeps_limits(self.version):
                 self.limits = command.limits
             self._members = {member.name: member for member in command.members}
-            self._identities.sessions.begin_cluster(command.cluster_id)
+            self._deduplication.sessions.begin_cluster(command.cluster_id)
         return MemberResult(self.cluster_id, "", 0)
 
     def _member_disk(self, command: MemberDisk) -> MemberResult | Refused:
@@ -334,20 +336,22 @@ class StateMachine(State):
         if isinstance(changed, str):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
-            self._unsettled |= self._places.locks.keys()  # more of a queue may hold its lock now
+            self._unsettled |= (
+                self._lock_requests.locks.keys()
+            )  # more of a queue may hold its lock now
         self.limits = changed
         return LimitsResult(changed)
 
     def _discard(self, budget: int) -> None:
-        outcomes = self._identities.outcomes
+        outcomes = self._deduplication.outcomes
         for each in (
             self._keyspace,
             self._leases.table,
             self._history,
-            self._identities.sessions.table,
+            self._deduplication.sessions.table,
             outcomes.sequences,
             outcomes.keyed,
-            self._places.table,
+            self._lock_requests.table,
             self._ended.table,
         ):
             if each.discarded:
@@ -384,31 +388,31 @@ class StateMachine(State):
     def _park_grants(self) -> None:
         """At the end of an entry, keep the queues whose first place could still be granted."""
         self._unsettled = pending_locks(
-            self._places, self._unsettled, self.limits, self.cluster_time_ms
+            self._lock_requests, self._unsettled, self.limits, self.cluster_time_ms
         )
 
     def _admit(self, name: bytes) -> None:
-        places = self._places
-        lock = places.locks.get(name)
+        lock_requests = self._lock_requests
+        lock = lock_requests.locks.get(name)
         while lock is not None and lock.queue:
             if self._grants_left <= 0:
                 self._unsettled.add(name)
                 return
-            place_id = lock.queue[0]
-            record = places.live(place_id)
+            request_id = lock.queue[0]
+            record = lock_requests.live(request_id)
             # Nothing is granted to a place that ends in this entry or, for want of room, in the
             # next one. When it ends, its locks are looked at again.
             ending = (
                 record.is_late(self.cluster_time_ms)
-                or place_id in self._ending_places
+                or request_id in self._ending_requests
                 or record.lease_id in self._ending_leases
             )
-            if ending or not heads_all(places, place_id, record, self.limits):
+            if ending or not heads_all(lock_requests, request_id, record, self.limits):
                 return
             self._grants_left -= len(record.names)
             held = self._with_tokens(record)
-            places.grant(place_id, held)
-            self._note(LockRequestState.GRANTED, place_id, held, record.since_ms)
+            lock_requests.grant(request_id, held)
+            self._note(LockRequestState.GRANTED, request_id, held, record.since_ms)
 
     def _with_tokens(self, record: LockRequest) -> LockRequest:
         """Return a place as granted, with the next tokens."""
@@ -422,41 +426,43 @@ class StateMachine(State):
             tokens=tuple(range(first, self.next_token)),
         )
 
-    def _attach_place(self, place_id: int) -> bool:
+    def _attach_request(self, request_id: int) -> bool:
         """Keep a waiting place alive; return whether the place exists."""
-        record = self._places.table.get(place_id)
+        record = self._lock_requests.table.get(request_id)
         if record is None:
             return False
         if not record.tokens:
             until_ms = self.cluster_time_ms + self.limits.attach_ms
-            self._places.replace(place_id, record._replace(attach_deadline_ms=until_ms))
+            self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=until_ms))
         return True
 
-    def _confirm_place(self, place_id: int) -> None:
+    def _confirm_request(self, request_id: int) -> None:
         """Note that the client knows of its grant or, while the place is queued, still waits."""
-        record = self._places.live(place_id)
+        record = self._lock_requests.live(request_id)
         if record.tokens:
-            self._places.replace(place_id, record._replace(attach_deadline_ms=None))
+            self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=None))
         else:
-            self._attach_place(place_id)
+            self._attach_request(request_id)
 
-    def _leave(self, place_id: int, ending: Ending) -> None:
+    def _leave(self, request_id: int, ending: Ending) -> None:
         """Remove a place, and remember how it ended; its locks may then be granted to others."""
-        record = self._places.remove(place_id)
+        record = self._lock_requests.remove(request_id)
         self._unsettled.update(record.names)
         released = bool(record.tokens) and ending is Ending.RELEASED
-        self._remember(place_id, record.key, ending, short=released)
-        self._note(LockRequestState.ENDED, place_id, record, record.since_ms, ending)
+        self._remember(request_id, record.key, ending, short=released)
+        self._note(LockRequestState.ENDED, request_id, record, record.since_ms, ending)
 
-    def _remember(self, place_id: int, key: bytes, ending: Ending, *, short: bool = False) -> None:
+    def _remember(
+        self, request_id: int, key: bytes, ending: Ending, *, short: bool = False
+    ) -> None:
         """Remember how an acquisition ended; `short`: its caller knows, and will not ask again."""
         kept_ms = self.limits.released_ms if short else self.limits.ended_ms
-        self._ended.add(self.cluster_time_ms + kept_ms, place_id, key, ending)
+        self._ended.add(self.cluster_time_ms + kept_ms, request_id, key, ending)
 
     def _note(
         self,
         kind: LockRequestState,
-        place_id: int,
+        request_id: int,
         record: LockRequest,
         since_ms: int,
         ending: Ending | None = None,
@@ -465,7 +471,7 @@ class StateMachine(State):
             self.revision + 1,
             kind,
             record.key,
-            place_id,
+            request_id,
             record.names,
             record.tokens,
             ending,
@@ -492,24 +498,24 @@ class StateMachine(State):
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
             return
-        leases, places = self._due()
-        if not leases and not places:
+        leases, lock_requests = self._due()
+        if not leases and not lock_requests:
             self._resume_grants()
             return
-        own = (self._places.live(place_id) for place_id in places)
+        own = (self._lock_requests.live(request_id) for request_id in lock_requests)
         self._ending_leases = {record.lease_id for record in own if record.own_lease}
         self._ending_leases.update(leases)
-        self._ending_places = frozenset(places)
+        self._ending_requests = frozenset(lock_requests)
         self._resume_grants()
         for lease_id in leases:
             self._end_lease(lease_id, Cause.EXPIRED)
-        for place_id in places:
-            record = self._places.table.get(place_id)
+        for request_id in lock_requests:
+            record = self._lock_requests.table.get(request_id)
             if record is not None:  # it has not ended with its lease
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
-                self._end_place(place_id, ending, Cause.EXPIRED)
-        self._ending_leases, self._ending_places = set(), frozenset()
+                self._end_request(request_id, ending, Cause.EXPIRED)
+        self._ending_leases, self._ending_requests = set(), frozenset()
 
     def _due(self) -> tuple[list[int], list[int]]:
         """Return the leases and the places that end in this entry."""
@@ -522,26 +528,26 @@ class StateMachine(State):
                 break
             left -= size
             leases.append(lease_id)
-        places: list[int] = []
-        for place_id in islice(self._places.due(now_ms), limits.expiries_per_entry):
-            record = self._places.live(place_id)
+        lock_requests: list[int] = []
+        for request_id in islice(self._lock_requests.due(now_ms), limits.expiries_per_entry):
+            record = self._lock_requests.live(request_id)
             size = PLACE_ENTRIES + len(record.names)
             if record.own_lease:
                 size = self._lease_work(record.lease_id)
-            if size > left and (leases or places):
+            if size > left and (leases or lock_requests):
                 break
             left -= size
-            places.append(place_id)
-        return leases, places
+            lock_requests.append(request_id)
+        return leases, lock_requests
 
     def _lease_work(self, lease_id: int) -> int:
-        return self._leases.key_count(lease_id) + self._places.work_of(lease_id)
+        return self._leases.key_count(lease_id) + self._lock_requests.work_of(lease_id)
 
     def _end_lease(self, lease_id: int, cause: Cause) -> int:
         """End a lease with its keys and places, in one revision; return the number of keys."""
         ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
-        for place_id in self._places.of_lease(lease_id):
-            self._leave(place_id, ending)
+        for request_id in self._lock_requests.of_lease(lease_id):
+            self._leave(request_id, ending)
         keys = self._leases.end(lease_id)
         remove = self._keyspace.remove
         events = [Event(key, None, remove(key), cause) for key in keys]
@@ -549,13 +555,13 @@ class StateMachine(State):
         self._end_revision(self.revision + 1, events)
         return len(keys)
 
-    def _end_place(
-        self, place_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
+    def _end_request(
+        self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
         """End a place, in one revision, and its own lease if that was never used."""
-        record = self._places.live(place_id)
+        record = self._lock_requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
-        self._leave(place_id, ending)
+        self._leave(request_id, ending)
         if with_lease or unused:
             self._end_lease(record.lease_id, cause)
             return
@@ -578,9 +584,9 @@ class StateMachine(State):
             return lease_not_found(command.lease_id)
         ttl_ms = lease[0]
         self._leases.renew(command.lease_id, self.cluster_time_ms + ttl_ms)
-        place_id = self._places.own_place(command.lease_id)
-        if place_id is not None:
-            self._confirm_place(place_id)
+        request_id = self._lock_requests.own_request(command.lease_id)
+        if request_id is not None:
+            self._confirm_request(request_id)
         return LeaseResult(command.lease_id, ttl_ms, ttl_ms)
 
     def _revoke_lease(self, command: LeaseRevoke) -> RevokeResult | Refused:
@@ -597,9 +603,9 @@ class StateMachine(State):
     # -- beginning
 
     def _acquire(self, command: Acquire) -> AcquireResult | Refused:
-        place_id = self._places.id_of(command.key)
-        if place_id is not None:
-            return self._acquire_again(place_id, command)
+        request_id = self._lock_requests.id_of(command.key)
+        if request_id is not None:
+            return self._acquire_again(request_id, command)
         ended = self.acquisition(command.key)
         if ended is not None:
             return ended
@@ -612,14 +618,16 @@ class StateMachine(State):
         if self._is_free(record):
             return self._grant_at_once(command, record)
         if command.wait_ms == 0:
-            place_id = self._places.choose_id()
-            self._remember(place_id, command.key, Ending.TIMED_OUT, short=True)
-            return AcquireResult(place_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
-        refused = self._refuse_queue(record) or refuse_deadlock(self._places, record, self.limits)
+            request_id = self._lock_requests.choose_id()
+            self._remember(request_id, command.key, Ending.TIMED_OUT, short=True)
+            return AcquireResult(request_id, LockRequestState.ENDED, ending=Ending.TIMED_OUT)
+        refused = self._refuse_queue(record) or refuse_deadlock(
+            self._lock_requests, record, self.limits
+        )
         return self._enqueue(command, record) if refused is None else refused
 
-    def _acquire_again(self, place_id: int, command: Acquire) -> AcquireResult | Refused:
-        record = self._places.live(place_id)
+    def _acquire_again(self, request_id: int, command: Acquire) -> AcquireResult | Refused:
+        record = self._lock_requests.live(request_id)
         asked = (command.names, command.mode, command.capacity, command.owner)
         same = asked == (record.names, record.mode, record.capacity, record.owner)
         if command.lease_id is None:
@@ -629,8 +637,8 @@ class StateMachine(State):
         if not same:
             message = f"key {shown(command.key)} was used for another acquisition"
             return Refused(Reason.KEY_REUSED, message)
-        self._attach_place(place_id)
-        return self._standing(place_id)
+        self._attach_request(request_id)
+        return request_state(self._lock_requests, request_id)
 
     def _wanted(self, command: Acquire) -> LockRequest:
         """Return the place for a command as if queued, without its own lease."""
@@ -652,14 +660,14 @@ class StateMachine(State):
 
     def would_wait(self, command: Acquire) -> bool:
         """Return whether a command would be queued now, or has a place that is."""
-        place_id = self._places.id_of(command.key)
-        if place_id is not None:
-            return not self._places.live(place_id).tokens
+        request_id = self._lock_requests.id_of(command.key)
+        if request_id is not None:
+            return not self._lock_requests.live(request_id).tokens
         return self._ended.get(command.key) is None and not self._is_free(self._wanted(command))
 
     def _is_free(self, record: LockRequest) -> bool:
         """Return whether all locks can be granted at once: no waiter or holder is in the way."""
-        locks = [self._places.locks.get(name) for name in record.names]
+        locks = [self._lock_requests.locks.get(name) for name in record.names]
         return all(
             lock is None or (not lock.queue and admits(lock, record, self.limits)) for lock in locks
         )
@@ -680,17 +688,17 @@ class StateMachine(State):
         return record._replace(lease_id=lease_id)
 
     def _enter(self, record: LockRequest, kind: LockRequestState) -> AcquireResult:
-        place_id = self._places.choose_id()
-        self._places.add(place_id, record)
-        self._note(kind, place_id, record, record.since_ms)
+        request_id = self._lock_requests.choose_id()
+        self._lock_requests.add(request_id, record)
+        self._note(kind, request_id, record, record.since_ms)
         self._end_revision(self.revision + 1, [])
-        return self._standing(place_id)
+        return request_state(self._lock_requests, request_id)
 
     # -- refusing
 
     def _refuse_memory(self) -> Refused | None:
         """Refuse a new place if there is no room for its ending, which is remembered later."""
-        count, limit = len(self._places) + len(self._ended), self.limits.ended_places
+        count, limit = len(self._lock_requests) + len(self._ended), self.limits.ended_places
         if count < limit:
             return None
         message = f"{count} acquisitions are remembered, the limit ended_places is {limit}"
@@ -705,7 +713,7 @@ class StateMachine(State):
             return lease_not_found(lease_id)
         if self._leases.is_implicit(lease_id):
             return lease_is_implicit(lease_id)
-        count, limit = self._places.lock_count(lease_id), self.limits.locks_per_lease
+        count, limit = self._lock_requests.lock_count(lease_id), self.limits.locks_per_lease
         if count + len(command.names) <= limit:
             return None
         message = f"lease {lease_id} has {count} locks, the limit locks_per_lease is {limit}"
@@ -714,14 +722,14 @@ class StateMachine(State):
     def _refuse_locks(self, command: Acquire) -> Refused | None:
         """Refuse locks that the owner has or waits for, or that are in use in another mode."""
         for name in command.names:
-            place_id = self._places.place_of(command.owner, name)
-            if place_id is not None:
-                does = "holds" if self._places.live(place_id).tokens else "waits for"
+            request_id = self._lock_requests.request_of(command.owner, name)
+            if request_id is not None:
+                does = "holds" if self._lock_requests.live(request_id).tokens else "waits for"
                 message = f"owner {shown(command.owner)} {does} lock {shown(name)} already"
                 return Refused(Reason.ALREADY_HELD, message)
         counted = command.mode == LockMode.COUNTED
         for name in command.names:
-            lock = self._places.locks.get(name)
+            lock = self._lock_requests.locks.get(name)
             if lock is None:
                 continue
             if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != command.capacity:
@@ -735,7 +743,7 @@ class StateMachine(State):
     def _refuse_queue(self, record: LockRequest) -> Refused | None:
         limit = self.limits.waiters_per_lock
         for name in record.names:
-            lock = self._places.locks.get(name)
+            lock = self._lock_requests.locks.get(name)
             count = 0 if lock is None else len(lock.queue)
             if count >= limit:
                 message = (
@@ -747,36 +755,36 @@ class StateMachine(State):
     # -- keeping
 
     def _attach(self, command: Attach) -> AttachResult:
-        return AttachResult(sum(self._attach_place(place_id) for place_id in command.places))
+        return AttachResult(sum(self._attach_request(request_id) for request_id in command.places))
 
     def _confirm(self, command: Confirm) -> AcquireResult | Refused:
-        place_id = self._places.id_of(command.key)
-        if place_id is not None:
-            self._confirm_place(place_id)
+        request_id = self._lock_requests.id_of(command.key)
+        if request_id is not None:
+            self._confirm_request(request_id)
         found = self.acquisition(command.key)
         if found is not None:
             return found
         message = f"no acquisition has the key {shown(command.key)}"
         return Refused(Reason.LOCK_NOT_FOUND, message)
 
-    def _standing(self, place_id: int) -> AcquireResult:
-        return standing(self._places, place_id)
-
     # -- ending
 
     def _release(self, command: Release) -> ReleaseResult | Refused:
-        place_id: int | None = None
+        request_id: int | None = None
         if command.key is not None:
-            place_id = self._places.id_of(command.key)
-            if place_id is None:
+            request_id = self._lock_requests.id_of(command.key)
+            if request_id is None:
                 return self._release_absent(command.key)
         elif command.fence is not None:
-            place_id = self._places.holder(command.fence)
-        if place_id is None:
+            request_id = self._lock_requests.holder(command.fence)
+        if request_id is None:
             return ReleaseResult(False)
-        if command.unless_confirmed and self._places.live(place_id).attach_deadline_ms is None:
+        if (
+            command.unless_confirmed
+            and self._lock_requests.live(request_id).attach_deadline_ms is None
+        ):
             return ReleaseResult(False)
-        self._end_place(place_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
+        self._end_request(request_id, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
         return ReleaseResult(True)
 
     def _release_absent(self, key: bytes) -> ReleaseResult | Refused:
@@ -788,7 +796,7 @@ class StateMachine(State):
             refused = self._refuse_memory()
             if refused is not None:
                 return refused
-            self._remember(self._places.choose_id(), key, Ending.RELEASED)
+            self._remember(self._lock_requests.choose_id(), key, Ending.RELEASED)
         return ReleaseResult(False)
 
 

@@ -60,7 +60,7 @@ from kvraft.core.locks import (
     LockRequest,
     LockRequests,
     read_ended,
-    read_place,
+    read_lock_request,
 )
 from kvraft.core.machine import StateMachine
 from kvraft.core.results import Ending
@@ -115,7 +115,7 @@ class LoadedDeduplication:
     """The sessions and outcomes of a state."""
 
     def __init__(self, counters: Counters) -> None:
-        self.identities = Deduplication(counters.next_session_id)
+        self.deduplication = Deduplication(counters.next_session_id)
         self._counters = counters
         self._last_session = 0
         self._last_number = 0
@@ -127,7 +127,7 @@ class LoadedDeduplication:
         if not (known and first_unacked > 0 and 0 <= used_ms <= self._counters.cluster_time_ms):
             raise CodecError(f"state: session {session_id} behind {self._last_session}, or odd")
         self._last_session = session_id
-        self.identities.sessions.add(session_id, first_unacked, used_ms)
+        self.deduplication.sessions.add(session_id, first_unacked, used_ms)
 
     def load_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
         """Add the next outcome of a session."""
@@ -138,9 +138,9 @@ class LoadedDeduplication:
             raise CodecError(f"state: sequence {sequence} of session {session_id} is out of order")
         self._last_number = number
         self._check(revision, packed)
-        outcomes = self.identities.outcomes
+        outcomes = self.deduplication.outcomes
         outcomes.add_sequence(session_id, sequence, revision, packed)
-        session = self.identities.sessions.get(session_id)
+        session = self.deduplication.sessions.get(session_id)
         if session is None:
             outcomes.drop_below(session_id)
         elif sequence < session[0]:
@@ -151,30 +151,15 @@ class LoadedDeduplication:
         if not self._last_ms <= completed_ms <= self._counters.cluster_time_ms:
             raise CodecError(f"state: an outcome at {completed_ms} ms behind {self._last_ms} ms")
         self._last_ms = completed_ms
-        if not key or self.identities.outcomes.of_key(key) is not None:
+        if not key or self.deduplication.outcomes.of_key(key) is not None:
             raise CodecError(f"state: a second outcome of {key!r}")
         self._check(revision, packed)
-        self.identities.outcomes.add_key(key, completed_ms, revision, packed)
+        self.deduplication.outcomes.add_key(key, completed_ms, revision, packed)
 
     def _check(self, revision: int, packed: bytes) -> None:
         if not 0 <= revision <= self._counters.revision:
             raise CodecError(f"state: an outcome at revision {revision}")
         unpack_outcome(revision, packed)
-
-
-class LoadedInvariants:
-    """The invariants of a state."""
-
-    def __init__(self) -> None:
-        self.invariants: list[SetInvariant] = []
-
-    def load(self, invariant: SetInvariant) -> None:
-        """Add the next invariant."""
-        if self.invariants and _place(invariant) <= _place(self.invariants[-1]):
-            raise CodecError(f"state: the invariant of {invariant.key!r} is out of order")
-        if invariant.is_removal:
-            raise CodecError(f"state: the invariant of {invariant.key!r} demands nothing")
-        self.invariants.append(invariant)
 
 
 class LoadedHistory:
@@ -245,10 +230,6 @@ def _leads_to(revision: int, before: Record | None, after: Record | None) -> boo
     return before is not None if after is None else after[2] == revision
 
 
-def _place(invariant: SetInvariant) -> tuple[bytes, bool]:
-    return invariant.key, invariant.is_prefix
-
-
 # -- Places, endings and guards
 #
 # What loads can be granted and ended like what a machine made itself.
@@ -261,40 +242,42 @@ class LoadedLockRequests:
     """The places of a state, after its leases were loaded, and then the endings."""
 
     def __init__(self, counters: Counters, leases: Leases) -> None:
-        self.places = LockRequests(counters.next_place_id)
+        self.lock_requests = LockRequests(counters.next_place_id)
         self.ended = EndedLockRequests()
         self._counters = counters
         self._leases = leases
-        self._last_place = 0
+        self._last_request = 0
         self._last_ended = (0, 0)
 
-    def load(self, place_id: int, record: LockRequest) -> None:
+    def load(self, request_id: int, record: LockRequest) -> None:
         """Add the next place."""
-        if not self._last_place < place_id < self._counters.next_place_id:
-            raise CodecError(f"state: place {place_id} behind {self._last_place}, or odd")
-        self._last_place = place_id
-        known = self.places.id_of(record.key) is not None
+        if not self._last_request < request_id < self._counters.next_place_id:
+            raise CodecError(f"state: place {request_id} behind {self._last_request}, or odd")
+        self._last_request = request_id
+        known = self.lock_requests.id_of(record.key) is not None
         if known or not (record.key and _is_asked_well(record) and self._is_timed_well(record)):
-            raise CodecError(f"state: place {place_id} is impossible, or stands there twice")
-        self._check_lease(place_id, record)
+            raise CodecError(f"state: place {request_id} is impossible, or stands there twice")
+        self._check_lease(request_id, record)
         for number, name in enumerate(record.names):
-            lock = self.places.locks.get(name)
-            twice = self.places.place_of(record.owner, name) is not None
+            lock = self.lock_requests.locks.get(name)
+            twice = self.lock_requests.request_of(record.owner, name) is not None
             if twice or (lock is not None and not _follows(lock, record, number)):
-                raise CodecError(f"state: place {place_id} cannot stand where it does at {name!r}")
-        self.places.add(place_id, record)
+                raise CodecError(
+                    f"state: place {request_id} cannot stand where it does at {name!r}"
+                )
+        self.lock_requests.add(request_id, record)
 
     def load_ended(self, record: EndedRecord) -> None:
         """Add the next ending."""
-        forget_ms, place_id, key, ending = record
-        if (forget_ms, place_id) <= self._last_ended or forget_ms < 0:
-            raise CodecError(f"state: the ending of place {place_id} is out of order")
-        self._last_ended = (forget_ms, place_id)
-        free = self.places.table.get(place_id) is None
-        handed_out = 0 < place_id < self._counters.next_place_id
-        known = self.places.id_of(key) is not None or self.ended.get(key) is not None
+        forget_ms, request_id, key, ending = record
+        if (forget_ms, request_id) <= self._last_ended or forget_ms < 0:
+            raise CodecError(f"state: the ending of place {request_id} is out of order")
+        self._last_ended = (forget_ms, request_id)
+        free = self.lock_requests.table.get(request_id) is None
+        handed_out = 0 < request_id < self._counters.next_place_id
+        known = self.lock_requests.id_of(key) is not None or self.ended.get(key) is not None
         if ending not in _ENDINGS or known or not (key and free and handed_out):
-            raise CodecError(f"state: the ending of place {place_id} is impossible")
+            raise CodecError(f"state: the ending of place {request_id} is impossible")
         self.ended.add(*record)
 
     def _is_timed_well(self, record: LockRequest) -> bool:
@@ -309,29 +292,14 @@ class LoadedLockRequests:
         now_ms = self._counters.cluster_time_ms
         return times and ascending and handed_out and 0 <= record.since_ms <= now_ms
 
-    def _check_lease(self, place_id: int, record: LockRequest) -> None:
+    def _check_lease(self, request_id: int, record: LockRequest) -> None:
         leases, lease_id = self._leases, record.lease_id
         if leases.get(lease_id) is None or leases.is_implicit(lease_id):
             raise CodecError(
-                f"state: place {place_id} is under lease {lease_id}, which is not there"
+                f"state: place {request_id} is under lease {lease_id}, which is not there"
             )
-        if record.own_lease and self.places.own_place(lease_id) is not None:
+        if record.own_lease and self.lock_requests.own_request(lease_id) is not None:
             raise CodecError(f"state: two places own lease {lease_id}")
-
-
-class LoadedGuards:
-    """The guards of a state."""
-
-    def __init__(self) -> None:
-        self.guards: list[GuardPrefix] = []
-
-    def load(self, guard: GuardPrefix) -> None:
-        """Add the next guard."""
-        if self.guards and guard.prefix <= self.guards[-1].prefix:
-            raise CodecError(f"state: the guard of {guard.prefix!r} is out of order")
-        if guard.per_key == (guard.lock is not None) or guard.lock == b"":
-            raise CodecError(f"state: the guard of {guard.prefix!r} names no lock, or two")
-        self.guards.append(guard)
 
 
 def _is_asked_well(record: LockRequest) -> bool:
@@ -428,10 +396,10 @@ class StateLoader:
         limits = _limits((yield from self._section(Section.LIMITS)))
         leases = yield from self._leases(counters)
         keyspace, recent = yield from self._keys(counters, leases)
-        identities = yield from self._identities(counters)
+        deduplication = yield from self._deduplication(counters)
         invariants = yield from self._invariants()
         history = yield from self._history(LoadedHistory(counters, keyspace, recent))
-        locks = yield from self._places(LoadedLockRequests(counters, leases.leases))
+        locks = yield from self._lock_requests(LoadedLockRequests(counters, leases.leases))
         guards = yield from self._guards()
         (yield from self._section(Section.END)).finish()
         self._loaded = StateMachine(
@@ -444,10 +412,10 @@ class StateLoader:
             limits=limits,
             leases=leases.leases,
             keyspace=keyspace,
-            identities=identities,
+            deduplication=deduplication,
             invariants=invariants,
             history=history,
-            places=locks.places,
+            lock_requests=locks.lock_requests,
             ended=locks.ended,
             guards=guards,
         )
@@ -507,7 +475,7 @@ class StateLoader:
         leases.finish()
         return keyspace, recent
 
-    def _identities(self, counters: Counters) -> Generator[int, None, Deduplication]:
+    def _deduplication(self, counters: Counters) -> Generator[int, None, Deduplication]:
         loaded = LoadedDeduplication(counters)
         for _ in (yield from self._count(Section.SESSIONS, U32)):
             loaded.load_session(*SESSION.unpack((yield from self._take(SESSION.size))))
@@ -521,13 +489,18 @@ class StateLoader:
             completed_ms, revision, key_size, size = KEY_OUTCOME.unpack(head)
             key = yield from self._take(key_size)
             loaded.load_key(completed_ms, revision, key, (yield from self._bounded(size)))
-        return loaded.identities
+        return loaded.deduplication
 
     def _invariants(self) -> Generator[int, None, list[SetInvariant]]:
-        loaded = LoadedInvariants()
+        rows: list[SetInvariant] = []
         for _ in (yield from self._count(Section.INVARIANTS, U32)):
-            loaded.load(INVARIANT.read((yield from self._item("invariant"))))
-        return loaded.invariants
+            row = INVARIANT.read((yield from self._item("invariant")))
+            if rows and (row.key, row.is_prefix) <= (rows[-1].key, rows[-1].is_prefix):
+                raise CodecError(f"state: the invariant of {row.key!r} is out of order")
+            if row.is_removal:
+                raise CodecError(f"state: the invariant of {row.key!r} demands nothing")
+            rows.append(row)
+        return rows
 
     def _history(self, loaded: LoadedHistory) -> Generator[int, None, History]:
         for _ in (yield from self._count(Section.HISTORY, I64)):
@@ -549,24 +522,30 @@ class StateLoader:
         loaded.finish()
         return loaded.history
 
-    def _places(self, loaded: LoadedLockRequests) -> Generator[int, None, LoadedLockRequests]:
+    def _lock_requests(
+        self, loaded: LoadedLockRequests
+    ) -> Generator[int, None, LoadedLockRequests]:
         for _ in (yield from self._count(Section.PLACES, I64)):
             reader = yield from self._item("place")
-            place_id, record = read_place(reader)
+            request_id, record = read_lock_request(reader)
             reader.finish()
-            loaded.load(place_id, record)
+            loaded.load(request_id, record)
         for _ in (yield from self._count(Section.ENDED_PLACES, I64)):
             loaded.load_ended(read_ended((yield from self._item("ended place"))))
         return loaded
 
     def _guards(self) -> Generator[int, None, list[GuardPrefix]]:
-        loaded = LoadedGuards()
+        guards: list[GuardPrefix] = []
         for _ in (yield from self._count(Section.GUARDS, U32)):
             reader = yield from self._item("guard")
             guard = GUARD.read(reader)
             reader.finish()
-            loaded.load(guard)
-        return loaded.guards
+            if guards and guard.prefix <= guards[-1].prefix:
+                raise CodecError(f"state: the guard of {guard.prefix!r} is out of order")
+            if guard.per_key == (guard.lock is not None) or guard.lock == b"":
+                raise CodecError(f"state: the guard of {guard.prefix!r} names no lock, or two")
+            guards.append(guard)
+        return guards
 
     def _item(self, subject: str) -> Generator[int, None, Reader]:
         size = U32.unpack((yield from self._take(U32.size)))[0]

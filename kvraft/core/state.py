@@ -30,7 +30,7 @@ from kvraft.core.locks import (
     describe_lock,
     list_locks,
     pending_locks,
-    standing,
+    request_state,
 )
 from kvraft.core.results import (
     AcquireResult,
@@ -52,19 +52,19 @@ class State:
 
     __slots__ = (
         "_configuration",
+        "_deduplication",
         "_ended",
         "_ending_leases",
-        "_ending_places",
+        "_ending_requests",
         "_grants_left",
         "_guards",
         "_history",
-        "_identities",
         "_invariants",
         "_keyspace",
         "_leases",
+        "_lock_requests",
         "_members",
         "_next_version",
-        "_places",
         "_unsettled",
         "changes",
         "cluster_id",
@@ -90,10 +90,10 @@ class State:
         limits: ApplyLimits | None = None,
         leases: Leases | None = None,
         keyspace: Keyspace | None = None,
-        identities: Deduplication | None = None,
+        deduplication: Deduplication | None = None,
         invariants: Sequence[SetInvariant] = (),
         history: History | None = None,
-        places: LockRequests | None = None,
+        lock_requests: LockRequests | None = None,
         ended: EndedLockRequests | None = None,
         guards: Sequence[GuardPrefix] = (),
         version: int = FIRST_VERSION,
@@ -115,20 +115,22 @@ class State:
         self._members, self._configuration = dict(members or {}), configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
-        self._identities = identities or Deduplication(counters.next_session_id)
+        self._deduplication = deduplication or Deduplication(counters.next_session_id)
         self._invariants = Invariants(invariants)
         self._history = History(counters.compacted_revision) if history is None else history
-        self._places = LockRequests(counters.next_place_id) if places is None else places
+        self._lock_requests = (
+            LockRequests(counters.next_place_id) if lock_requests is None else lock_requests
+        )
         self._ended = EndedLockRequests() if ended is None else ended
         self._guards = Guards(guards)
         self._unsettled = pending_locks(
-            self._places, self._places.locks, self.limits, self.cluster_time_ms
+            self._lock_requests, self._lock_requests.locks, self.limits, self.cluster_time_ms
         )
         """Locks whose queue must be checked for a grant (see "Granting locks" in `machine`)."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
         """Leases that end before the first command of the current entry; empty at other times."""
-        self._ending_places: frozenset[int] = frozenset()
+        self._ending_requests: frozenset[int] = frozenset()
 
     # -- reading
 
@@ -163,8 +165,8 @@ class State:
             keys=len(self._keyspace),
             state_bytes=self._keyspace.size_bytes,
             leases=len(self._leases.table),
-            outcome_bytes=self._identities.outcomes.size_bytes,
-            places=len(self._places),
+            outcome_bytes=self._deduplication.outcomes.size_bytes,
+            places=len(self._lock_requests),
             endings=len(self._ended),
             events=len(self._history),
             history_bytes=self._history.size_bytes,
@@ -191,7 +193,7 @@ class State:
     @property
     def session_count(self) -> int:
         """Return the number of open sessions."""
-        return self._identities.session_count
+        return len(self._deduplication.sessions)
 
     def invariants(self) -> Sequence[SetInvariant]:
         """Return all invariants, by (key, is_prefix)."""
@@ -268,10 +270,13 @@ class State:
         """Return the cluster time at which something is due next; None: never."""
         if self._unsettled:
             return self.cluster_time_ms
-        of_leases, of_places = self._leases.next_deadline_ms(), self._places.next_deadline_ms()
-        if of_leases is None or of_places is None:
-            return of_places if of_leases is None else of_leases
-        return min(of_leases, of_places)
+        of_leases, of_requests = (
+            self._leases.next_deadline_ms(),
+            self._lock_requests.next_deadline_ms(),
+        )
+        if of_leases is None or of_requests is None:
+            return of_requests if of_leases is None else of_leases
+        return min(of_leases, of_requests)
 
     def smallest_ttl_ms(self) -> int | None:
         """Return the smallest TTL of a live lease; None without leases."""
@@ -282,22 +287,25 @@ class State:
     @property
     def place_count(self) -> int:
         """Return the number of acquisitions that hold a lock or wait for one."""
-        return len(self._places)
+        return len(self._lock_requests)
 
     def places(self) -> Iterator[tuple[int, LockRequest]]:
         """Yield every acquisition's place with its id, the oldest first."""
-        places = self._places
-        return ((place_id, places.live(place_id)) for place_id in places.table.between(0, None))
+        lock_requests = self._lock_requests
+        return (
+            (request_id, lock_requests.live(request_id))
+            for request_id in lock_requests.table.between(0, None)
+        )
 
     def holds(self, lock: bytes, token: int) -> bool:
         """Return whether a current holder of a lock has exactly this token."""
-        return self._places.holder(Fence(lock, token)) is not None
+        return self._lock_requests.holder(Fence(lock, token)) is not None
 
     def acquisition(self, key: bytes) -> AcquireResult | None:
         """Return an acquisition's state or ending; None if it is unknown or forgotten."""
-        place_id = self._places.id_of(key)
-        if place_id is not None:
-            return standing(self._places, place_id)
+        request_id = self._lock_requests.id_of(key)
+        if request_id is not None:
+            return request_state(self._lock_requests, request_id)
         ended = self._ended.get(key)
         if ended is None:
             return None
@@ -305,36 +313,38 @@ class State:
 
     def describe_lock(self, name: bytes, limit: int) -> LockDescription | None:
         """Return a lock with its first holders and waiters; None if it is not in use."""
-        return describe_lock(self._places, name, limit)
+        return describe_lock(self._lock_requests, name, limit)
 
     def list_locks(
         self, after: bytes | None, prefix: bytes, limit: int
     ) -> tuple[list[LockDescription], bool]:
         """Return locks after `after`, each with its first few places, and whether more follow."""
-        return list_locks(self._places, after, prefix, limit)
+        return list_locks(self._lock_requests, after, prefix, limit)
 
     def blockers(self, name: bytes) -> list[str]:
         """Return the chain of owners in each other's way, from the first waiter for a lock on."""
-        return blockers(self._places, name)
+        return blockers(self._lock_requests, name)
 
     def has_places(self, owner: bytes) -> bool:
         """Return whether an owner holds any lock or waits for one."""
-        return bool(self._places.of_owner(owner))
+        return bool(self._lock_requests.of_owner(owner))
 
     def lease_extent(self, command: Release | LeaseRevoke) -> int:
         """Return the number of keys and locks of a lease, or of a place's lease (0: none)."""
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
         if command.key is not None:
-            place_id = self._places.id_of(command.key)
+            request_id = self._lock_requests.id_of(command.key)
         else:
-            place_id = None if command.fence is None else self._places.holder(command.fence)
-        if place_id is None:
+            request_id = (
+                None if command.fence is None else self._lock_requests.holder(command.fence)
+            )
+        if request_id is None:
             return 0
-        return self._lease_extent(self._places.live(place_id).lease_id)
+        return self._lease_extent(self._lock_requests.live(request_id).lease_id)
 
     def _lease_extent(self, lease_id: int) -> int:
-        return self._leases.key_count(lease_id) + self._places.lock_count(lease_id)
+        return self._leases.key_count(lease_id) + self._lock_requests.lock_count(lease_id)
 
     def guards(self) -> Sequence[GuardPrefix]:
         """Return all guards, by prefix."""
@@ -354,10 +364,10 @@ class State:
             limits=self.limits,
             leases=self._leases.table,
             keyspace=self._keyspace,
-            identities=self._identities,
+            deduplication=self._deduplication,
             invariants=self._invariants.rows(),
             history=self._history,
-            places=self._places.table,
+            lock_requests=self._lock_requests.table,
             ended=self._ended.table,
             guards=self._guards.rows(),
         )
@@ -385,7 +395,7 @@ class State:
             version=self.version,
             leases=self._leases,
             keyspace=self._keyspace,
-            identities=self._identities.successor(leap),
+            deduplication=self._deduplication.successor(leap),
             invariants=self._invariants.rows(),
             ended=self._ended,
             guards=self._guards.rows(),
@@ -398,7 +408,7 @@ class State:
             self.cluster_time_ms,
             self._leases.next_id,
             self.next_token,
-            self._identities.sessions.next_id,
+            self._deduplication.sessions.next_id,
             self._history.compacted_revision,
-            self._places.next_id,
+            self._lock_requests.next_id,
         )

@@ -140,9 +140,9 @@ def shown(key: bytes) -> str:
     return text if len(key) <= _SHOWN_BYTES else f"{text}..."
 
 
-def at(place: str, refused: Refused) -> Refused:
+def at(location: str, refused: Refused) -> Refused:
     """Return the same refusal for a place inside the request."""
-    return replace(refused, message=f"{place}: {refused.message}")
+    return replace(refused, message=f"{location}: {refused.message}")
 
 
 # -- Conditions: their shape, and what fits each target and operator
@@ -190,7 +190,7 @@ class ConditionCheck:
             return too_many("clauses", self.clauses, most)
         refused = (
             too_many("operands", len(clause.operands), most)
-            or _place(clause, self._limits)
+            or _clause_subject(clause, self._limits)
             or _shape(clause)
             or self._operands(clause)
         )
@@ -244,7 +244,7 @@ def _utf8_bytes(text: str) -> int | None:
         return None
 
 
-def _place(clause: Clause, limits: RequestLimits) -> Refused | None:
+def _clause_subject(clause: Clause, limits: RequestLimits) -> Refused | None:
     if clause.target is Target.COUNT:  # an empty prefix stands for all keys
         refused = too_large("key", len(clause.key), limits.key_bytes)
     elif clause.target is Target.FENCE:
@@ -627,7 +627,7 @@ def _expect(expect: Expect, limits: RequestLimits) -> Refused | None:
     if expect is ABSENT or expect == ABSENT:
         return None
     if expect == _EMPTY:
-        names = ", ".join(name for name in Expect.__match_args__)
+        names = ", ".join(Expect.__match_args__)
         return invalid(f"expect: at least one of {names} must be set, got none")
     if expect.absent:
         return invalid("expect: absent with something of the entry")
@@ -660,29 +660,29 @@ class _TxnCheck:
         self._operations = 0
         self.request_bytes = 0
 
-    def transaction(self, txn: Txn, place: str, *, inner: bool) -> Refused | None:
+    def transaction(self, txn: Txn, location: str, *, inner: bool) -> Refused | None:
         refused = self.conditions.refusal(txn.condition)
         if refused is not None:
-            return at(f"{place}condition", refused)
+            return at(f"{location}condition", refused)
         for name, branch in (("then", txn.then), ("otherwise", txn.orelse)):
             self._operations += len(branch)
             refused = too_many("operations in all", self._operations, self._limits.txn_operations)
             if refused is not None:
-                return at(f"{place}{name}", refused)
+                return at(f"{location}{name}", refused)
             for index, operation in enumerate(branch):
-                refused = self._operation(operation, f"{place}{name}[{index}]", inner=inner)
+                refused = self._operation(operation, f"{location}{name}[{index}]", inner=inner)
                 if refused is not None:
                     return refused
         return None
 
-    def _operation(self, operation: Operation, place: str, *, inner: bool) -> Refused | None:
+    def _operation(self, operation: Operation, location: str, *, inner: bool) -> Refused | None:
         if isinstance(operation, Txn):
             if inner:
-                return invalid(f"{place}: a transaction inside another must hold none itself")
-            return self.transaction(operation, f"{place}.", inner=True)
+                return invalid(f"{location}: a transaction inside another must hold none itself")
+            return self.transaction(operation, f"{location}.", inner=True)
         self.request_bytes += operation_bytes(operation)
         refused = operation_refusal(operation, self._limits)
-        return None if refused is None else at(place, refused)
+        return None if refused is None else at(location, refused)
 
 
 class _Writes:
@@ -725,7 +725,7 @@ def _within(key: bytes, bounds: tuple[bytes, bytes | None]) -> bool:
     return start <= key and (end is None or key < end)
 
 
-def _writes(txn: Txn, before: _Writes, place: str = "") -> Refused | None:
+def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
     """Return a refusal if a key is written twice on one path; add what is written to `before`.
 
     A path takes one branch of each transaction, so both branches may write the same key.
@@ -734,7 +734,7 @@ def _writes(txn: Txn, before: _Writes, place: str = "") -> Refused | None:
     for name, branch in (("then", txn.then), ("otherwise", txn.orelse)):
         path = before.copy()
         for index, operation in enumerate(branch):
-            at = f"{place}{name}[{index}]"
+            at = f"{location}{name}[{index}]"
             if isinstance(operation, Txn):
                 refused = _writes(operation, path, f"{at}.")
                 if refused is not None:

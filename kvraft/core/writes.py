@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import islice
 from math import isfinite
@@ -138,7 +139,7 @@ class Plan:
     """Bytes of the keys that ranges have read."""
     written_bytes = 0
     """Bytes of the values that updates have produced."""
-    places: LockRequests
+    lock_requests: LockRequests
     """The places, for conditions on locks."""
     guards: Guards | None = None
     """The guards; None if there are none."""
@@ -571,14 +572,6 @@ def _add(draft: _Draft, action: Action) -> bool:
     return True
 
 
-def _min(draft: _Draft, action: Action) -> bool:
-    return _keep(draft, action, min)
-
-
-def _max(draft: _Draft, action: Action) -> bool:
-    return _keep(draft, action, max)
-
-
 def _keep(draft: _Draft, action: Action, choose: Callable[[int, int], int]) -> bool:
     current, operand = _number(draft), _integer(action)
     if current is not None and choose(current, operand) == current:
@@ -621,8 +614,8 @@ _STEPS: dict[ActionKind, Callable[[_Draft, Action], bool]] = {
     ActionKind.SET: _set,
     ActionKind.DELETE: _delete,
     ActionKind.ADD: _add,
-    ActionKind.MIN: _min,
-    ActionKind.MAX: _max,
+    ActionKind.MIN: partial(_keep, choose=min),
+    ActionKind.MAX: partial(_keep, choose=max),
     ActionKind.APPEND: _append,
     ActionKind.SET_IF_ABSENT: _set_if_absent,
     ActionKind.JSON_SET: _json_set,
@@ -698,12 +691,12 @@ def unmet(plan: Plan, condition: Condition) -> Unmet | None:
         plan.get,
         lambda prefix: plan.count(prefix, prefix_end(prefix)),
         plan.json,
-        holds=lambda lock, token: plan.places.holder(Fence(lock, token)) is not None,
+        holds=lambda lock, token: plan.lock_requests.holder(Fence(lock, token)) is not None,
     )
     if verdict.holds:
         return None
-    standing = ((key, plan.get(key)) for key in keys_of(condition))
-    entries = tuple(KeyValue(key, *record) for key, record in standing if record is not None)
+    records = ((key, plan.get(key)) for key in keys_of(condition))
+    entries = tuple(KeyValue(key, *record) for key, record in records if record is not None)
     return Unmet(verdict.clause, verdict.mismatched, entries)
 
 
@@ -766,7 +759,7 @@ def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
     bytes_left = plan.limits.reply_bytes - plan.read_bytes
     more = False
     left = max(0, plan.limits.touched_entries - plan.touched)
-    looked_at = 0
+    visited = 0
     for key in islice(overlay.keys(operation.start, operation.end), left + 1):
         record = overlay.get(key)
         if record is not None:
@@ -777,6 +770,6 @@ def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
             value = b"" if operation.keys_only else record[0]
             entries.append(KeyValue(key, value, *record[1:]))
             bytes_left -= len(key)
-        looked_at += 1
+        visited += 1
     plan.read_bytes = plan.limits.reply_bytes - bytes_left
-    return plan.touch(looked_at) or Page(tuple(entries), more)
+    return plan.touch(visited) or Page(tuple(entries), more)

@@ -6,7 +6,7 @@ import hashlib
 import logging
 import secrets
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -25,6 +25,7 @@ from kvraft.core.commands import Bootstrap, Command, decode_entry
 from kvraft.core.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored, revision_of
+from kvraft.formats.text_file import COMPRESSED
 from kvraft.problems import COPY_ADVICE
 from kvraft.storage.directory import DataDirectory, identity_of
 from kvraft.storage.disk import Disk, OsDisk
@@ -50,14 +51,6 @@ HEAD_BYTES = 4096
 ANOTHER_BACKUP = "take another backup"
 UNPACKED_OR_ANOTHER = f"unpack or decrypt it if it was packed or encrypted, else {ANOTHER_BACKUP}"
 """Advice for a damaged backup, for which the advice for a node's own files is wrong."""
-COMPRESSED = {
-    b"\x1f\x8b": "gzip",
-    b"\x28\xb5\x2f\xfd": "zstd",
-    b"\xfd7zXZ": "xz",
-    b"BZh": "bzip2",
-    b"PK\x03\x04": "zip",
-}
-"""How compressed files begin. A backup that only has to be unpacked must not be thrown away."""
 GONE = (
     "the data in %s is gone: it was deleted or moved, or its volume was unmounted, while the node "
     "ran; put it back, or start the node with --rejoin if other members have the data"
@@ -114,7 +107,7 @@ class OpenDisk:
         """Open the newest snapshot for a backup."""
         return Backup(self.snapshots)
 
-    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a door
+    def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
         """Save the cluster id and whether the node is rejoining, before that counts."""
         identity = self.directory.identity
         self.directory.save_identity(
@@ -132,8 +125,8 @@ class OpenDisk:
     @property
     def committed(self) -> Committed | None:
         """Return the newest entry that this disk is known to have committed."""
-        mark = self.directory.facts.committed
-        return None if mark is None else Committed(*mark)
+        record = self.directory.facts.committed
+        return None if record is None else Committed(*record)
 
     @property
     def term_starts(self) -> Sequence[TermStart]:
@@ -163,7 +156,8 @@ def open_disk(config: ServerConfig) -> OpenDisk:
     directory = DataDirectory.open(
         disk, path, config.name, rejoin=bool(config.rejoin), new_disk_id=secrets.randbits(63) | 1
     )
-    with _closed_on_failure(directory):
+    with contextlib.ExitStack() as on_failure:
+        on_failure.callback(directory.close)
         refuse_stopped(directory)
         check_name(directory, config.cluster)
         if config.join is None:
@@ -186,16 +180,8 @@ def open_disk(config: ServerConfig) -> OpenDisk:
             restore(opened, str(config.restore))
         if not directory.ensure_ballast():
             logger.warning("no space for the reserve file in %s", path)
+        on_failure.pop_all()
     return opened
-
-
-@contextlib.contextmanager
-def _closed_on_failure(directory: DataDirectory) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        directory.close()
-        raise
 
 
 def refuse_stopped(directory: DataDirectory) -> None:

@@ -29,7 +29,7 @@ from kvraft.storage.set_aside import is_set_aside
 
 logger = logging.getLogger("kvraft")
 
-ROLL_CALL_S: Final = 5.0
+PROBE_TIMEOUT_S: Final = 5.0
 """Time for the other members to answer. Then the node ends, and its supervisor tries again."""
 LEFT_ADVICE: Final = (
     "nothing was changed, and the next start tries again. If a majority is damaged, save what "
@@ -78,8 +78,8 @@ def obstacles(
 def _no_voter(hello: Hello | None) -> str | None:
     if hello is None:
         return "does not answer"
-    has_place = not hello.members or hello.is_disk(hello.members.get(hello.name))
-    counts = hello.cluster_id and has_place and not hello.rejoining
+    is_listed = not hello.members or hello.is_disk(hello.members.get(hello.name))
+    counts = hello.cluster_id and is_listed and not hello.rejoining
     return None if counts else "has no data that counts"
 
 
@@ -162,16 +162,16 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
 
     Returns the settings to go on with: the members that they name may all have gone.
     """
-    roll_call = _PeerProbe(config, transport)
+    probe = _PeerProbe(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:
-        await transport.start(roll_call)
+        await transport.start(probe)
         with suppress(TimeoutError):
-            async with asyncio.timeout(ROLL_CALL_S):
-                while any(obstacles(directory, roll_call.others(), roll_call.heard)):
-                    await roll_call.news.wait()
-                    roll_call.news.clear()
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                while any(obstacles(directory, probe.others(), probe.heard)):
+                    await probe.news.wait()
+                    probe.news.clear()
         await transport.close()
-        if why := next(obstacles(directory, roll_call.others(), roll_call.heard), None):
+        if why := next(obstacles(directory, probe.others(), probe.heard), None):
             raise StorageError(f"{damage}; it cannot rejoin now, as {why}", LEFT_ADVICE)
         folder = directory.set_aside()
     logger.warning(
@@ -179,4 +179,4 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
         damage,
         folder,
     )
-    return replace(config, join=roll_call.member() or config.join)
+    return replace(config, join=probe.member() or config.join)

@@ -5,8 +5,14 @@ from io import TextIOWrapper
 from pathlib import Path
 from typing import TextIO
 
-COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd")
-"""The first bytes of gzip, zip, bzip2, xz and zstd."""
+COMPRESSED = {
+    b"\x1f\x8b": "gzip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\xfd7zXZ": "xz",
+    b"BZh": "bzip2",
+    b"PK\x03\x04": "zip",
+}
+"""Compression programs, by the magic bytes of their files."""
 
 
 def opened(path: Path) -> TextIO:
@@ -17,7 +23,7 @@ def opened(path: Path) -> TextIO:
 
 def is_compressed(file: TextIO) -> bool:
     """Whether a file that was just opened must be unpacked first."""
-    return bool(file.buffer.peek(8).startswith(COMPRESSED))  # type: ignore[attr-defined]
+    return bool(file.buffer.peek(8).startswith((*COMPRESSED,)))  # type: ignore[attr-defined]
 
 
 def text_of(path: Path) -> str:

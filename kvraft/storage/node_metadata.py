@@ -20,7 +20,9 @@ _OLD: Final = ("members", "origin", "stopped")
 """What version 0.2 reads. It refuses other fields, which are not written before it is gone."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
-_MARK: Final = Struct(">QQQQ")  # disk id, index and term of the entry, term in which it was learned
+_COMMIT_RECORD: Final = Struct(
+    ">QQQQ"
+)  # disk id, index and term of the entry, term in which it was learned
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
 METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
@@ -88,13 +90,13 @@ class MetadataFiles:
     def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
         self._metadata = SmallFile(disk, path, _METADATA, _METADATA_KIND)
         self.metadata = _parsed(self._metadata)
-        self._marks = CommitIndexFile(disk, path, disk_id)
-        self.committed = self._marks.newest
+        self._commit_index = CommitIndexFile(disk, path, disk_id)
+        self.committed = self._commit_index.newest
         self._terms = SmallFile(disk, path, _TERM_STARTS, _TERM_STARTS_KIND)
         self.term_starts = [(a, b, c) for a, b, c in json.loads(self._terms.payload or b"[]")]
         self.files: Sequence[SmallFile | CommitIndexFile] = (
             self._metadata,
-            self._marks,
+            self._commit_index,
             self._terms,
         )
 
@@ -106,7 +108,7 @@ class MetadataFiles:
 
     def remember(self, committed: CommitRecord) -> None:
         """Note an entry that is committed and on this disk."""
-        self._marks.write(committed)
+        self._commit_index.write(committed)
 
     def save_term_starts(self, starts: Sequence[Start]) -> None:
         """Replace what is known of terms that began before the log does."""
@@ -129,16 +131,16 @@ class CommitIndexFile:
         else:
             write_new(disk, self._path, bytes(self._content))
             disk.sync_dir(directory)
-        newest, self._slot = max(_marks(bytes(self._content), disk_id), default=(None, 0))
+        newest, self._slot = max(_commit_records(bytes(self._content), disk_id), default=(None, 0))
         self.newest: CommitRecord | None = newest
         """What was noted last before the start."""
 
-    def write(self, mark: CommitRecord) -> None:
+    def write(self, committed: CommitRecord) -> None:
         """Write a mark over the older one.
 
         Not synced: a mark that a power loss takes back protects less, and costs no commit an fsync.
         """
-        record = framed(_COMMITTED_KIND, _MARK.pack(self._disk_id, *mark))
+        record = framed(_COMMITTED_KIND, _COMMIT_RECORD.pack(self._disk_id, *committed))
         self._slot = 1 - self._slot
         offset = self._slot * _SLOT_BYTES
         self._disk.rewrite(self._path, offset, record, sync=False)
@@ -158,15 +160,15 @@ class CommitIndexFile:
 def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
     """The newest entry that a data directory has noted as committed, or 0; only reads."""
     file = f"{path}/{_COMMITTED}"
-    marks = _marks(disk.read(file), disk_id) if disk.exists(file) else ()
-    return max((mark[0] for mark, _ in marks), default=0)
+    records = _commit_records(disk.read(file), disk_id) if disk.exists(file) else ()
+    return max((record[0] for record, _ in records), default=0)
 
 
-def _marks(content: bytes, disk_id: int | None) -> Iterator[tuple[CommitRecord, int]]:
+def _commit_records(content: bytes, disk_id: int | None) -> Iterator[tuple[CommitRecord, int]]:
     """Yield each mark of this disk (None: of any) with its slot; one that a crash tore is none."""
     for slot in (0, 1):
         frame = decode(memoryview(content), slot * _SLOT_BYTES, 0)
         if frame is not None and frame.kind == _COMMITTED_KIND:
-            owner, index, term, known_in = _MARK.unpack(content[frame.start : frame.end])
+            owner, index, term, known_in = _COMMIT_RECORD.unpack(content[frame.start : frame.end])
             if disk_id in (None, owner):
                 yield (index, term, known_in), slot

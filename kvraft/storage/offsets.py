@@ -42,9 +42,9 @@ class Offsets:
         (Also the last records are whole that are returned: what is being written fails its check.)
         """
         noted = self._noted.copy()  # in one step, as others go on
-        place = bisect_right(noted, sequence, key=_SEQUENCE)
-        _, segment, offset = noted[place - 1]
-        behind = noted[place : place + 1]
+        position = bisect_right(noted, sequence, key=_SEQUENCE)
+        _, segment, offset = noted[position - 1]
+        behind = noted[position : position + 1]
         size = behind[0][2] - offset if behind and behind[0][1] == segment else -1
         path = segment_path(self._directory, segment)
         data = memoryview(self._disk.read(path, offset, size))

@@ -141,7 +141,7 @@ def readers_overtake_a_writer(patch):
         "_is_free",
         lambda self, record: all(
             lock is None or admits(lock, record, self.limits)
-            for lock in map(self._places.locks.get, record.names)
+            for lock in map(self._lock_requests.locks.get, record.names)
         ),
     )
 
@@ -150,10 +150,10 @@ def grants_reach_what_is_about_to_end(patch):
     settle = machine.StateMachine._settle
 
     def wrong(self):
-        marked = self._ending_leases, self._ending_places
-        self._ending_leases, self._ending_places = set(), frozenset()
+        marked = self._ending_leases, self._ending_requests
+        self._ending_leases, self._ending_requests = set(), frozenset()
         settle(self)
-        self._ending_leases, self._ending_places = marked
+        self._ending_leases, self._ending_requests = marked
 
     patch(machine.StateMachine, "_settle", wrong)
 

@@ -97,7 +97,7 @@ class Pair:
         machine, model = self.machine, self.model
         assert machine.next_token == model.next_token
         assert machine.place_count == len(model.places)
-        kept = machine._places
+        kept = machine._lock_requests
         assert all([*kept._of_lease.values(), *kept._of_owner.values()]), "else they only grow"
         keys = [place.request.key for place in model.places] + [ended.key for ended in model.ended]
         for key in [*keys, b"nobody's"]:
@@ -135,5 +135,5 @@ class Pair:
 
 def sizes_of(machine):
     """Return the sizes that limits apply to, counted from a snapshot."""
-    outcomes = machine._identities.outcomes
+    outcomes = machine._deduplication.outcomes
     return machine.state_bytes, machine._history.size_bytes, outcomes.size_bytes

@@ -20,7 +20,7 @@ from kvraft.core.frozen import (
     Section,
 )
 from kvraft.core.limits import OF_ALL_VERSIONS
-from kvraft.core.locks import LockRequest, encode_ended, encode_place
+from kvraft.core.locks import LockRequest, encode_ended, encode_lock_request
 from kvraft.core.results import DeleteResult
 
 LIMITS = len(OF_ALL_VERSIONS)
@@ -138,7 +138,7 @@ def place(place_id, key=b"p", names=(b"x",), **given):
 
 def places(*items):
     return section(Section.PLACES, struct.pack("<q", len(items))) + framed(
-        encode_place(*item) for item in items
+        encode_lock_request(*item) for item in items
     )
 
 

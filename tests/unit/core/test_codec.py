@@ -301,7 +301,7 @@ def test_a_result_that_could_not_be_decoded_is_not_encoded(result, words):
         (changed(encode_result(PutResult(ENTRY)), 42, 2), "2 where 0 or 1 must stand"),
         (changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 14), "type 14 cannot be kept"),
         (b"\x0f\2" + bytes(10), "type 0 cannot be kept"),
-        (changed(GRANTED, 2, 4), "4 is not a valid Standing"),
+        (changed(GRANTED, 2, 4), "4 is not a valid LockRequestState"),
         (changed(GRANTED, 3, 6), "6 is not a valid Ending"),
         (changed(encode_result(ReleaseResult(True)), 2, 2), "2 where 0 or 1 must stand"),
         (changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 18), "type 18 cannot be kept"),

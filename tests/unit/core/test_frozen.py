@@ -81,7 +81,7 @@ def test_identities_and_history_are_constant_too(read_before, monkeypatch):
     apply(machine, at=machine.cluster_time_ms + machine.limits.key_retention_ms)
     apply(machine, Put(b"d", b""), at=machine.cluster_time_ms + machine.limits.session_idle_ms)
     assert len(machine._history) < kept
-    assert machine.session_count == len(machine._identities.outcomes) == 0
+    assert machine.session_count == len(machine._deduplication.outcomes) == 0
     assert read + b"".join(blocks) == whole
     assert b"".join(frozen.blocks()) == whole
     frozen.release()
@@ -92,7 +92,7 @@ def test_identities_and_history_are_constant_too(read_before, monkeypatch):
 
 
 def tables(machine):
-    identities = machine._identities
+    identities = machine._deduplication
     yield from (machine._keyspace, machine._leases.table, identities.sessions.table)
     yield from (identities.outcomes.sequences, identities.outcomes.keyed)
 

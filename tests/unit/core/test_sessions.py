@@ -41,7 +41,7 @@ def test_ids_count_upwards_and_never_come_again(identities):
     assert identities.open(0, LIMITS) == SessionResult(2)
     assert identities.close(2) == SessionResult(2)
     assert identities.open(0, LIMITS) == SessionResult(3)
-    assert identities.session_count == 2
+    assert len(identities.sessions) == 2
 
 
 def test_sessions_are_limited(identities):
@@ -137,15 +137,15 @@ def test_an_idle_session_ends_and_a_used_one_does_not(identities):
     identities.open(0, LIMITS)
     execute(identities, 1, 1, now_ms=600)
     identities.age_out(999, LIMITS, 0)
-    assert identities.session_count == 2
+    assert len(identities.sessions) == 2
     identities.age_out(1_000, LIMITS, 0)
     assert identities.sessions.get(2) is None
     assert identities.sessions.get(1) == (1, 600)
     assert identities.resolve(SessionRequestId(1, 1, 1), 1_599, LIMITS) == Resolved(DONE, 7)
     identities.age_out(1_600, LIMITS, 0)
-    assert identities.session_count == 1, "to resolve is to use"
+    assert len(identities.sessions) == 1, "to resolve is to use"
     identities.age_out(2_599, LIMITS, 0)
-    assert identities.session_count == 0
+    assert len(identities.sessions) == 0
 
 
 def test_idle_sessions_end_in_order_of_their_last_use_then_of_their_id():
@@ -167,7 +167,7 @@ def test_more_commands_pay_for_more_ageing():
     for _ in range(9):
         identities.open(0, limits)
     identities.age_out(5_000, limits, 3)
-    assert identities.session_count == 1
+    assert len(identities.sessions) == 1
 
 
 @given(st.integers(1, 1 << 40), st.integers(1, (1 << 63) - 1))

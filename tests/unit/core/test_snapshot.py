@@ -120,21 +120,21 @@ def test_every_field_of_the_machine_is_in_the_encoding():
     assert counts_as_new()
     machine._keyspace.put(b"c", (b"4", 6, 6, 2, 0))
     assert counts_as_new()
-    machine._identities.sessions.next_id += 1
+    machine._deduplication.sessions.next_id += 1
     assert counts_as_new()
-    machine._identities.sessions.use(1, 2, 50)
+    machine._deduplication.sessions.use(1, 2, 50)
     assert counts_as_new()
-    machine._identities.sessions.use(1, 2, 51)
+    machine._deduplication.sessions.use(1, 2, 51)
     assert counts_as_new()
-    machine._identities.outcomes.add_sequence(2, 9, 1, ABANDONED)
+    machine._deduplication.outcomes.add_sequence(2, 9, 1, ABANDONED)
     assert counts_as_new()
-    machine._identities.outcomes.add_key(b"new", 60, 1, ABANDONED)
+    machine._deduplication.outcomes.add_key(b"new", 60, 1, ABANDONED)
     assert counts_as_new()
     machine._invariants.replace(SetInvariant(b"i", True, minimum=1), machine.limits)
     assert counts_as_new()
     machine._history.compacted_revision += 1
     assert counts_as_new()
-    machine._places.next_id += 1
+    machine._lock_requests.next_id += 1
     assert counts_as_new()
     event = Event(b"d", (b"", 99, 99, 1, 0), None, Cause.REQUEST)
     machine._history.append(Revision(99, 60, (event,)))
@@ -147,17 +147,17 @@ def test_every_slot_of_the_machine_is_accounted_for():
         "_configuration",
         "_ended",
         "_ending_leases",  # of the entry that is being applied: no state
-        "_ending_places",  # the same
+        "_ending_requests",  # the same
         "_grants_left",  # the same
         "_guards",
         "_history",
-        "_identities",
+        "_deduplication",
         "_invariants",
         "_keyspace",
         "_leases",
         "_members",
         "_next_version",  # between two entries, `version`
-        "_places",
+        "_lock_requests",
         "_unsettled",  # follows from the places
         "changes",  # of the last entry only: no state
         "cluster_id",
@@ -251,7 +251,7 @@ def test_the_hand_made_state_of_these_tests_loads():
     assert apply(machine, Resolve(KeyRequestId(b"k1"))) == Resolved(
         DeleteResult(1), 3, omitted=True
     )
-    assert list(machine._identities.outcomes.sequences.between(0, None)) == [
+    assert list(machine._deduplication.outcomes.sequences.between(0, None)) == [
         sequence_number(2, 4)
     ], "what nobody may ask for is pruned by the next entry"
 
@@ -299,9 +299,9 @@ def test_a_restore_ends_sessions_and_keeps_what_was_done_under_keys():
     assert isinstance(ended, Refused)
     assert ended.reason is Reason.SESSION_EXPIRED
     assert first.session_count == 0
-    outcomes = first._identities.outcomes
+    outcomes = first._deduplication.outcomes
     assert len(outcomes) == len(outcomes.keyed) == 2
-    assert outcomes.size_bytes == loaded(encoding(first))._identities.outcomes.size_bytes
+    assert outcomes.size_bytes == loaded(encoding(first))._deduplication.outcomes.size_bytes
 
 
 def test_a_restore_begins_a_new_history():
@@ -322,13 +322,13 @@ CHANGES = {
     Section.LIMITS: lambda machine: setattr(machine, "limits", ApplyLimits(leases=99)),
     Section.LEASES: lambda machine: machine._leases.renew(5, 99_999),
     Section.KEYS: lambda machine: machine._keyspace.put(b"c", (b"rot", 2, 5, 3, 0)),
-    Section.SESSIONS: lambda machine: machine._identities.sessions.use(1, 2, 50),
-    Section.SESSION_OUTCOMES: lambda machine: rot(machine._identities.outcomes.sequences),
-    Section.KEY_OUTCOMES: lambda machine: rot(machine._identities.outcomes.keyed),
+    Section.SESSIONS: lambda machine: machine._deduplication.sessions.use(1, 2, 50),
+    Section.SESSION_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.sequences),
+    Section.KEY_OUTCOMES: lambda machine: rot(machine._deduplication.outcomes.keyed),
     Section.INVARIANTS: lambda machine: machine._invariants.replace(FIRST, machine.limits),
     Section.HISTORY: lambda machine: machine._history._chunks[0].causes.__setitem__(0, 2),
-    Section.PLACES: lambda machine: machine._places.replace(
-        1, machine._places.live(1)._replace(attach_deadline_ms=99_999)
+    Section.PLACES: lambda machine: machine._lock_requests.replace(
+        1, machine._lock_requests.live(1)._replace(attach_deadline_ms=99_999)
     ),
     Section.ENDED_PLACES: lambda machine: rot_ending(machine._ended.table),
     Section.GUARDS: lambda machine: machine._guards.replace(GuardPrefix(b"g"), machine.limits),

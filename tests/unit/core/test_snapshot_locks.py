@@ -39,7 +39,7 @@ def test_places_endings_and_guards_survive_a_snapshot():
     machine = with_locks()
     returned = loaded(encoding(machine), 7)
     assert encoding(returned) == encoding(machine)
-    assert list(returned._places.locks) == list(machine._places.locks)
+    assert list(returned._lock_requests.locks) == list(machine._lock_requests.locks)
     for name in (b"n", b"x", b"y", b"z"):
         assert returned.describe_lock(name, 9) == machine.describe_lock(name, 9)
     for asked in (b"both", b"next", b"r1", b"w", b"c1", b"try", b"never"):
@@ -91,18 +91,18 @@ def test_a_frozen_state_keeps_places_that_have_ended():
     frozen.release()
     assert encoding(machine) != before
     apply(machine)
-    assert not machine._places.table._views + machine._ended.table._views
+    assert not machine._lock_requests.table._views + machine._ended.table._views
 
 
 def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
     """Encoding a chunk of 512 places of 32 KB at once would take 20 ms."""
-    encoded, encode = [], frozen.encode_place
+    encoded, encode = [], frozen.encode_lock_request
 
     def noted(place_id, record):
         encoded.append(place_id)
         return encode(place_id, record)
 
-    monkeypatch.setattr(frozen, "encode_place", noted)
+    monkeypatch.setattr(frozen, "encode_lock_request", noted)
     machine = bootstrapped()
     for number in range(20):
         names = tuple(b"%02d/%02d" % (number, each) + bytes(495) for each in range(64))
@@ -114,7 +114,11 @@ def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
 
 def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
     machine = with_locks()
-    token, number, leases_before = machine.next_token, machine._places.next_id, machine.lease_count
+    token, number, leases_before = (
+        machine.next_token,
+        machine._lock_requests.next_id,
+        machine.lease_count,
+    )
     first = restored(machine)
     assert (first.place_count, first.describe_lock(b"x", 9)) == (0, None)
     assert first.lease_count == leases_before

@@ -94,6 +94,6 @@ def test_a_state_reloaded_at_any_point_behaves_the_same(walk, reloads, piece):
 
 
 def tables(machine):
-    identities = machine._identities
+    identities = machine._deduplication
     yield from (machine._keyspace, machine._leases.table, identities.sessions.table)
     yield from (identities.outcomes.sequences, identities.outcomes.keyed)

@@ -26,8 +26,8 @@ def token_counter_missing_from_snapshots() -> Patch:
 
     def of_the_holders(self: StateLoading) -> StateMachine:
         loaded = machine(self)
-        places = loaded._places.table.between(0, None)  # noqa: SLF001 - the bug is injected here
-        held = [loaded._places.live(each).tokens for each in places]  # noqa: SLF001
+        places = loaded._lock_requests.table.between(0, None)  # noqa: SLF001 - the bug is injected here
+        held = [loaded._lock_requests.live(each).tokens for each in places]  # noqa: SLF001
         loaded.next_token = 1 + max((each[-1] for each in held if each), default=0)
         return loaded
 
@@ -120,7 +120,7 @@ def reader_passes_a_waiting_writer() -> Patch:
     """Bug: a shared lock request can overtake a waiting exclusive request."""
 
     def beside_the_holders(self: StateMachine, record: LockRequest) -> bool:
-        locks = [self._places.locks.get(name) for name in record.names]
+        locks = [self._lock_requests.locks.get(name) for name in record.names]
         return all(lock is None or admits(lock, record, self.limits) for lock in locks)
 
     return replaced(StateMachine, "_is_free", beside_the_holders)

@@ -236,7 +236,7 @@ def identities_of_a_batch_checked_up_front() -> Patch:
         new.clear()
         for each in entry.commands:
             identity = each.identity if isinstance(each, Request) else None
-            if identity is not None and _outcome(self._identities, identity) is None:
+            if identity is not None and _outcome(self._deduplication, identity) is None:
                 new.add(identity)
         return apply(self, index, entry)
 
@@ -307,7 +307,7 @@ def session_id_reused_after_restart() -> Patch:
 
     def of_the_open(self: StateLoading) -> StateMachine:
         loaded = machine(self)
-        sessions = loaded._identities.sessions  # noqa: SLF001 - the bug is injected here
+        sessions = loaded._deduplication.sessions  # noqa: SLF001 - the bug is injected here
         sessions.next_id = 1 + max(sessions.table.between(0, None), default=0)
         return loaded
 

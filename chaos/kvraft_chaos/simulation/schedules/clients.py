@@ -561,7 +561,7 @@ def a_state_hash_sees_who_asked_and_what_was(world: World) -> Findings:
     answered(world, "A", put("k", 1))
     answered(world, "A", put("k", 2))
     equal = set(digests(world))
-    odd = machine(world, "C")._identities.sessions  # noqa: SLF001 - inject corruption
+    odd = machine(world, "C")._deduplication.sessions  # noqa: SLF001 - inject corruption
     first_unacked, used_ms = odd.table.get(session.session_id) or (0, 0)
     odd.use(session.session_id, first_unacked + 1, used_ms)
     sessions = set(digests(world))

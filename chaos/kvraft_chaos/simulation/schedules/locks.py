@@ -246,7 +246,7 @@ def a_state_hash_sees_who_holds(world: World) -> Findings:
     world.boot("A")
     take(world, b"holder", b"lock", lease_id=lease(world))
     equal = digests(world)
-    odd = machine(world, "C")._places  # noqa: SLF001 - inject corruption
+    odd = machine(world, "C")._lock_requests  # noqa: SLF001 - inject corruption
     place_id = odd.id_of(b"holder")
     assert place_id is not None
     odd.replace(place_id, odd.live(place_id)._replace(owner=b"somebody"))
