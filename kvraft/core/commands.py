@@ -1,10 +1,10 @@
-"""The commands that a log entry can hold, and the reasons for refusing them; all are immutable.
+"""The commands of the replicated log, their binary encoding, and the error reasons.
 
-A log entry is a batch: one stamp of cluster time, and the commands that arrived while the last
+A log entry is a batch: one cluster timestamp, and the commands that arrived while the previous
 batch was being written.
 
-A new command is a class and a line of `_LAYOUTS`. The unions `Mutation`, `Operation` and
-`BareCommand` say where it is allowed: with an identity, in a transaction, or by itself.
+To add a command, add a class and a row in `_LAYOUTS`. The unions `Mutation`, `Operation` and
+`BareCommand` define whether it may carry a request ID, appear in a transaction, or stand alone.
 """
 
 import re
@@ -46,25 +46,25 @@ from kvraft.core.layouts import (
 from kvraft.core.limits import LIMITS_SINCE, OF_ALL_VERSIONS, ApplyLimits
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 
-# -- Reasons for errors, and what an error says about the effect
+# -- Error reasons and outcomes
 
 
 class Outcome(StrEnum):
-    """What an error says about its mutation: whether it was applied."""
+    """Whether a mutation that returned an error may have been applied."""
 
     NOT_APPLIED = "NOT_APPLIED"
     UNKNOWN = "UNKNOWN"
 
 
 class Reason(StrEnum):
-    """Machine-readable reasons, the `reason` of ErrorInfo (docs/guarantees.md, table of errors)."""
+    """Machine-readable error reasons, sent in the `reason` field of gRPC's ErrorInfo."""
 
-    # Refused by the request's own content.
+    # The request itself is invalid.
     INVALID = "INVALID"
     TOO_LARGE = "TOO_LARGE"
     TTL_OUT_OF_RANGE = "TTL_OUT_OF_RANGE"
     TOO_MANY_ENTRIES = "TOO_MANY_ENTRIES"
-    # Refused by the state.
+    # The current state does not allow the request.
     LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
     LEASE_EXISTS = "LEASE_EXISTS"
     LEASE_FULL = "LEASE_FULL"
@@ -80,71 +80,69 @@ class Reason(StrEnum):
     DEADLOCK = "DEADLOCK"
     ALREADY_HELD = "ALREADY_HELD"
     UPGRADE_PENDING = "UPGRADE_PENDING"
-    """Some members run a version that does not know this."""
+    """The request needs a feature that some members' versions do not support."""
     LOCK_MODE = "LOCK_MODE"
     """The lock is in use in another mode, or with another capacity."""
     TOO_MANY_WAITERS = "TOO_MANY_WAITERS"
     TOO_MANY_LOCKS = "TOO_MANY_LOCKS"
     TOO_MANY_GUARDS = "TOO_MANY_GUARDS"
     LOCK_NOT_FOUND = "LOCK_NOT_FOUND"
-    # Refused for the identity of the request.
+    # Errors of sessions and idempotency keys.
     KEY_REUSED = "KEY_REUSED"
     TOO_MANY_SESSIONS = "TOO_MANY_SESSIONS"
     SESSION_EXPIRED = "SESSION_EXPIRED"
     ABANDONED = "ABANDONED"
-    # Refused, or lost, by the cluster's condition.
+    # The cluster cannot serve the request, or lost track of it.
     OTHER_CLUSTER = "OTHER_CLUSTER"
-    """The request names another cluster than this node's."""
+    """The request is addressed to a different cluster."""
     NO_QUORUM = "NO_QUORUM"
     NOT_LEADER = "NOT_LEADER"
     MEMBER_SILENT = "MEMBER_SILENT"
-    """Leadership cannot be handed to a node that does not answer."""
+    """Leadership cannot be transferred to an unreachable node."""
     DEADLINE = "DEADLINE"
     UNKNOWN_RESULT = "UNKNOWN_RESULT"
     SHUTTING_DOWN = "SHUTTING_DOWN"
-    # Reads.
+    # Errors of reads at a given revision.
     COMPACTED = "COMPACTED"
     FUTURE = "FUTURE"
-    # The node itself.
+    # Errors of the node itself.
     CORRUPT = "CORRUPT"
 
 
-# -- Actions of `Update` on one value: all are done in order, or none
-#
-# Actions are pure functions from a value (None: absent) to a value. What a value does not allow
-# (overflow, wrong type, too large) is a refusal, never an exception.
+# -- The actions of an `Update`, applied atomically and in order
+# Each action is a pure function from a value (None if absent) to a value. An overflow, a wrong type
+# or an oversized result is returned as `Refused`, never raised.
 
 
 class ActionKind(IntEnum):
-    """The kinds of action; the operand of each is in `operand`."""
+    """The kinds of update action."""
 
     SET = 1
-    """bytes."""
+    """The operand is a byte string."""
     DELETE = 2
-    """None."""
+    """Takes no operand."""
     ADD = 3
-    """int64, to an int64 (absent counts as 0); refused on overflow."""
+    """Adds an int64 to the value; an absent key counts as 0. An overflow is rejected."""
     MIN = 4
-    """int64: keep the smaller of both; absent becomes the operand."""
+    """Keeps the smaller of the value and an int64 operand; an absent key is set to the operand."""
     MAX = 5
-    """int64: keep the larger."""
+    """Keeps the larger of the value and an int64 operand."""
     APPEND = 6
-    """bytes."""
+    """The operand is a byte string."""
     SET_IF_ABSENT = 7
-    """bytes."""
+    """The operand is a byte string."""
     JSON_SET = 8
-    """JSON text as bytes, to be set at `pointer`. Its parent must exist; an absent key counts as an
-    empty object."""
+    """Sets `pointer` to the operand, which is JSON text. The parent element must exist; an absent
+    key counts as an empty object.
+    """
     JSON_ADD = 9
-    """int or float, to be added at `pointer`; a missing member counts as 0."""
+    """Adds an int or float to the number at `pointer`; a missing member counts as 0."""
     JSON_REMOVE = 10
-    """No operand; removes the place at `pointer`, if it exists."""
+    """Removes the element at `pointer`, if it exists. Takes no operand."""
 
 
 @value
 class Action:
-    """One step of an update."""
-
     kind: ActionKind
     operand: bytes | int | float | None = None
     pointer: str = ""
@@ -154,7 +152,7 @@ class Action:
 
 
 EMPTY_SLOT = 0
-"""Disk id of a member whose disk is not known yet."""
+"""Placeholder disk ID of a member whose real disk ID is not known yet."""
 
 
 @value
@@ -171,7 +169,7 @@ class Put:
 
 @value
 class Delete:
-    """Delete one key; if it is absent, there is no error and no new revision."""
+    """Delete one key. Deleting an absent key is not an error and creates no revision."""
 
     key: bytes
     return_previous: bool = False
@@ -179,7 +177,7 @@ class Delete:
 
 @value
 class DeleteRange:
-    """Delete start <= key < end (None: no upper bound), all at one revision."""
+    """Delete all keys with start <= key < end in one revision; `end=None` means no upper bound."""
 
     start: bytes
     end: bytes | None
@@ -201,7 +199,7 @@ ABSENT = Expect(absent=True)
 
 @value
 class CompareAndSet:
-    """Write a key if its current entry is as `expect` demands."""
+    """Write a key if its current entry matches `expect`."""
 
     key: bytes
     value: bytes
@@ -213,7 +211,7 @@ class CompareAndSet:
 
 @value
 class Update:
-    """Apply actions to one key, in order, in one step; its lease stays unless one is set."""
+    """Apply actions to one key atomically. The key keeps its lease unless a new lease is given."""
 
     key: bytes
     actions: tuple[Action, ...]
@@ -224,14 +222,14 @@ class Update:
 
 @value
 class DetachingUpdate(Update):
-    """An update after which the key has no lease, even if no action writes or there is none."""
+    """An update that also detaches the key from its lease, even if no action changes the value."""
 
     keeps_lease: ClassVar[bool] = False
 
 
 @value
 class Get:
-    """Read one key inside a transaction; it sees the writes before it."""
+    """Read one key inside a transaction, including the transaction's earlier writes."""
 
     key: bytes
 
@@ -248,9 +246,9 @@ class GetRange:
 
 @value
 class Txn:
-    """Evaluate `condition` (None: true), then do `then` or `orelse`, in order, at one revision.
+    """Run `then` if `condition` is true or None, and `orelse` otherwise, all in one revision.
 
-    If one operation is refused, none is applied. A Txn inside another one must not contain a third.
+    If any operation is rejected, none is applied. Transactions can be nested one level deep.
     """
 
     condition: Condition | None
@@ -263,7 +261,7 @@ Operation = Put | Delete | DeleteRange | Update | DetachingUpdate | Get | GetRan
 
 @value
 class LeaseGrant:
-    """Grant a lease; `lease_id` None lets the store choose."""
+    """Grant a lease. If `lease_id` is None, the store chooses the ID."""
 
     ttl_ms: int
     lease_id: int | None = None
@@ -271,21 +269,21 @@ class LeaseGrant:
 
 @value
 class LeaseKeepAlive:
-    """Renew a lease: it ends at cluster time + its TTL."""
+    """Renew a lease, so that it expires one TTL after the current cluster time."""
 
     lease_id: int
 
 
 @value
 class LeaseRevoke:
-    """End a lease now, with its keys, at one revision."""
+    """Revoke a lease and delete its keys in one revision."""
 
     lease_id: int
 
 
 @value
 class SetInvariant:
-    """Set a condition for all later values of a key, or (`is_prefix`) of all keys under a prefix.
+    """Constrain all future values of a key or, with `is_prefix`, of all keys under a prefix.
 
     `minimum` and `maximum` apply to int64 values.
     """
@@ -298,64 +296,61 @@ class SetInvariant:
 
     @property
     def is_removal(self) -> bool:
-        """Whether it demands nothing, which removes the invariant."""
+        """Whether the command sets no constraint and therefore removes the invariant."""
         return self.minimum is None and self.maximum is None and not self.immutable
 
 
 class LockMode(IntEnum):
-    """Who may hold a lock at the same time.
-
-    Counted places never share a lock with exclusive or shared ones.
-    """
+    """How a lock is shared. Counted mode cannot be mixed with the other modes on one lock."""
 
     EXCLUSIVE = 1
     SHARED = 2
-    """Together with other shared holders, but after every exclusive place that was there first."""
+    """Held together with other shared requests, but never ahead of an earlier exclusive request."""
     COUNTED = 3
-    """Up to `capacity` holders; all places of the lock must name the same capacity."""
+    """A semaphore with up to `capacity` holders; all requests must specify the same capacity."""
 
 
 @value
 class Acquire:
-    """Queue for one or several locks; they are granted together, each with its token.
+    """Request one or more locks, which are granted atomically, each with a fencing token.
 
-    The acquisition is known by `key`: if that is sent again, the answer is about the same place.
+    `key` identifies the lock request: a retry with the same key returns the request's current
+    state.
     """
 
     key: bytes
     names: tuple[bytes, ...]
-    """Names of the locks, sorted and distinct; several only in exclusive mode."""
+    """Lock names, sorted and distinct. Only exclusive mode allows more than one name."""
     mode: LockMode = LockMode.EXCLUSIVE
     capacity: int = 1
     lease_id: int | None = None
     ttl_ms: int | None = None
-    """Grant a lease for this acquisition, instead of using `lease_id`. It ends if the wait does."""
+    """TTL of a dedicated lease, used instead of `lease_id`. It is revoked if the wait fails."""
     owner: bytes = b""
-    """The owner: a task that uses the same id for all its locks, so that deadlocks are found.
-    Empty: unknown."""
+    """ID of the task that takes the lock, used for deadlock detection; empty if unknown."""
     wait_ms: int | None = None
-    """Longest wait in milliseconds of cluster time; 0: do not queue; None: no limit."""
+    """Maximum wait in cluster time. 0 fails instead of queueing, and None waits indefinitely."""
     max_hold_ms: int | None = None
-    """Report the lock if it is held for longer; nothing else happens."""
+    """Hold time after which the lock is reported as held too long; the lock is not released."""
 
 
 @value
 class Attach:
-    """Keep places alive whose clients still wait; those that nobody attaches to end."""
+    """A keepalive for queued lock requests, which expire when their clients stop waiting."""
 
     places: tuple[int, ...]
 
 
 @value
 class Confirm:
-    """Confirm a grant; one that nobody confirms is taken back."""
+    """Confirm that the client has received a lock grant. Unconfirmed grants are revoked."""
 
     key: bytes
 
 
 @value
 class Fence:
-    """Claims that the current holder of `lock` has exactly this token."""
+    """A claim that a current holder of `lock` has this fencing token."""
 
     lock: bytes
     token: int
@@ -363,11 +358,11 @@ class Fence:
 
 @value
 class Release:
-    """End an acquisition, held or queued, named by its key or by the fence of one of its locks.
+    """Release a lock or cancel a queued request, identified by its key or by a fencing token.
 
-    `end_lease` also ends its lease, with everything attached, at the same revision.
-    `unless_confirmed` is set by a node that saw a stream break: a grant that its client has
-    confirmed is then kept.
+    `end_lease` also revokes the request's lease in the same revision. A node sets
+    `unless_confirmed` when a client's stream breaks, so that a grant which the client has confirmed
+    stays in force.
     """
 
     key: bytes | None = None
@@ -378,9 +373,9 @@ class Release:
 
 @value
 class GuardPrefix:
-    """Let only the exclusive holder of a lock change keys under a prefix.
+    """Allow only the exclusive holder of a lock to modify keys under a prefix.
 
-    The lock is `lock` or, with `per_key`, the one named like the key.
+    The required lock is `lock` or, with `per_key`, the lock with the same name as the key.
     """
 
     prefix: bytes
@@ -389,25 +384,25 @@ class GuardPrefix:
 
     @property
     def is_removal(self) -> bool:
-        """Whether it names no lock, which removes the guard."""
+        """Whether the command names no lock and therefore removes the guard."""
         return self.lock is None and not self.per_key
 
 
 @value
 class SessionOpen:
-    """Open a session, under an id that is never used again."""
+    """Open a session. Session IDs are never reused."""
 
 
 @value
 class SessionClose:
-    """End a session; the outcomes of its mutations are no longer available."""
+    """Close a session and discard the stored results of its mutations."""
 
     session_id: int
 
 
 @value
 class SessionRequestId:
-    """The identity of a session's mutation: its number, and the first one without an answer."""
+    """Identifies a mutation by session and sequence number, and acknowledges earlier responses."""
 
     session_id: int
     sequence: int
@@ -416,7 +411,7 @@ class SessionRequestId:
 
 @value
 class KeyRequestId:
-    """An identity that the caller chose, kept for `key_retention_ms` after the mutation."""
+    """An idempotency key, remembered for `key_retention_ms` after its mutation completes."""
 
     key: bytes
 
@@ -426,14 +421,14 @@ RequestId = SessionRequestId | KeyRequestId
 
 @value
 class Resolve:
-    """Ask for the final outcome of an identity; if there is none, the identity is invalidated."""
+    """Look up the result of a request ID. If there is none, ensure the request is never applied."""
 
     identity: RequestId
 
 
 @value
 class Member:
-    """A member of the cluster, with the disk that may vote under its name."""
+    """A cluster member, and the ID of the disk that may vote under the member's name."""
 
     name: str
     disk_id: int
@@ -442,7 +437,7 @@ class Member:
 
 @value
 class Bootstrap:
-    """Set the cluster's identity, members and limits; only the first one has an effect."""
+    """Set the cluster's ID, members and limits. Only the first Bootstrap has an effect."""
 
     cluster_id: int
     members: tuple[Member, ...]
@@ -451,57 +446,57 @@ class Bootstrap:
 
 @value
 class MemberDisk:
-    """Bind a member's name to another disk, after its old one was lost."""
+    """Bind a member's name to a new disk ID, for example after its disk was replaced."""
 
     member: Member
 
 
 @value
 class Peer:
-    """A member as a configuration lists it."""
+    """One member in a cluster configuration."""
 
     name: str
     address: str = ""
-    """Where other nodes reach it; empty: unknown."""
+    """The member's peer address; empty if unknown."""
     is_learner: bool = False
     since: int = 0
-    """The applied index when it was added. Any earlier member of this name was removed by then."""
+    """Applied index when the member was added; any earlier member of this name was gone by then."""
 
 
 @value
 class Configure:
-    """Replace the list of members. It counts from when it is in a log, so it is never refused."""
+    """Replace the member list. The change takes effect on append, so `apply` never rejects it."""
 
     generation: int
-    """One more than that of the list which it replaces; the list of `Bootstrap` has 0."""
+    """The previous configuration's generation plus one; the initial configuration has 0."""
     peers: tuple[Peer, ...]
-    """In the order of their names."""
+    """The members, sorted by name."""
 
 
 @value
 class HashMarker:
-    """Make every node hash its state at this entry's index; `nonce` tells markers apart."""
+    """Make every node hash its state at this entry's index; `nonce` identifies the request."""
 
     nonce: int
 
 
 @value
 class Upgrade:
-    """Use a newer version (`versions`) from the next entry on; every member knows it."""
+    """Raise the cluster version, starting with the next entry. Every member must support it."""
 
     version: int
 
 
 @value
 class NameCluster:
-    """Give the cluster the name that all members have in their settings; it keeps the first."""
+    """Record the cluster name that all members are configured with. The first name is permanent."""
 
     name: str
 
 
 @value
 class Limit:
-    """One of `ApplyLimits`, by name."""
+    """The name and value of one field of `ApplyLimits`."""
 
     name: str
     value: int
@@ -509,7 +504,7 @@ class Limit:
 
 @value
 class SetLimits:
-    """Change some of the limits that the cluster began with."""
+    """Change limits of a running cluster."""
 
     limits: tuple[Limit, ...]
 
@@ -528,20 +523,20 @@ Mutation = (
     | GuardPrefix
     | Release
 )
-"""Commands that can have an identity and fences and, if they write keys, a condition."""
+"""Commands that accept a request ID, fencing tokens and, if they write keys, a condition."""
 
 
 @value
 class Request:
-    """A mutation with what decides whether it is applied: identity, fences and condition."""
+    """A mutation with its optional condition, request ID and fencing tokens."""
 
     mutation: Mutation
     condition: Condition | None = None
     identity: RequestId | None = None
     fences: tuple[Fence, ...] = ()
-    """All must be valid when the command begins."""
+    """Every token must be valid when the command is applied."""
     digest: bytes | None = field(default=None, compare=False, repr=False)
-    """The request's hash, if decoding has computed it (`request_hash`)."""
+    """Cached result of `request_hash`, if encoding or decoding has computed it."""
 
 
 BareCommand = (
@@ -566,13 +561,13 @@ Command = BareCommand | Request
 
 @value
 class Entry:
-    """One log entry: a stamp of cluster time (None: no time passes) and commands, possibly none."""
+    """A log entry: a cluster timestamp (None leaves time unchanged) and zero or more commands."""
 
     stamp_ms: int | None
     commands: tuple[Command, ...]
 
 
-# -- Parts of commands as bytes
+# -- Codecs for the parts of commands
 
 
 _ACTION = layout(Action, kind=one_of(ActionKind), pointer=TEXT_16, operand=OPERAND)
@@ -602,7 +597,6 @@ _MAYBE_IDENTITY: Form[RequestId | None] = tagged(
 _FENCE = layout(Fence, lock=BYTES_16, token=INT64)
 FENCES = many(U8, _FENCE)
 NAMES = many(U16, BYTES_16)
-"""The names of several locks."""
 MEMBER = layout(Member, name=TEXT_8, disk_id=INT64, command_version=UINT16)
 CONFIGURATION = layout(
     Configure,
@@ -610,7 +604,7 @@ CONFIGURATION = layout(
     peers=many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8)),
 )
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
-"""All but the newer ones, which stand behind it in a state."""
+"""Encodes the original limits only. A snapshot stores newer limits after these."""
 INVARIANT = layout(
     SetInvariant, "is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST
 )
@@ -626,11 +620,11 @@ def _read_version(reader: Reader) -> int:
     return version
 
 
-# -- The commands, and the operations of transactions, by type
+# -- Codecs for commands and transaction operations, by type byte
 
 
 _HEAD: dict[str, Form[Any]] = {"lease_id": INT64, "ttl_ms": INT64, "key": BYTES_16}
-_LAYOUTS: dict[int, Form[Any]] = {  # 12 and 17 are transactions and requests, further down
+_LAYOUTS: dict[int, Form[Any]] = {  # types 12 (Txn) and 17 (Request) are defined below
     1: layout(Put, "lease_id ttl_ms keep_lease return_previous", **_HEAD, value=REST),
     2: layout(
         CompareAndSet,
@@ -678,16 +672,15 @@ _LAYOUTS: dict[int, Form[Any]] = {  # 12 and 17 are transactions and requests, f
     29: CONFIGURATION,
 }
 _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
-"""The version that a type came with, if not the first: older nodes stop at it."""
+"""The cluster version that introduced each newer command type. Older nodes stop on such a type."""
 
 
-# -- Transactions: the condition, and two lists of operations {type u8, length u32, body}
-#
-# A transaction inside another holds none itself: that bounds the depth.
+# -- Transaction encoding: the condition, then two lists of operations {type u8, length u32, body}
+# A nested transaction cannot contain another transaction, which bounds the recursion depth.
 
 
 def _txn(operations: dict[int, Form[Any]]) -> Form[Txn]:
-    """Return the form of a transaction of these operations."""
+    """Return the codec of a transaction that may contain these operation types."""
     bodies = {kind: framed(U32, form) for kind, form in operations.items()}
     branch = many(U16, tagged("cannot stand in a transaction here", bodies))
     condition = Form(encode_condition, read_condition)
@@ -699,15 +692,17 @@ _OPERATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get
 _LAYOUTS[_TXN] = _txn({**_OPERATIONS, _TXN: _txn(_OPERATIONS)})
 
 
-# -- Requests as bytes: the identity, then what is asked {condition, fences, type u8, body}
+# -- Request encoding: the request ID, then {condition, fences, type u8, body}
 
 
 REQUEST_HASH_BYTES = 16
-"""Bytes of a request's hash: 64 bits prevent accidents, twice as many also protect from intent."""
+"""Size of a request hash. 64 bits would prevent accidental collisions; 128 resist deliberate
+ones.
+"""
 _REQUEST = 17
 _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
 _PLAIN = b"\0\0"  # no condition, no fences
-_USUAL = Struct("<B3q2sB")  # _BY_SESSION, its numbers, _PLAIN, type
+_USUAL = Struct("<B3q2sB")  # _BY_SESSION, the session request ID, _PLAIN, mutation type
 _BY_SESSION, _SESSION_BYTES = 1, 25
 _MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
 _MUTATION: Form[Mutation] = tagged("is no mutation", _MUTATIONS)
@@ -716,22 +711,22 @@ _MUTATION: Form[Mutation] = tagged("is no mutation", _MUTATIONS)
 def request_hash(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
-    """Hash a request without its identity: two requests that ask the same have the same hash."""
+    """Hash a request's content without its request ID, to detect the reuse of an ID."""
     return _hash(_encode_asked(mutation, condition, fences)).digest()
 
 
 def _encode_asked(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
-    # No version in here: a newer node must recognise what an older one has proposed.
-    plain = condition is None and not fences  # most are so
+    # The hash input has no version, so a newer node recognises a retry of an older node's request.
+    plain = condition is None and not fences  # the common case
     head = _PLAIN if plain else encode_condition(condition) + FENCES.encode(fences)
     return head + _MUTATION.encode(mutation)
 
 
 def _read_request(reader: Reader) -> Request:
     data, start, end = reader.data, reader.offset, reader.end
-    if start + _USUAL.size <= end:  # most are in a session, and plain
+    if start + _USUAL.size <= end:  # fast path: a session request without condition or fences
         by, session_id, sequence, first_unacked, plain, kind = _USUAL.unpack_from(data, start)
         if by == _BY_SESSION and plain == _PLAIN and kind in _MUTATIONS:
             reader.offset = start + _USUAL.size
@@ -744,13 +739,11 @@ def _read_request(reader: Reader) -> Request:
     return Request(_MUTATION.read(reader), condition, identity, fences, digest)
 
 
-# -- Whole commands as bytes: {type u8, version u8, flags u8, body length u32} and the body
-#
-# The encoding is canonical: what decodes encodes to the same bytes again, so that a request can be
-# recognised by the hash of its command. Layouts never change; a new layout is a new version, and an
-# older node stops at it instead of guessing. The flags are the room for what a later version adds
-# to every command (who asks, under which revision of the rights): an unknown bit is refused like an
-# unknown version.
+# -- Command encoding: {type u8, version u8, flags u8, body length u32}, then the body
+# The encoding is canonical: decoding and re-encoding gives the same bytes, so a retry can be
+# recognised by its hash. A released layout never changes. A new layout gets a new version, and an
+# older node stops instead of misreading it. The flags are reserved for future per-command data,
+# such as the caller; an unknown flag is treated like an unknown version.
 
 
 _FRAME = Struct("<BBBI")
@@ -763,14 +756,14 @@ _READERS = {
     kind: (_LAYOUTS[kind].read, re.sub("(?<!^)(?=[A-Z])", "_", of.__name__).lower())
     for of, (kind, _) in _ENCODERS.items()
 } | {_REQUEST: (_read_request, "request")}
-"""By type byte: what reads a command, and the name that errors give it."""
+"""The decoder of each command type, and the command's name for error messages."""
 
 
 _TYPES = {form.kind: kind for kind, form in _LAYOUTS.items()}
 
 
 def version_of(command: Command | Operation) -> int:
-    """Return the version that must be in force for a command and all that it contains."""
+    """Return the minimum cluster version needed by a command and its nested operations."""
     if isinstance(command, Request):
         return version_of(command.mutation)
     if isinstance(command, SetLimits):
@@ -780,12 +773,12 @@ def version_of(command: Command | Operation) -> int:
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode one command; CodecError if a number or a length does not fit (see `validate`)."""
+    """Encode a command. Raises CodecError if a number or length is out of range."""
     return encode_known(command)[0]
 
 
 def encode_known(command: Command) -> tuple[bytes, Command]:
-    """Encode one command; return also what decoding gives, so that a leader need not decode."""
+    """Return a command's encoding and its decoded form, so that the leader can skip decoding."""
     try:
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences
@@ -804,7 +797,7 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
 
 
 def decode_command(data: bytes) -> Command:
-    """Decode one command; CodecError, or UnknownCommandError where a newer version is needed."""
+    """Decode a command. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
     reader = Reader(data, "command")
     command = read_command(reader)
     reader.finish()
@@ -812,7 +805,6 @@ def decode_command(data: bytes) -> Command:
 
 
 def read_command(reader: Reader) -> Command:
-    """Read one command from a longer encoding."""
     kind, version, flags, size = reader.unpack(_FRAME)
     known = _READERS.get(kind)
     if known is None or version > NEWEST_VERSION or flags:
@@ -831,42 +823,37 @@ def read_command(reader: Reader) -> Command:
     return command
 
 
-# -- Log entries as bytes: {version u8, flags u8, stamp i64, count u32} and the commands' frames
-#
-# Whatever the bytes: CodecError (UnknownCommandError where a newer version is needed), and nothing
-# else.
+# -- Log entry encoding: {version u8, flags u8, timestamp i64, count u32}, then the commands
+# Malformed input raises only CodecError, or UnknownCommandError if it needs a newer kvraft.
 
 
 ENTRY_VERSION = 2
-"""Raised whenever `apply` makes something else of an entry, not only where its bytes change."""
+"""Version of the entry format. It covers how `apply` interprets an entry as well as its bytes."""
 _HEADER = Struct("<BBqI")
-_STAMPED, _REBINDS = 1, 2  # the other flags are room for what a later version says of a whole entry
+_STAMPED, _REBINDS = 1, 2  # the other flag bits are reserved for future versions
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Encode an entry; CodecError if a number or a length does not fit (see `validate`)."""
+    """Encode an entry. Raises CodecError if a number or length is out of range."""
     commands = [encode_command(command) for command in entry.commands]
     return assemble_entry(entry.stamp_ms, commands, rebinds=rebinds(entry.commands))
 
 
 def rebinds(commands: Iterable[Command]) -> bool:
-    """Return whether these commands change the members, or give one of them another disk."""
+    """Return whether any of these commands changes the member list or a member's disk ID."""
     return any(command.__class__ in (MemberDisk, Configure) for command in commands)
 
 
 def assemble_entry(
     stamp_ms: int | None, commands: Sequence[bytes], *, rebinds: bool = False
 ) -> bytes:
-    """Make an entry of commands that are encoded already (a batch; forwarded commands)."""
+    """Build an entry from commands that are already encoded."""
     flags = (0 if stamp_ms is None else _STAMPED) | (_REBINDS if rebinds else 0)
     return b"".join((_HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands)), *commands))
 
 
 def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
-    """Return the disks that an entry gives to members, and its list of members, if it has one.
-
-    None for all other entries.
-    """
+    """Return the disk IDs and the member list that an entry sets, or None if it sets neither."""
     if len(payload) < _HEADER.size or not payload[1] & _REBINDS:
         return None
     commands = decode_entry(bytes(payload)).commands
@@ -876,7 +863,7 @@ def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] |
 
 
 def decode_entry(data: bytes) -> Entry:
-    """Decode an entry; CodecError, or UnknownCommandError where a newer version is needed."""
+    """Decode an entry. Raises CodecError, or UnknownCommandError if it needs a newer kvraft."""
     reader = Reader(data, "entry")
     version, flags, stamp_ms, count = reader.unpack(_HEADER)
     if version > ENTRY_VERSION or flags > _STAMPED | _REBINDS:

@@ -1,4 +1,4 @@
-"""Conditions on the state: what they consist of, as bytes, and how they are evaluated."""
+"""Conditions on the store: their structure, binary encoding and evaluation."""
 
 import re
 from collections.abc import Callable, Iterator
@@ -33,42 +33,37 @@ from kvraft.core.layouts import (
 from kvraft.core.limits import ENCODED_DEPTH
 
 # -- Conditions: trees of clauses
-#
-# User data never raises an exception here: if it cannot be compared, the clause is false, and the
-# answer reports a mismatch.
+# Stored values never cause an exception. If a value cannot be compared with the operand, the clause
+# is false and the response reports a type mismatch.
 
 
 Literal = bytes | int | float | str | bool | None
-"""The operand of a clause: bytes for `value`, int for numbers, any JSON scalar for a JSON
-pointer."""
+"""A clause's operand: bytes for a value, an int for a number, or any scalar for JSON."""
 
 
 class Target(IntEnum):
-    """What a clause compares."""
+    """The property of a key that a clause compares."""
 
     EXISTS = 1
-    """Whether the key exists or, with a pointer, the place in its JSON value; = or != with a
-    bool."""
+    """Whether the key, or the JSON element at `pointer`, exists. Only EQ and NE apply."""
     VERSION = 2
     CREATE_REVISION = 3
     MOD_REVISION = 4
     LEASE_ID = 5
-    """The key's lease; 0 if there is none."""
+    """The key's lease ID, or 0 if the key has no lease."""
     VALUE = 6
     """The value as bytes."""
     NUMBER = 7
-    """The value as int64, ASCII decimal."""
+    """The value parsed as a decimal int64."""
     JSON = 8
     """The JSON value at `pointer` (RFC 6901)."""
     COUNT = 9
-    """The number of keys that begin with `key`."""
+    """The number of keys with the prefix `key`."""
     FENCE = 10
-    """Whether the operand is the token of a current holder of the lock `key`: = or != only."""
+    """Whether the operand is a valid fencing token of the lock `key`. Only EQ and NE apply."""
 
 
 class Operator(IntEnum):
-    """How a clause compares."""
-
     EQ = 1
     NE = 2
     LT = 3
@@ -78,14 +73,14 @@ class Operator(IntEnum):
     IN = 7
     """Equal to one of the operands."""
     BETWEEN = 8
-    """Two operands, both ends included."""
+    """Within the inclusive range given by two operands."""
     BEGINS_WITH = 9
-    """Bytes, or a JSON string."""
+    """Prefix match on bytes or on a JSON string."""
 
 
 @value
 class Clause:
-    """One comparison; for an absent key or place, only NE is true, and EXISTS is decided."""
+    """One comparison. On an absent key or JSON element, only NE is true, except for EXISTS."""
 
     key: bytes
     target: Target
@@ -96,22 +91,16 @@ class Clause:
 
 @value
 class All:
-    """True if every part is."""
-
     parts: tuple["Condition", ...]
 
 
 @value
 class AnyOf:
-    """True if any part is."""
-
     parts: tuple["Condition", ...]
 
 
 @value
 class Not:
-    """True if its part is false."""
-
     part: "Condition"
 
 
@@ -119,7 +108,7 @@ Condition = Clause | All | AnyOf | Not
 
 
 def clauses_of(condition: Condition | None) -> list[Clause]:
-    """Return the clauses of a condition in reading order; validation bounds its depth."""
+    """Return the clauses of a condition from left to right. Validation bounds the recursion."""
     if isinstance(condition, Clause):
         return [condition]
     if condition is None:
@@ -130,22 +119,21 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
 
 
 # -- Numbers as values: int64 in decimal ASCII
-#
-# Only one spelling is a number, so that a number that is read and written back has the same bytes.
+# A plus sign, leading zeros and whitespace are not accepted in a number.
 
 
 _DECIMAL = re.compile(rb"-?(?:0|[1-9][0-9]{0,18})").fullmatch
 
 
 def number(value: bytes) -> int | None:
-    """Return a value as int64; None if it is no number."""
+    """Parse a value as a decimal int64; return None if it is not one."""
     if not _DECIMAL(value):
         return None
     parsed = int(value)
     return parsed if INT64_MIN <= parsed <= INT64_MAX else None
 
 
-# -- Literals as bytes: the operands of clauses and actions, behind a tag each
+# -- Encoding of the operands of clauses and actions, each with a type tag
 
 
 def _finite(value: float) -> float:
@@ -167,13 +155,12 @@ _LITERAL = tagged(
 
 
 def _encode_literal(literal: Literal) -> bytes:
-    # `tagged` knows one tag for each class, and took the last: True's.
+    # `tagged` maps each class to a single tag, and for bool that is the tag of True.
     return U8.pack(_FALSE) if literal is False else _LITERAL.encode(literal)
 
 
-# -- Conditions as bytes: a tag before each, the parts of a tree in reading order
-#
-# The depth of a tree is bounded both ways: forged bytes must not cost the stack.
+# -- Encoding of conditions: a pre-order traversal, with a tag before each node
+# Encoding and decoding both limit the depth, so that malicious input cannot overflow the stack.
 
 
 _NO_CONDITION, _CLAUSE_TAG, _ALL, _ANY, _NOT = range(5)
@@ -220,10 +207,9 @@ def _read_part(reader: Reader, depth: int) -> Condition:
     return All(parts) if tag == _ALL else AnyOf(parts)
 
 
-# -- Evaluation: every clause is evaluated, and none raises
-#
-# The condition was validated: its operands fit, no group is empty, and its depth is bounded, so
-# recursion is safe.
+# -- Evaluation, without short-circuiting
+# Conditions are validated before they are proposed: operands have the right types, no group is
+# empty, and the depth is bounded, so recursion is safe.
 
 
 GetRecord = Callable[[bytes], tuple[bytes, int, int, int, int] | None]
@@ -233,21 +219,17 @@ Holds = Callable[[bytes, int], bool]
 
 
 class _Lookups(NamedTuple):
-    """The data that clauses read."""
-
     get: GetRecord
     count: Count
     holds: Holds
 
 
 class Verdict(NamedTuple):
-    """The result of a condition."""
-
     holds: bool
     clause: int
-    """Index, in reading order, of the first clause that decided it."""
+    """Zero-based index, from the left, of the first clause that determined the result."""
     mismatched: tuple[int, ...]
-    """Clauses that could not be compared, because the types differ."""
+    """Indexes of the clauses that could not be compared because of a type mismatch."""
 
 
 def evaluate(
@@ -258,10 +240,9 @@ def evaluate(
     *,
     holds: Holds = lambda _lock, _token: False,
 ) -> Verdict:
-    """Evaluate a condition on the current state.
+    """Evaluate a condition against the current state.
 
-    `count` returns the number of keys with a prefix, `holds` whether a holder of a lock has a
-    token.
+    `count` returns the number of keys with a prefix, and `holds` checks a lock's fencing token.
     """
     lookups = _Lookups(get, count, holds)
     if isinstance(condition, Clause):
@@ -275,13 +256,13 @@ def evaluate(
 
 
 def keys_of(condition: Condition) -> tuple[bytes, ...]:
-    """Return the distinct keys of a condition in reading order, without prefixes and locks."""
+    """Return the distinct keys that a condition reads, excluding prefixes and lock names."""
     clauses = clauses_of(condition)
     return tuple(dict.fromkeys([part.key for part in clauses if part.target not in _NO_KEY]))
 
 
 def _combine(condition: Condition, truths: Iterator[tuple[int, bool | None]]) -> tuple[bool, int]:
-    """Return whether a condition is true, from its clauses' results, and which one decided."""
+    """Combine the clause results into the overall result and the index of the deciding clause."""
     match condition:
         case Clause():
             index, truth = next(truths)
@@ -305,14 +286,14 @@ _FIELD = {
     Target.VERSION: 3,
     Target.LEASE_ID: 4,
 }
-"""The field of a Record for each target."""
+"""The position in a `keyspace.Record` of the field that each target compares."""
 
 _NO_KEY = frozenset({Target.COUNT, Target.FENCE})
-"""Targets whose `key` is a prefix or a lock."""
+"""Targets for which `Clause.key` is a prefix or a lock name."""
 
 
 def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | None:
-    """Evaluate one clause; None if it could not be compared."""
+    """Evaluate one clause; return None on a type mismatch."""
     target = clause.target
     if target in _NO_KEY:
         return _decide_no_key(clause, lookups)
@@ -353,7 +334,7 @@ def _decide_json(clause: Clause, document: JsonValue | Unreadable) -> bool | Non
 
 
 def _absent(clause: Clause) -> bool:
-    if clause.target is Target.EXISTS:  # with a pointer, and the key itself is absent
+    if clause.target is Target.EXISTS:  # the clause has a JSON pointer, but the key is absent
         return _compare(clause, False)
     return clause.operator is Operator.NE
 
@@ -369,7 +350,7 @@ _KIND: dict[type, str] = {
     float: "number",
     str: "string",
 }
-"""Kinds of scalars: only those of the same kind compare. Arrays and objects have none."""
+"""JSON scalars can be compared only within one kind. Arrays and objects cannot be compared."""
 
 _COMPARE: dict[Operator, Callable[[Any, tuple[Any, ...]], bool]] = {
     Operator.EQ: lambda value, operands: value == operands[0],

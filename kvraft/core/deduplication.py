@@ -1,4 +1,4 @@
-"""Sessions and stored outcomes, so that a mutation that is sent again is not applied again."""
+"""Sessions and stored results, which ensure that a retried mutation is applied at most once."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -24,62 +24,53 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import shown
 
-# -- Sessions: clients that number their mutations
-#
-# `Deduplication` decides what happens to the stored outcomes of a closed session. The invariant:
-# `_due` holds exactly one item for each session, so which one ends next depends on the sessions
-# alone, not on how a node got them.
+# -- Sessions, in which a client numbers its mutations
+# `_due` holds exactly one item per session, so sessions expire in the same order on every node,
+# whether the node built its state from the log or from a snapshot.
 
 
 SessionRecord = tuple[int, int]
-"""first_unacked (all sequences below it were answered) and used_ms (cluster time of the last
-use)."""
+"""The lowest unacknowledged sequence number, and the cluster time of the session's last use."""
 
 FIRST_SEQUENCE = 1
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 _CLUSTER_BITS, _COUNT_BITS = 21, 32
-"""Bits of a session id for its cluster (one of two million) and for its number there. Together they
-fit into a number of JSON, which is exact up to 53 bits."""
+"""A session ID has 21 bits from the cluster ID and a 32-bit counter. The total of 53 bits is
+exactly representable as a JSON number.
+"""
 
 
 class Sessions:
-    """All open sessions, and the counter for their ids."""
-
     __slots__ = ("_due", "get", "next_id", "table")
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, SessionRecord] = Table()
         self.get = self.table.get
-        """Returns a session; None if there is none, or not any more."""
         self.next_id = next_id
-        """The next id to use; ids grow, and none is used twice."""
-        # Time of use and id in one integer: sorts by (used_ms, id) with a third of a tuple's
-        # memory.
-        self._due: list[int] = []  # removing the first of 10,000 items takes 2 us
+        # Each item packs (used_ms, id) into one int, which needs a third of a tuple's memory.
+        self._due: list[int] = []  # a list suffices: removing the first of 10,000 takes 2 us
 
     def __len__(self) -> int:
         return len(self.table)
 
     def open(self, now_ms: int) -> int:
-        """Open a session, and return its id."""
         session_id = self.next_id
         self.next_id += 1
         self.add(session_id, FIRST_SEQUENCE, now_ms)
         return session_id
 
     def begin_cluster(self, cluster_id: int) -> None:
-        """Use other ids than an earlier cluster, whose clients may still be running."""
+        """Offset session IDs by the cluster ID, as clients of an earlier cluster may still run."""
         self.next_id += cluster_id >> (_ID_BITS - _CLUSTER_BITS) << _COUNT_BITS
 
     def add(self, session_id: int, first_unacked: int, used_ms: int) -> None:
-        """Add a session under a free id."""
         assert self.table.get(session_id) is None, session_id
         self.table.put(session_id, (first_unacked, used_ms))
         insort(self._due, used_ms << _ID_BITS | session_id)
 
     def use(self, session_id: int, first_unacked: int, now_ms: int) -> None:
-        """Note the use of an open session, and which answers it has received."""
+        """Update a session's time of last use and its lowest unacknowledged sequence number."""
         record = self.get(session_id)
         assert record is not None, session_id
         self.table.put(session_id, (first_unacked, now_ms))
@@ -88,12 +79,11 @@ class Sessions:
             insort(self._due, now_ms << _ID_BITS | session_id)
 
     def end(self, session_id: int) -> None:
-        """Remove an open session."""
         _, used_ms = self.table.remove(session_id)
         self._forget_use(session_id, used_ms)
 
     def first_idle(self, until_ms: int) -> int | None:
-        """Return the first session, by (used_ms, id), that was not used since then, or None."""
+        """Return the least recently used session if it has been idle since `until_ms`, or None."""
         if not self._due:
             return None
         first = self._due[0]
@@ -106,52 +96,49 @@ class Sessions:
         del self._due[position]
 
 
-# -- Stored outcomes
-#
-# There are two tables: by session and sequence, and by idempotency key in order of completion. An
-# outcome that nobody may ask for any more, because it was acknowledged or its session has ended, is
-# kept until `prune` removes it: one command can make a whole window obsolete, and must not pay for
-# that. The invariant: which outcomes are obsolete depends on the state alone.
+# -- Stored results
+# An outcome is the stored result of a mutation. One table holds outcomes by session and sequence
+# number, the other by idempotency key in order of completion. An outcome becomes obsolete when the
+# client acknowledges it or its session closes. `prune` removes obsolete outcomes gradually, because
+# one command can make a whole window obsolete. Pruning depends only on the replicated state.
 
 
 OUTCOME_BYTES = 300
-"""Bytes accounted for one outcome besides its key and reply; 280 (sequence) and 380 (key) were
-measured."""
+"""Accounted memory overhead per stored result (measured: 280 in a session, 380 with a key)."""
 
 KEY_BYTES_MAX = 255
-"""Longest idempotency key: one byte holds its length."""
+"""The longest idempotency key that the encoding supports, with its one-byte length."""
 _LARGEST_BARE = OUTCOME_BYTES + KEY_BYTES_MAX + REQUEST_HASH_BYTES + 1
 ABANDONED = b"\2"
-"""Stored for an identity that was invalidated, instead of an outcome."""
+"""Stored in place of a result for a request ID that `Resolve` has invalidated."""
 
 _DONE, _OMITTED = b"\0", b"\1"
 _SEQUENCE_BITS = 63
 _SEQUENCES_END = 1 << _SEQUENCE_BITS
 
 SequenceRecord = tuple[int, bytes]
-"""revision, and the packed outcome."""
+"""The revision and the packed result of a session's mutation."""
 KeyRecord = tuple[bytes, int, int, bytes]
-"""key, completed_ms, revision, and the packed outcome."""
+"""An idempotency key, its completion time, the revision, and the packed result."""
 
 
 class StoredOutcome(NamedTuple):
-    """The outcome of a request; `request_hash` is empty if it was invalidated before it came."""
+    """The stored result of a request. `request_hash` is empty if the request ID was invalidated."""
 
     request_hash: bytes
     revision: int
     result: Result | None
-    """None if the identity was invalidated."""
     omitted: bool = False
-    """Whether part of the result was too large to keep."""
+    """Whether the result was truncated to fit the size limit."""
 
     @property
     def abandoned(self) -> bool:
-        """Whether the identity was invalidated, so that its request must never be applied."""
+        """Whether the request ID was invalidated, so that the request must never be applied."""
         return not self.request_hash
 
 
 def pack_outcome(request_hash: bytes, result: Result, reply_bytes: int) -> bytes:
-    """Return the stored form of an answer, or of its outline if it exceeds `reply_bytes`."""
+    """Encode a result for storage, truncating it if it exceeds `reply_bytes`."""
     if value_bytes(result) <= reply_bytes:
         reply = encode_result(result)
         if len(reply) <= reply_bytes:
@@ -160,7 +147,7 @@ def pack_outcome(request_hash: bytes, result: Result, reply_bytes: int) -> bytes
 
 
 def unpack_outcome(revision: int, packed: bytes) -> StoredOutcome:
-    """Return an outcome from its stored form; CodecError on anything else."""
+    """Decode a stored result. Raises CodecError if it is malformed."""
     if packed == ABANDONED:
         return StoredOutcome(b"", revision, None)
     size = REQUEST_HASH_BYTES
@@ -172,8 +159,6 @@ def unpack_outcome(revision: int, packed: bytes) -> StoredOutcome:
 
 
 class Outcomes:
-    """All stored outcomes, and their size."""
-
     __slots__ = (
         "_next_number",
         "_numbers",
@@ -187,45 +172,44 @@ class Outcomes:
 
     def __init__(self) -> None:
         self.sequences: Table[int, SequenceRecord] = Table()
-        """Outcomes by session id and sequence, see `sequence_number`."""
+        """Stored results of session requests, keyed by `sequence_number`."""
         self.keyed: Table[int, KeyRecord] = Table()
-        """Outcomes with an idempotency key, in order of completion. The numbers are this node's
-        own; only their order is part of the state."""
+        """Stored results of requests with an idempotency key, in order of completion. The table's
+        keys are local to this node; only their order is replicated state.
+        """
         self.size_bytes = 0
         self._numbers: dict[bytes, int] = {}
         self._next_number = 1
-        self._oldest_ms = 0  # no key was completed earlier
-        self._obsolete: dict[int, int] = {}  # session_id -> end of its obsolete sequences
-        self._to_prune: list[int] = []  # the same sessions, as a heap
+        self._oldest_ms = 0  # lower bound on the completion time of all stored keys
+        self._obsolete: dict[int, int] = {}  # session ID -> sequences below this are obsolete
+        self._to_prune: list[int] = []  # the keys of `_obsolete`, as a heap
 
     def __len__(self) -> int:
         return len(self.sequences) + len(self.keyed)
 
     def are_full(self, limits: ApplyLimits) -> bool:
-        """Return whether another outcome, with the largest reply, might exceed the limits."""
+        """Return whether storing one more result of the maximum size could exceed the limits."""
         size_bytes = self.size_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
-        # (Each outcome has a least size, so mostly the number is enough.)
+        # Each result takes at least OUTCOME_BYTES, so the cheap size check usually avoids counting.
         records = limits.outcome_records
         return size_bytes // OUTCOME_BYTES >= records and len(self) >= records
 
-    # -- of sessions
+    # -- results by session
 
     def of_sequence(self, session_id: int, sequence: int) -> StoredOutcome | None:
-        """Return the outcome of a session's sequence; None if there is none yet."""
         record = self.sequences.get(session_id << _SEQUENCE_BITS | sequence)
         return None if record is None else unpack_outcome(*record)
 
     def add_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
-        """Store the outcome of a sequence that has none."""
         self.sequences.put(session_id << _SEQUENCE_BITS | sequence, (revision, packed))
         self.size_bytes += OUTCOME_BYTES + len(packed)
 
     def drop_below(self, session_id: int, end: int = _SEQUENCES_END) -> None:
-        """Mark the outcomes of a session's sequences below `end` as obsolete."""
+        """Mark a session's stored results with sequence numbers below `end` as obsolete."""
         if session_id not in self._obsolete:
-            last = session_id << _SEQUENCE_BITS | (end - 1)  # mostly stored, which saves a search
+            last = session_id << _SEQUENCE_BITS | (end - 1)  # usually present, which saves a scan
             is_stored = self.sequences.get(last) is not None
             if not is_stored and next(self._below(session_id, end), None) is None:
                 return
@@ -233,7 +217,7 @@ class Outcomes:
         self._obsolete[session_id] = end
 
     def prune(self, budget: int) -> None:
-        """Remove up to `budget` obsolete outcomes, by (session id, sequence)."""
+        """Remove up to `budget` obsolete results, in order of session ID and sequence number."""
         while self._obsolete and budget > 0:
             session_id = self._to_prune[0]
             end = self._obsolete[session_id]
@@ -247,7 +231,7 @@ class Outcomes:
                 del self._obsolete[heappop(self._to_prune)]
 
     def drop_sequences(self) -> None:
-        """Remove all sessions' outcomes at once; the cost grows with their number."""
+        """Remove the stored results of all sessions at once, in linear time."""
         for number in self.sequences.between(0, None):
             record = self.sequences.get(number)
             self.size_bytes -= 0 if record is None else OUTCOME_BYTES + len(record[1])
@@ -259,16 +243,15 @@ class Outcomes:
         first = session_id << _SEQUENCE_BITS
         return self.sequences.between(first, first + end)
 
-    # -- of keys
+    # -- results by idempotency key
 
     def of_key(self, key: bytes) -> StoredOutcome | None:
-        """Return the outcome of the request with this key; None if there is none yet."""
         number = self._numbers.get(key)
         record = None if number is None else self.keyed.get(number)
         return None if record is None else unpack_outcome(*record[2:])
 
     def add_key(self, key: bytes, completed_ms: int, revision: int, packed: bytes) -> None:
-        """Store the outcome of a key that has none; `completed_ms` never decreases."""
+        """Store the result for a new idempotency key. `completed_ms` must never decrease."""
         assert key not in self._numbers, key
         self._numbers[key] = self._next_number
         self.keyed.put(self._next_number, (key, completed_ms, revision, packed))
@@ -276,7 +259,7 @@ class Outcomes:
         self.size_bytes += OUTCOME_BYTES + len(key) + len(packed)
 
     def age_out(self, until_ms: int, budget: int) -> None:
-        """Remove up to `budget` keys that were completed then or earlier, the oldest first."""
+        """Remove up to `budget` idempotency keys completed by `until_ms`, oldest first."""
         if until_ms < self._oldest_ms:
             return
         due: list[int] = []
@@ -294,25 +277,21 @@ class Outcomes:
 
 
 def sequence_number(session_id: int, sequence: int) -> int:
-    """Return the number under which a session's sequence is stored, which sorts by both."""
+    """Pack a session ID and a sequence number into one sortable table key."""
     return session_id << _SEQUENCE_BITS | sequence
 
 
 def split_sequence(number: int) -> tuple[int, int]:
-    """Return the session id and the sequence of a `sequence_number`."""
     return number >> _SEQUENCE_BITS, number & (_SEQUENCES_END - 1)
 
 
-# -- Identities: whether a request was answered before
-#
-# A request sees what those before it in the same entry have left, so of two copies in one entry the
-# second gets the first one's answer. Refusals by the identity checks themselves are not recorded,
-# as they say nothing about the request.
+# -- Detecting retries by request ID
+# A request sees the effects of earlier requests in the same entry, so a duplicate within one entry
+# gets the first copy's result. Errors from the request ID checks themselves are not stored, because
+# they say nothing about the mutation.
 
 
 class Deduplication:
-    """All sessions and stored outcomes."""
-
     __slots__ = ("outcomes", "sessions")
 
     def __init__(self, next_session_id: int = 1, outcomes: Outcomes | None = None) -> None:
@@ -320,7 +299,6 @@ class Deduplication:
         self.outcomes = Outcomes() if outcomes is None else outcomes
 
     def open(self, now_ms: int, limits: ApplyLimits) -> SessionResult | Refused:
-        """Open a session."""
         count = len(self.sessions)
         if count >= limits.sessions:
             message = f"{count} sessions are open, the limit sessions is {limits.sessions}"
@@ -328,7 +306,6 @@ class Deduplication:
         return SessionResult(self.sessions.open(now_ms))
 
     def close(self, session_id: int) -> SessionResult | Refused:
-        """End a session; its outcomes are no longer available."""
         if self.sessions.get(session_id) is None:
             return _no_session(session_id)
         self._end(session_id)
@@ -337,9 +314,10 @@ class Deduplication:
     def find(
         self, identity: RequestId, request_hash: bytes, now_ms: int, limits: ApplyLimits
     ) -> Replayed | Refused | None:
-        """Return the answer without executing the request; None: execute and `record` it.
+        """Return the stored result or an error, or None if the request must be executed.
 
-        If this returns None there is room for the record, so that nothing is executed without one.
+        None guarantees room for `record`, so no request is executed without its result being
+        stored.
         """
         found = self._look_up(identity, now_ms, limits)
         if found is None or isinstance(found, Refused):
@@ -360,12 +338,12 @@ class Deduplication:
         now_ms: int,
         limits: ApplyLimits,
     ) -> None:
-        """Store the answer to a request that `find` did not know."""
+        """Store the result of a request for which `find` returned None."""
         packed = pack_outcome(request_hash, result, limits.outcome_reply_bytes)
         self._keep(identity, revision, packed, now_ms)
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
-        """Return the final outcome of a request; one that was not applied never will be."""
+        """Return a request's stored result. If there is none, ensure it is never applied."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
@@ -375,9 +353,9 @@ class Deduplication:
         return Resolved(found.result, found.revision, found.omitted)
 
     def age_out(self, now_ms: int, limits: ApplyLimits, commands: int) -> None:
-        """End idle sessions and drop old outcomes, a bounded number of each.
+        """Expire idle sessions and remove old stored results, a bounded number of each.
 
-        The bound grows with the entry's commands, so that more is dropped than recorded.
+        The bound grows with the number of commands in the entry, so removal outpaces insertion.
         """
         budget = limits.expiries_per_entry + 2 * commands
         for _ in range(budget):
@@ -389,14 +367,14 @@ class Deduplication:
         self.outcomes.prune(budget)
 
     def successor(self, leap: int) -> "Deduplication":
-        """Return the identities for a restored cluster: idempotency keys, but no sessions."""
+        """Return the state for a restored cluster, which keeps idempotency keys but no sessions."""
         self.outcomes.drop_sequences()
         return Deduplication(self.sessions.next_id + leap, outcomes=self.outcomes)
 
     def _look_up(
         self, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> StoredOutcome | Refused | None:
-        """Note which answers a session has received, check its window, and look the sequence up."""
+        """Look up a stored result; for a session, also process its ack and check its window."""
         if isinstance(identity, KeyRequestId):
             found = self.outcomes.of_key(identity.key)
         else:
@@ -434,7 +412,7 @@ def _no_session(session_id: int) -> Refused:
 
 
 def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLimits) -> Refused:
-    """Return the refusal of a sequence outside its session's window."""
+    """Return the error for a sequence number outside the session's window."""
     if sequence < first_unacked:
         message = f"sequence {sequence} of session {session_id} was acknowledged"
         return Refused(Reason.SESSION_EXPIRED, f"{message}, as all below {first_unacked}")
@@ -445,7 +423,7 @@ def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLi
 
 
 def named(identity: RequestId) -> str:
-    """Return an identity for a message."""
+    """Describe a request ID for an error message."""
     if isinstance(identity, KeyRequestId):
         return f"idempotency key {shown(identity.key)}"
     return f"sequence {identity.sequence} of session {identity.session_id}"

@@ -29,72 +29,71 @@ from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_loc
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
-#
-# MAGIC, then every section of `Section` in order, each with {id u8, version u8, head size u32}, its
-# head, and as many items as the head says.
+# An encoded state is MAGIC followed by every `Section` in order. A section is a header {id u8,
+# version u8, head size u32}, a head, and the number of items that the head specifies.
 
 
 MAGIC = b"kvraft state\n"
 
 
 class Section(IntEnum):
-    """The sections of a state; a layout never changes without a new version."""
+    """The sections of an encoded state. Changing a section's layout requires a new version."""
 
     COUNTERS = 1
-    """Applied index, revision, cluster time, and the counters of ids and tokens."""
+    """Applied index, revision, cluster time, and the counters for IDs and fencing tokens."""
     CLUSTER = 2
-    """Cluster id; after the first upgrade also the version in force, and the name if it has one."""
+    """Cluster ID and, after the first upgrade, the cluster version and optional cluster name."""
     MEMBERS = 3
     LIMITS = 4
     LEASES = 5
     KEYS = 6
     SESSIONS = 7
     SESSION_OUTCOMES = 8
-    """Outcomes of sessions, by session id and sequence."""
+    """Stored results of session requests, sorted by session ID and sequence number."""
     KEY_OUTCOMES = 9
-    """Outcomes of idempotency keys, in order of completion."""
+    """Stored results of requests with an idempotency key, in order of completion."""
     INVARIANTS = 10
-    """Invariants by key; one of the key itself comes before one of the prefix."""
+    """Invariants sorted by key; an exact-key invariant precedes a prefix invariant."""
     HISTORY = 11
-    """The entries that events replaced, and the causes. What an event wrote is in the key's next
-    event, or in KEYS."""
+    """Events, each with the key's previous record. The record that an event wrote is not repeated:
+    it is in the key's next event or in the KEYS section.
+    """
     PLACES = 12
-    """Places by id, which is the order of every queue."""
+    """Lock requests sorted by ID, which is also their order in every lock queue."""
     ENDED_PLACES = 13
-    """Endings by the time until which they are remembered, then by place id."""
+    """Finished lock requests, sorted by retention deadline and then by ID."""
     GUARDS = 14
-    """Guards by prefix."""
     END = 255
-    """No content; shows that the state was not cut off between two items."""
+    """An empty final section, which proves that the state was not truncated."""
 
 
 VERSIONS = dict.fromkeys(Section, 1) | {Section.COUNTERS: 3, Section.LIMITS: 3}
-"""The version of each section that is written and accepted."""
+"""The default format version of each section."""
 CLUSTER_WITH_VERSION = 2
-"""The version of CLUSTER after the first upgrade: until then, the first release must read it."""
+"""Version of the CLUSTER section after the first upgrade. Until then, kvraft 0.1 must read it."""
 CLUSTER_WITH_NAME = 3
-"""The version of CLUSTER once the cluster has a name."""
+"""Version of the CLUSTER section once the cluster has a name."""
 MEMBERS_WITH_CONFIGURATION = 2
-"""The version of MEMBERS once addresses were recorded, or members have changed."""
+"""Version of the MEMBERS section once addresses were recorded or the membership has changed."""
 LIMITS_WITH_STATE = 4
-"""The version of LIMITS once the limit of keys and values was set."""
+"""Version of the LIMITS section once the `state_bytes` limit has been set."""
 
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
-CLUSTER = Struct("<qH")  # cluster_id, version in force
+CLUSTER = Struct("<qH")  # cluster_id, cluster version
 LEASE = Struct("<qqqB")  # lease_id, ttl_ms, deadline_ms, implicit
-KEY = Struct("<HIqqqq")  # key size, value size, create_, mod_revision, version, lease_id
+KEY = Struct("<HIqqqq")  # key and value sizes, create/mod revisions, version, lease_id
 SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
 SESSION_OUTCOME = Struct("<3qI")  # session_id, sequence, revision, outcome size
 KEY_OUTCOME = Struct("<2qBI")  # completed_ms, revision, key size, outcome size
-EVENT = Struct("<2qBHi")  # revision, time_ms, cause, key size, size of the value before
-BEFORE = Struct("<4q")  # create_, mod_revision, version, lease_id
+EVENT = Struct("<2qBHi")  # revision, time_ms, cause, key size, size of the previous value
+BEFORE = Struct("<4q")  # create_revision, mod_revision, version, lease_id
 ABSENT = -1
-"""Stands for the size of the earlier value if the key was absent; no BEFORE follows."""
+"""Replaces the size of an event's previous value if the key was absent; no BEFORE follows."""
 
 
 class Counters(NamedTuple):
-    """The counters of a state, which only grow."""
+    """The monotonically increasing counters of a state."""
 
     applied_index: int
     revision: int
@@ -104,12 +103,12 @@ class Counters(NamedTuple):
     """The next fencing token."""
     next_session_id: int
     compacted_revision: int
-    """The oldest revision that can be read at."""
+    """The oldest revision that can still be read."""
     next_place_id: int
 
 
 def section(kind: Section, head: bytes, version: int | None = None) -> bytes:
-    """Return the encoded beginning of a section."""
+    """Encode a section's header and head."""
     return SECTION_HEADER.pack(kind, version or VERSIONS[kind], len(head)) + head
 
 
@@ -140,15 +139,14 @@ def _limits(limits: ApplyLimits) -> bytes:
 
 
 # -- The frozen state
-#
-# Equal states have the same encoding on every node, however they came to be.
+# Equal states have identical encodings on every node, whether built from the log or a snapshot.
 
 
 HASH_BYTES = 32
 
 
 class FrozenState:
-    """The state at one index, readable until released while the machine continues."""
+    """A read-only view of the state at one log index, unaffected by entries applied later."""
 
     def __init__(
         self,
@@ -200,8 +198,8 @@ class FrozenState:
     def blocks(self) -> Iterator[bytes]:
         """Yield the encoding in blocks of at most SNAPSHOT_BLOCK_BYTES, about 1 ms of work each.
 
-        The machine may apply entries between two blocks. A block may be empty, if only keys written
-        since the freeze were visited; more may follow.
+        Entries may be applied between blocks. An empty block does not mark the end: it means that
+        only keys created after the freeze were visited.
         """
         for piece in chain(
             self._heads(),
@@ -219,7 +217,7 @@ class FrozenState:
                 yield piece[start : start + SNAPSHOT_BLOCK_BYTES]
 
     def release(self) -> None:
-        """Release this state; it cannot be read any more."""
+        """Release the view, which must not be read afterwards."""
         for release in self._releases:
             release()
 
@@ -312,7 +310,7 @@ class FrozenState:
 
 
 def state_hash(state: FrozenState) -> Iterator[str | None]:
-    """Hash a state (blake2b-256); yield None after each block, and the hex digest at the end."""
+    """Hash a state with BLAKE2b-256. Yields None after each block, and finally the hex digest."""
     digest = blake2b(digest_size=HASH_BYTES)
     for block in state.blocks():
         digest.update(block)
@@ -321,9 +319,9 @@ def state_hash(state: FrozenState) -> Iterator[str | None]:
 
 
 def _joined(items: Iterable[bytes]) -> Iterator[bytes]:
-    """Join items to pieces of about the size of a block; the last one may be empty.
+    """Concatenate items into pieces of about one block; the last piece may be empty.
 
-    Items are encoded only when they are needed: 512 acquisitions of 64 locks each take 16 MB.
+    Items are encoded lazily, because a chunk of 512 requests for 64 locks each would take 16 MB.
     """
     parts: list[bytes] = []
     size = 0

@@ -1,4 +1,4 @@
-"""What can forbid a write: fences, invariants, and prefixes guarded by a lock."""
+"""Checks that can reject a write: fencing tokens, invariants and lock-guarded prefixes."""
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Sequence
@@ -11,17 +11,16 @@ from kvraft.core.locks import LockRequests
 from kvraft.core.results import Refused
 from kvraft.core.validation import shown
 
-# -- Fences: checked before anything else in a request
-#
-# A fence is valid while its token is that of a current holder of its lock, in any mode. For a
-# guarded prefix, only an exclusive holder's counts.
+# -- Fencing tokens, which are checked before a request's condition and mutation
+# A fencing token is valid while it belongs to a current holder of its lock, in any mode. Writing
+# under a guarded prefix requires the token of an exclusive holder.
 
 
 _TOKENS_SHOWN = 4
 
 
 def refuse_fences(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> Refused | None:
-    """Return the refusal for the first invalid fence, or None."""
+    """Return an error for the first stale fencing token, or None if all are valid."""
     for fence in fences:
         if lock_requests.holder(fence) is None:
             return _stale(lock_requests, fence)
@@ -29,7 +28,7 @@ def refuse_fences(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> Ref
 
 
 def exclusive_locks(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
-    """Return the locks that these fences hold exclusively."""
+    """Return the locks for which `fences` contains the exclusive holder's token."""
     return frozenset(
         fence.lock
         for fence in fences
@@ -49,29 +48,26 @@ def _stale(lock_requests: LockRequests, fence: Fence) -> Refused:
     return Refused(Reason.STALE_FENCE, message)
 
 
-# -- Invariants: conditions on all later values of a key, or of all keys under a prefix
-#
-# All that match are checked: the key's own, and those of its prefixes, with one look-up for each
-# length in use.
+# -- Invariants: constraints on the future values of a key, or of all keys under a prefix
+# A write is checked against the key's own invariant and those of all its prefixes. Finding them
+# takes one lookup for each distinct prefix length.
 
 
 class Invariants:
-    """All invariants, by key and prefix."""
-
     __slots__ = ("_exact", "_immutable", "_lengths", "_prefixes", "_rows", "count")
 
     def __init__(self, rows: Sequence[SetInvariant] = ()) -> None:
         self._exact: dict[bytes, SetInvariant] = {}
         self._prefixes: dict[bytes, SetInvariant] = {}
         self._lengths: dict[int, int] = {}  # length -> number of prefixes
-        self._immutable: list[tuple[bytes, bool]] = []  # (key, is_prefix), in order
+        self._immutable: list[tuple[bytes, bool]] = []  # sorted (key, is_prefix) pairs
         self.count = 0
         self._rows: tuple[SetInvariant, ...] | None = None
         for row in rows:
             self._add(row)
 
     def rows(self) -> tuple[SetInvariant, ...]:
-        """Return all invariants, by (key, is_prefix)."""
+        """Return all invariants, sorted by (key, is_prefix)."""
         if self._rows is None:
             rows = (*self._exact.values(), *self._prefixes.values())
             self._rows = tuple(sorted(rows, key=lambda row: (row.key, row.is_prefix)))
@@ -112,7 +108,7 @@ class Invariants:
         if row.is_prefix:
             length = len(row.key)
             self._lengths[length] = self._lengths.get(length, 0) + 1
-            # In order, so that every node reports the same one of several.
+            # Keep the lengths sorted, so that every node reports the same violated invariant.
             self._lengths = dict(sorted(self._lengths.items()))
         if row.immutable:
             insort(self._immutable, (row.key, row.is_prefix))
@@ -132,7 +128,7 @@ class Invariants:
     # -- checking
 
     def refuse_write(self, key: bytes, value: bytes, *, exists: bool) -> Refused | None:
-        """Return the refusal for the invariant that a write would break, or None."""
+        """Return an error if the write would violate an invariant, or None."""
         for row in self._matching(key):
             refused = _refuse_value(row, key, value, exists=exists)
             if refused is not None:
@@ -140,7 +136,7 @@ class Invariants:
         return None
 
     def refuse_delete(self, key: bytes) -> Refused | None:
-        """Return the refusal for the invariant that deleting a key would break, or None."""
+        """Return an error if deleting the key would violate an invariant, or None."""
         if not self._immutable:
             return None
         broken = next((row for row in self._matching(key) if row.immutable), None)
@@ -149,9 +145,9 @@ class Invariants:
     def refuse_delete_range(
         self, start: bytes, end: bytes | None, holds_keys: Callable[[bytes, bytes | None], bool]
     ) -> Refused | None:
-        """Return the refusal for the invariant that deleting a range would break, or None.
+        """Return an error if deleting a non-empty range would violate an invariant, or None.
 
-        The range must not be empty. The cost grows with the invariants in it, not with its keys.
+        The cost is proportional to the number of invariants in the range, not the number of keys.
         """
         if not self._immutable:
             return None
@@ -204,34 +200,31 @@ def _refuse_change(row: SetInvariant, why: str) -> Refused:
 
 
 # -- Guarded prefixes: only the exclusive holder of a lock may write under them
-#
-# The longest matching prefix decides, found by one look-up for each length in use. The invariant:
-# checking a range costs its guards, and the keys that have locks of their own, but never all its
-# keys.
+# The guard with the longest matching prefix applies; finding it takes one lookup for each distinct
+# prefix length. Checking a range visits one key per guard, plus the keys whose per-key locks the
+# request holds, and never scans the whole range.
 
 
 LOCK_NAME_BYTES = RequestLimits().lock_name_bytes
-"""Used in messages only, which must be the same on every node, whatever its own limit is."""
+"""The default limit, used only in error messages, which must be identical on every node."""
 
 NextKey = Callable[[bytes, bytes | None], bytes | None]
-"""Returns the first key from `start` up to, but without, `end`; None if there is none."""
+"""A function that returns the first key with start <= key < end, or None."""
 
 
 class Guards:
-    """All guards, by prefix."""
-
     __slots__ = ("_by_prefix", "_lengths", "_prefixes", "count")
 
     def __init__(self, rows: Iterable[GuardPrefix] = ()) -> None:
         self._by_prefix: dict[bytes, GuardPrefix] = {}
-        self._prefixes: list[bytes] = []  # in order
+        self._prefixes: list[bytes] = []  # sorted
         self._lengths: dict[int, int] = {}  # length -> number of prefixes; longest first
         self.count = 0
         for row in rows:
             self._add(row)
 
     def rows(self) -> tuple[GuardPrefix, ...]:
-        """Return all guards, by prefix."""
+        """Return all guards, sorted by prefix."""
         return tuple(self._by_prefix[prefix] for prefix in self._prefixes)
 
     def replace(self, command: GuardPrefix, limits: ApplyLimits) -> bool | Refused:
@@ -279,17 +272,17 @@ class Guards:
     # -- checking
 
     def refuse(self, key: bytes, held: frozenset[bytes]) -> Refused | None:
-        """Return the refusal for changing `key` with these exclusive locks only, or None."""
+        """Return an error if modifying `key` needs an exclusive lock that is not in `held`."""
         row = self._deciding(key)
         return None if row is None or _lock(row, key) in held else _refused(row, key)
 
     def refuse_range(
         self, start: bytes, end: bytes | None, held: frozenset[bytes], next_key: NextKey
     ) -> Refused | None:
-        """Return the refusal for changing a range with these exclusive locks only, or None.
+        """Return an error if modifying a range needs an exclusive lock that is not in `held`.
 
-        Checks one key for each part of the range with the same guard. If each key has a lock of its
-        own, at most one key more than there are held locks is checked.
+        Checks one key for each subrange with the same guard. Under a per-key guard, checks at most
+        one key more than the number of held locks.
         """
         at: bytes | None = start
         while at is not None and (end is None or at < end):
@@ -303,7 +296,7 @@ class Guards:
         return None
 
     def _behind(self, key: bytes, row: GuardPrefix | None) -> bytes | None:
-        """Return the first key after `key` that may have another guard; None if there is none."""
+        """Return the first key after `key` to which a different guard may apply, or None."""
         number = bisect_right(self._prefixes, key)
         begins = self._prefixes[number] if number < len(self._prefixes) else None
         ends = None if row is None else prefix_end(row.prefix)

@@ -18,14 +18,13 @@ from kvraft.core.limits import (
 )
 from kvraft.core.results import KeyValue, Page
 
-# -- Storage of events: in columns, cut into chunks that are freed as a whole
-#
-# A column takes 8 bytes an event, a tuple for each event would take 100. Chunks are only appended
-# to, so a reference to one and an end position are a frozen view.
+# -- Columnar storage of events, in chunks that are freed whole
+# Each column takes 8 bytes per event, whereas a tuple per event would take 100. Chunks are
+# append-only, so a list of chunks and an end position form a frozen view.
 
 
 EVENT_BYTES = 200
-"""Bytes accounted for one event besides its key and values, which is about what it takes."""
+"""Accounted memory overhead per event, excluding its key and values."""
 
 
 class Cause(IntEnum):
@@ -35,11 +34,11 @@ class Cause(IntEnum):
     EXPIRED = 2
     REVOKED = 3
     FENCED = 4
-    """On a request with fences: its caller held a lock."""
+    """A request that carried fencing tokens, so its caller held a lock."""
 
 
 class Event(NamedTuple):
-    """One change of one key: its record after and before it (None: absent)."""
+    """A change to one key, with its new and previous records (None if absent)."""
 
     key: bytes
     record: Record | None
@@ -48,13 +47,13 @@ class Event(NamedTuple):
 
 
 def event_bytes(key: bytes, record: Record | None, before: Record | None) -> int:
-    """Return the bytes accounted for an event, the same on every node."""
+    """Return the accounted size of an event, which is identical on every node."""
     values = (0 if record is None else len(record[0])) + (0 if before is None else len(before[0]))
     return EVENT_BYTES + len(key) + values
 
 
 class Chunk:
-    """Events from position `first` on, with an index of each key's first one, made on demand."""
+    """A run of events starting at position `first`, with a lazily built index by key."""
 
     __slots__ = (
         "_firsts",
@@ -87,7 +86,7 @@ class Chunk:
         return len(self.keys)
 
     def append(self, revision: int, time_ms: int, event: Event) -> int:
-        """Append an event; return the bytes accounted for it."""
+        """Append an event and return its accounted size."""
         key, record, before, cause = event
         self.revisions.append(revision)
         self.times.append(time_ms)
@@ -104,7 +103,7 @@ class Chunk:
         return size
 
     def extend(self, revision: int, time_ms: int, events: Sequence[Event]) -> int:
-        """Append events of one revision, column by column; return the bytes accounted for them."""
+        """Append events of one revision and return their accounted size."""
         keys, records, befores, causes = zip(*events, strict=True)
         assert all(map(is_not, records, befores)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision,)) * len(keys))
@@ -118,7 +117,6 @@ class Chunk:
         return size
 
     def event(self, offset: int) -> Event:
-        """Return the event at an offset."""
         return Event(
             self.keys[offset],
             self.records[offset],
@@ -127,26 +125,25 @@ class Chunk:
         )
 
     def replaced(self, offsets: range) -> Iterator[tuple[int, int, int, bytes, Record | None]]:
-        """Iterate over events: revision, time, cause, key, and the record before."""
+        """Iterate over events as (revision, time, cause, key, previous record)."""
         part = slice(offsets.start, offsets.stop)
         columns = (self.revisions, self.times, self.causes, self.keys, self.befores)
         return zip(*[column[part] for column in columns], strict=True)
 
     def size_of(self, start: int, end: int) -> int:
-        """Return the bytes accounted for the events from offset `start` up to `end`."""
+        """Return the accounted size of the events with start <= offset < end."""
         if end - start == 1:
             return event_bytes(self.keys[start], self.records[start], self.befores[start])
         return _bytes_of(self.keys[start:end], self.records[start:end], self.befores[start:end])
 
-    # -- look-ups; the first read that needs the index makes it
+    # -- Lookups, using an index that the first read builds
 
     @property
     def unindexed(self) -> int:
-        """Number of events that `index` has to add."""
+        """The number of events not yet indexed."""
         return len(self.keys) - self._indexed
 
     def index(self) -> None:
-        """Index the events added since the last time."""
         start = self._indexed
         if start == len(self.keys):
             return
@@ -156,18 +153,17 @@ class Chunk:
         self._indexed = len(self.keys)
 
     def firsts(self, start: int) -> dict[bytes, int]:
-        """Return the offset of each key's first event from `start` on; do not change the result."""
+        """Map each key to the offset of its first event from `start` on. The dict is read-only."""
         return _firsts_of(self.keys, start) if start else self._firsts
 
     def removed(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        """Iterate over the keys from `start` to `end` that an event has removed, in order."""
+        """Iterate in order over the keys with start <= key < end that this chunk deletes."""
         keys = self._removed
         last = len(keys) if end is None else bisect_left(keys, end)
         return map(keys.__getitem__, range(bisect_left(keys, start), last))
 
 
 def _firsts_of(keys: list[bytes], start: int) -> dict[bytes, int]:
-    """Return the first offset of each key from `start` on."""
     offsets = range(len(keys) - 1, start - 1, -1)
     return dict(zip(keys[: start - 1 if start else None : -1], offsets, strict=True))
 
@@ -181,7 +177,7 @@ def _bytes_of(
 
 
 class HistoryView:
-    """A frozen view of the events from position `first` up to `end`."""
+    """A frozen view of the events with first <= position < end."""
 
     __slots__ = ("_end", "_first", "chunks")
 
@@ -194,30 +190,27 @@ class HistoryView:
         return self._end - self._first
 
     def pieces(self) -> Iterator[tuple[Chunk, range]]:
-        """Yield each chunk with the offsets of the view's events, in order."""
+        """Yield each chunk, with the range of its offsets that belong to the view."""
         for chunk in self.chunks:
             start = max(0, self._first - chunk.first)
             yield chunk, range(start, min(len(chunk), self._end - chunk.first))
 
 
 # -- The history
-#
-# A read at revision R takes a key's record from before its first event above R, or the current one
-# if there is no such event. So nothing is stored for unchanged keys, and to forget the oldest
-# revision means to drop its events. Writes maintain no index; reads make one for each chunk that
-# they need. The invariant: events, `compacted_revision`, `count` and `size_bytes` are the same on
-# every node.
+# A read at revision R returns the record that preceded the key's first event after R, or the
+# current record if there is no such event. Unchanged keys therefore cost nothing, and compaction
+# simply drops the oldest events. Writes maintain no index; reads index the chunks that they need.
+# The events, `compacted_revision`, `count` and `size_bytes` are identical on every node.
 
 
 _FIRST = attrgetter("first")
 
 
 class Revision(NamedTuple):
-    """The events of one revision, in the order of its actions; each key occurs once."""
+    """The events of one revision, in execution order. Each key appears at most once."""
 
     revision: int
     time_ms: int
-    """Cluster time of the revision."""
     events: tuple[Event, ...]
 
 
@@ -237,7 +230,7 @@ class History:
 
     def __init__(self, compacted_revision: int = 1) -> None:
         self.compacted_revision = compacted_revision
-        """The oldest revision that can be read at; the events above it are known."""
+        """The oldest revision that can be read. All events after it are retained."""
         self.count = 0
         """Number of revisions with events."""
         self.size_bytes = 0
@@ -253,14 +246,14 @@ class History:
     # -- writing
 
     def append(self, revision: Revision) -> None:
-        """Append the newest revision; one without events is not stored."""
+        """Append the newest revision, unless it has no events."""
         number, time_ms, events = revision
         count = len(events)
         if not count:
             return
         self.count += 1
         if count == 1:
-            # (In a loaded event the record may be missing until the key's next event is loaded.)
+            # This check is not in `Chunk.append`, because `load` fills in records later.
             assert events[0].record is not events[0].before, "no event: absent before and after"
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
@@ -277,9 +270,9 @@ class History:
     def load(
         self, revision: int, time_ms: int, event: Event, latest: tuple[Chunk, int] | None
     ) -> tuple[Chunk, int]:
-        """Append an event from a snapshot, and set the record after the key's `latest` one.
+        """Append an event from a snapshot, and return its chunk and offset.
 
-        The new event's `record` is the current one. Returns the chunk, and the offset in it.
+        `latest` locates the key's previous event, whose `record` is set to this event's `before`.
         """
         if latest is not None:
             chunk, offset = latest
@@ -300,13 +293,13 @@ class History:
             self._chunks.append(Chunk(self._end))
         return self._chunks[-1]
 
-    # -- forgetting
+    # -- compaction
 
     def trim(self, now_ms: int, limits: ApplyLimits) -> None:
-        """Drop the oldest revisions beyond the limits, a bounded number; called once an entry.
+        """Compact a bounded number of the oldest revisions that exceed the limits.
 
-        The bound grows with what the entry has added, so that the history never exceeds its limits
-        for long, however large entries are.
+        Called once per log entry. The bound grows with the events that the entry added, so the
+        history never stays above its limits for long.
         """
         appended, removals = self._appended, limits.history_removals
         budget = removals + appended + min(appended, removals)
@@ -346,7 +339,9 @@ class History:
     # -- reading
 
     def behind(self, revision: int) -> tuple[list[Chunk], int]:
-        """Return the chunks with the events above a revision, and the offset of the first event."""
+        """Return the chunks with events after `revision`, and the offset of the first such
+        event.
+        """
         position = self._position_behind(revision)
         if position == self._end:
             return [], 0
@@ -354,9 +349,9 @@ class History:
         return self._chunks[index:], position - self._chunks[index].first
 
     def after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return the first revisions above one that is not compacted, at most `limit`.
+        """Return up to `limit` revisions after `revision`, which must not be compacted.
 
-        They are whole, and none is added once there are `events` events (None: no limit).
+        Revisions are never split. No further revision is added once `events` events are collected.
         """
         found: list[Revision] = []
         seen = 0
@@ -375,7 +370,7 @@ class History:
                 yield chunk.revisions[offset], chunk.times[offset], chunk.event(offset)
 
     def _position_behind(self, revision: int) -> int:
-        """Return the position of the first event above a revision."""
+        """Return the position of the first event after `revision`."""
         index = bisect_right(self._chunks, revision, key=_first_revision) - 1
         if index < 0:
             return self._first
@@ -388,16 +383,16 @@ class History:
     # -- freezing
 
     def freeze(self) -> HistoryView:
-        """Return a frozen view of the events, to be released; it costs one reference a chunk."""
+        """Return a frozen view of the events, which the caller must release."""
         return HistoryView(self._chunks.copy(), self._first, self._end)
 
     def release(self, view: HistoryView) -> None:
-        """Release a view; chunks that only it has kept are freed by `discard`, in slices."""
+        """Release a view. `discard` later frees the view's compacted chunks incrementally."""
         self.discarded += view.chunks
         view.chunks = []
 
     def discard(self, budget: int) -> None:
-        """Free about `budget` events that released views have kept."""
+        """Free about `budget` events that were retained for released views."""
         while self.discarded and budget > 0:
             budget -= len(self.discarded.pop())
 
@@ -410,17 +405,16 @@ def _value_bytes(record: Record | None) -> int:
     return 0 if record is None else len(record[0])
 
 
-# -- Reading a page at a past revision, in steps
-#
-# The past does not change, so a reader may pause after any key and continue on whatever the state
-# has become, as long as the revision is not compacted.
+# -- Incremental reads at a past revision
+# Past revisions are immutable, so a read can pause after any key and resume on a newer state, as
+# long as its revision has not been compacted.
 
 
 _Indexes = list[tuple[dict[bytes, int], list[Record | None]]]
 
 
 class PastPage:
-    """A page as `Keyspace.page` returns it, read in steps at a past revision."""
+    """An incremental read of one page of keys at a past revision."""
 
     def __init__(
         self,
@@ -435,7 +429,6 @@ class PastPage:
         assert limit >= 1, limit
         self.revision = revision
         self.entries: list[KeyValue] = []
-        """The entries found so far, by key."""
         self.more = False
         self._start = start
         self._end = end
@@ -445,10 +438,10 @@ class PastPage:
         self._size = 0
 
     def read(self, history: History, live: Keyspace, steps: int | None) -> bool:
-        """Continue for about `steps` look-ups (None: to the end); return whether it is complete.
+        """Read for about `steps` lookups (None: no limit); return whether the page is complete.
 
-        The revision must not be compacted. Each call reads at least one key, once what it needs is
-        indexed.
+        The revision must not be compacted. Once the chunks are indexed, each call reads at least
+        one key.
         """
         chunks, offset = history.behind(self.revision)
         for chunk in chunks:
@@ -469,7 +462,7 @@ class PastPage:
         return True
 
     def _take(self, key: bytes, record: Record | None) -> bool:
-        """Add a key's entry, if there was one; return whether the page is full."""
+        """Add a key to the page if it existed at the revision; return whether the page is full."""
         if record is None:
             return False
         value = b"" if self._keys_only else record[0]
@@ -482,7 +475,6 @@ class PastPage:
         return False
 
     def page(self) -> Page:
-        """Return the page."""
         return Page(tuple(self.entries), self.more)
 
 
@@ -497,7 +489,7 @@ def _indexes(chunks: list[Chunk], offset: int) -> _Indexes:
 
 
 def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) -> Iterator[bytes]:
-    """Iterate over all keys that may have existed: the current ones, and those removed since."""
+    """Iterate over the keys that may have existed at the revision: current and deleted keys."""
     last: bytes | None = None
     for key in merge(live.between(start, end), *(each.removed(start, end) for each in chunks)):
         if key != last:
@@ -506,7 +498,7 @@ def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) 
 
 
 def _record(key: bytes, indexes: _Indexes, live: Keyspace) -> Record | None:
-    """Return the record before a key's first event; the current one if there is no event."""
+    """Return the record before the key's first event, or the current record if it has no event."""
     for firsts, befores in indexes:
         offset = firsts.get(key)
         if offset is not None:

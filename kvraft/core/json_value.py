@@ -1,9 +1,9 @@
-"""JSON for conditions and actions: bounded, and the same on every node and Python version.
+"""JSON for conditions and actions, with bounded cost and identical results on every node.
 
-Python's JSON scanner recurses, and its int() has a configurable limit. So the depth is measured
-first, and an integer of more than 19 digits is read as a float. Numbers must be finite, and of a
-repeated member the last one counts. Writing keeps the order of members and, from version 3 of the
-cluster on, the text of numbers.
+Python's JSON scanner is recursive, and int() has a configurable digit limit. The nesting depth is
+therefore measured before parsing, and integers of more than 19 digits are parsed as floats. Numbers
+must be finite, and the last duplicate of an object key wins. Encoding preserves the order of object
+keys and, from cluster version 3, the original text of numbers.
 """
 
 import json
@@ -19,42 +19,42 @@ JsonValue = None | bool | int | float | str | list["JsonValue"] | dict[str, "Jso
 
 
 class Unreadable(Enum):
-    """The reason for having no JSON value."""
+    """Why a value could not be parsed as JSON."""
 
     NOT_JSON = 1
     OVER_BUDGET = 2
 
 
 class JsonBudget:
-    """The bytes of JSON that one command may read and write, and the documents read so far.
+    """Tracks the bytes of JSON that one command may still process, and caches parsed documents.
 
-    What exceeds the budget does not use it up: something smaller may still fit.
+    A document that exceeds the budget consumes none of it, so a smaller document may still fit.
     """
 
     __slots__ = ("_keeps_numbers", "_left", "_read")
 
     def __init__(self, json_bytes: int, *, keeps_numbers: bool = False) -> None:
-        """`keeps_numbers`: what is taken to be changed has numbers as they were written."""
+        """With `keeps_numbers`, documents from `take` preserve the original text of numbers."""
         self._left = json_bytes
         self._keeps_numbers = keeps_numbers
         self._read: dict[bytes, JsonValue | Unreadable] = {}
 
     def spend(self, size: int) -> bool:
-        """Use `size` bytes of the budget; return False if not as many are left."""
+        """Consume `size` bytes of the budget; return False if too few remain."""
         if size > self._left:
             return False
         self._left -= size
         return True
 
     def read(self, data: bytes) -> JsonValue | Unreadable:
-        """Return a parsed value, which is shared and must not be changed."""
+        """Return a cached parsed value, which the caller must not modify."""
         known = self._read.get(data, Unreadable.OVER_BUDGET)
         if known is Unreadable.OVER_BUDGET and self.spend(len(data)):
             known = self._read[data] = parse(data)
         return known
 
     def take(self, data: bytes) -> JsonValue | Unreadable:
-        """Return a parsed value of the caller's own, which may be changed."""
+        """Return a parsed value that the caller owns and may modify."""
         known = self._read.pop(data, Unreadable.OVER_BUDGET)
         if known is not Unreadable.OVER_BUDGET and not self._keeps_numbers:
             return known
@@ -64,9 +64,9 @@ class JsonBudget:
 
 
 def parse(data: bytes, *, keeps_numbers: bool = False) -> JsonValue | Unreadable:
-    """Parse JSON in UTF-8; `Unreadable.NOT_JSON` if it is none, or too deep.
+    """Parse UTF-8 JSON; return `Unreadable.NOT_JSON` if it is invalid or nested too deeply.
 
-    `keeps_numbers`: those that Python would write otherwise are `Written`.
+    With `keeps_numbers`, numbers that Python would reformat are returned as `Written` objects.
     """
     if nested_deeper(data, JSON_DEPTH):
         return Unreadable.NOT_JSON
@@ -74,13 +74,13 @@ def parse(data: bytes, *, keeps_numbers: bool = False) -> JsonValue | Unreadable
     decoder = _KEEPING if keeps_numbers else guarded
     try:
         value: JsonValue = decoder.decode(data.decode())
-    except ValueError:  # also raised for text that is not UTF-8
+    except ValueError:  # includes UnicodeDecodeError
         return Unreadable.NOT_JSON
     return value
 
 
 def encode(value: JsonValue, *, ascii_only: bool = False) -> bytes:
-    """Encode JSON without blanks, the same on every node."""
+    """Encode JSON deterministically, without whitespace."""
     kept: list[str] = []
 
     def left_out(number: Written) -> float:
@@ -95,19 +95,19 @@ def encode(value: JsonValue, *, ascii_only: bool = False) -> bytes:
         text = _with_numbers(text, kept)
     try:
         return text.encode()
-    except UnicodeEncodeError:  # half of a surrogate pair can only be written as an escape
+    except UnicodeEncodeError:  # a lone surrogate can only be written as an escape sequence
         return encode(value, ascii_only=True)
 
 
 def nested_deeper(data: bytes, levels: int) -> bool:
     """Return whether arrays and objects are nested deeper than `levels`.
 
-    The result for text that is not JSON has no meaning. Up to its first error, text is read as
-    Python's scanner does, so that the scanner never goes deeper.
+    For invalid JSON, the measured depth is at least the depth that Python's scanner reaches before
+    it fails.
     """
     if data.count(b"[") + data.count(b"{") <= levels:
         return False
-    # Once escapes are removed, every second part between quotes is outside of strings.
+    # After removing escapes and splitting at quotes, the even parts lie outside JSON strings.
     parts = data.replace(rb"\\", b"").replace(rb"\"", b"").split(b'"')
     steps = b"".join(parts[::2]).translate(_STEPS, _NO_BRACKETS)
     return max(accumulate(memoryview(steps).cast("b")), default=0) > levels
@@ -117,15 +117,15 @@ _NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """Change of depth for each bracket: 1 for opening, -1 (as a signed byte) for closing."""
 
-_INTEGER_DIGITS = 19  # enough for int64, and accepted by int() whatever its limit is
+_INTEGER_DIGITS = 19  # enough for int64, and below any digit limit that int() can have
 _DIGITS_AS_ZERO = bytes.maketrans(b"123456789E", b"000000000e")
 _LONG = (b"0" * (_INTEGER_DIGITS + 1), b"e000", b"e+000")
 
 
 def _has_long_number(data: bytes) -> bool:
-    """Return whether a number may have more than 19 digits, or an exponent of more than two.
+    """Return whether a number may have over 19 digits, or an exponent of over two digits.
 
-    All others fit into an int or a float. A string can cause a false alarm.
+    All other numbers fit an int or a finite float. Digits in strings can cause a false positive.
     """
     zeros = data.translate(_DIGITS_AS_ZERO)
     return any(pattern in zeros for pattern in _LONG)
@@ -143,14 +143,14 @@ def _integer(text: str) -> int | float:
 
 
 def _constant(name: str) -> NoReturn:
-    raise ValueError(name)  # NaN and the infinities, which Python adds to JSON
+    raise ValueError(name)  # NaN and Infinity, which Python accepts but JSON does not
 
 
-# -- Numbers that keep their text: 0.10, 1E5, -0, and those with more digits than a float has
+# -- Numbers that Python would reformat, such as 0.10, 1E5 and -0
 
 
 class Written:
-    """A number as it was written."""
+    """A JSON number that preserves its original text."""
 
     __slots__ = ("text",)
 
@@ -159,13 +159,12 @@ class Written:
 
     @property
     def value(self) -> int | float:
-        """The number to calculate with."""
         return _integer(self.text) if _is_integer(self.text) else _finite(self.text)
 
 
 _is_integer = re.compile("-?[0-9]+").fullmatch
 _TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|NaN')
-"""Finds strings and the places of kept numbers in encoded text."""
+"""Matches JSON strings, and the NaN placeholders that stand for preserved numbers."""
 
 
 def _kept_integer(text: str) -> int | Written:
@@ -183,11 +182,11 @@ def _kept(text: str) -> Written:
 
 
 def _with_numbers(text: str, kept: list[str]) -> str:
-    """Put kept numbers into encoded text, where NaN stands for each."""
+    """Replace each NaN placeholder in encoded JSON with the original text of its number."""
     parts = text.split("NaN")
     if len(parts) == len(kept) + 1:
         return "".join(chain.from_iterable(zip(parts, [*kept, ""], strict=True)))
-    texts = iter(kept)  # there is a NaN in a string too
+    texts = iter(kept)  # slow path: a JSON string also contains "NaN"
     return _TOKEN.sub(lambda found: next(texts) if found[0] == "NaN" else found[0], text)
 
 
@@ -198,22 +197,22 @@ _KEEPING = json.JSONDecoder(
 )
 
 
-# -- Places in a JSON value, named by RFC 6901 pointers that `pointer_fault` has accepted
+# -- JSON pointers (RFC 6901); callers validate them with `pointer_fault` first
 
 
 class Missing(Enum):
-    """Stands for a missing value."""
+    """Sentinel for a missing JSON element."""
 
     MISSING = 0
 
 
-_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # a longer index is always missing
+_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # longer array indexes are out of range
 _BEHIND_LAST = "-"
 _BAD_ESCAPE = re.compile("~(?![01])").search
 
 
 def pointer_fault(pointer: str) -> str | None:
-    """Return why a text is no JSON pointer, or None."""
+    """Return an error message if `pointer` is not a valid JSON pointer, or None."""
     if pointer and not pointer.startswith("/"):
         return f"the JSON pointer {pointer[:64]!r} must be empty or begin with '/'"
     if _BAD_ESCAPE(pointer):
@@ -222,7 +221,7 @@ def pointer_fault(pointer: str) -> str | None:
 
 
 def find(document: JsonValue, pointer: str) -> JsonValue | Missing:
-    """Return the value at a place."""
+    """Return the element at a JSON pointer."""
     value: JsonValue | Missing = document
     for token in pointer.split("/")[1:]:
         if isinstance(value, dict):
@@ -236,9 +235,9 @@ def find(document: JsonValue, pointer: str) -> JsonValue | Missing:
 
 
 def put_at(document: JsonValue | Missing, pointer: str, value: JsonValue) -> JsonValue | Missing:
-    """Set the value at a place, and return the document; MISSING if there is no parent for it.
+    """Set the element at a JSON pointer; return the document, or MISSING if there is no parent.
 
-    A missing document counts as an empty object. In an array, "-" is the place after the last item.
+    A missing document counts as an empty object. The array index "-" appends.
     """
     if not pointer:
         return value
@@ -261,7 +260,7 @@ def put_at(document: JsonValue | Missing, pointer: str, value: JsonValue) -> Jso
 
 
 def remove(document: JsonValue, pointer: str) -> bool:
-    """Remove the value at a place (not the whole document); return False if there is none."""
+    """Remove the element at a non-empty JSON pointer; return False if it does not exist."""
     head, _, token = pointer.rpartition("/")
     parent = find(document, head)
     if isinstance(parent, dict):

@@ -1,8 +1,8 @@
-"""Immutable values, and their layouts as bytes: each is declared once, for writing and reading.
+"""Declarative binary layouts, from which both an encoder and a decoder are generated.
 
-`layout(Fence, lock=BYTES_16, token=INT64)` is a form: it encodes a fence and reads one, alone or as
-a field of a larger layout. Every write of a key uses several forms, so their functions are
-generated as source code, as `dataclass` does it. For the fence (`_UNPACK` is the template below):
+`layout(Fence, lock=BYTES_16, token=INT64)` returns a `Form`: a codec that can be used alone or as a
+field of a larger layout. Every write uses several codecs, so for speed their functions are
+generated as source code, as in `dataclasses`. For `Fence` (`_UNPACK` is the template below):
 
     def encode(it):
         lock = it.lock
@@ -24,10 +24,9 @@ from struct import Struct
 from typing import Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
 # -- Immutable values that are cheap to create
-#
-# Every command and every answer consists of several. A frozen dataclass sets each field through
-# `object.__setattr__`, which takes three times as long. So only the type checker prevents changes,
-# not the instance.
+# Every command and result consists of several such objects. A frozen dataclass sets each field
+# through `object.__setattr__`, which is three times slower, so only the type checker enforces
+# immutability.
 
 
 T = TypeVar("T")
@@ -36,22 +35,20 @@ E = TypeVar("E", bound=IntEnum)
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
 def value(cls: type[T]) -> type[T]:
-    """Make a dataclass with slots, equality and hash by its fields; it is never changed."""
+    """Make a hashable dataclass with slots, which the type checker treats as frozen."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
 
-# -- Reading of untrusted bytes: every length is checked before it is used
-#
-# Whatever the bytes are, a reader raises only CodecError, and never allocates more than the bytes
-# that it was given.
+# -- Decoding of untrusted bytes
+# On any input, a reader raises only CodecError and never allocates more than the input's size.
 
 
 class CodecError(ValueError):
-    """Bytes that cannot be decoded; the message tells what was found."""
+    """Data could not be encoded or decoded."""
 
 
 class UnknownCommandError(CodecError):
-    """A command or version of newer code; the node must stop, and name the version needed."""
+    """The data needs a newer kvraft. The node must stop and report the required version."""
 
 
 INT64_MAX = (1 << 63) - 1
@@ -63,9 +60,9 @@ I64 = Struct("<q")
 
 
 class Reader:
-    """A cursor over bytes; `subject` tells in errors what is being read.
+    """A cursor over bytes. `subject` names the data in error messages.
 
-    To read a frequent layout at once, use `data` between `offset` and `end` directly.
+    Hot paths may read `data` between `offset` and `end` directly.
     """
 
     __slots__ = ("data", "end", "offset", "subject")
@@ -77,7 +74,6 @@ class Reader:
         self.subject = subject
 
     def unpack(self, layout: Struct) -> tuple[Any, ...]:
-        """Read one fixed layout."""
         start = self.offset
         end = start + layout.size
         if end > self.end:
@@ -86,7 +82,7 @@ class Reader:
         return layout.unpack_from(self.data, start)
 
     def number(self, layout: Struct) -> int:
-        """Read one number of a layout that holds one."""
+        """Read a struct that has a single integer field."""
         start = self.offset
         end = start + layout.size
         if end > self.end:
@@ -96,7 +92,6 @@ class Reader:
         return value
 
     def take(self, size: int) -> bytes:
-        """Read exactly `size` bytes."""
         start = self.offset
         end = start + size
         if end > self.end:
@@ -105,7 +100,7 @@ class Reader:
         return self.data[start:end]
 
     def accept(self, expected: bytes) -> bool:
-        """Read these bytes if they come next; return whether they did."""
+        """Consume `expected` if it comes next, and return whether it did."""
         if not self.data.startswith(expected, self.offset, self.end):
             return False
         self.offset += len(expected)
@@ -129,69 +124,68 @@ class Reader:
             raise CodecError(f"{self.subject}: {raw!r} is not UTF-8") from error
 
     def rest(self) -> bytes:
-        """Read all remaining bytes."""
         start = self.offset
         self.offset = self.end
         return self.data[start : self.end]
 
     def ahead(self) -> memoryview:
-        """Return all remaining bytes, without reading or copying them."""
+        """Return the remaining bytes without consuming or copying them."""
         return memoryview(self.data)[self.offset : self.end]
 
     def finish(self) -> None:
-        """Raise a CodecError if bytes are left."""
+        """Raise CodecError if unread bytes remain."""
         left = self.end - self.offset
         if left:
             raise CodecError(f"{self.subject}: {left} bytes behind the end")
 
     def short(self, size: int) -> CodecError:
-        """Return the error of who wanted more than is left."""
+        """Return the error for a read of `size` bytes past the end of the data."""
         left = self.end - self.offset
         return CodecError(f"{self.subject}: cut off, {size} bytes expected, {left} left")
 
 
 def sized(length: Struct, data: bytes) -> bytes:
-    """Encode a length and the bytes; `struct.error` if the length does not fit."""
+    """Prefix `data` with its length. Raises `struct.error` if the length is out of range."""
     return length.pack(len(data)) + data
 
 
-# -- Forms: how one kind of value stands in bytes
+# -- Codecs
 
 
 class Form(NamedTuple, Generic[T]):
-    """How one kind of value is encoded; `encode` and `read` are enough.
+    """The codec for one type of value. Only `encode` and `read` are required.
 
-    The other fields are source code for this value inside a larger layout, which saves two calls.
-    In them, {0} is the name of the layout's field.
+    The string fields are source code templates that inline the codec into a larger layout, which
+    saves two function calls. In a template, {0} is the name of the layout's field.
     """
 
     encode: Callable[[T], bytes]
     read: Callable[[Reader], T]
     kind: Any = None
-    """The value's class, by which `tagged` finds the form."""
+    """The value's class, which `tagged` uses to select the codec."""
     inner: Any = None
-    """The object that the source code calls inner_{0}."""
+    """An object that the generated code can refer to as inner_{0}."""
     letter: str = ""
-    """The `struct` format of the number with which the encoding begins, if it does. Neighbouring
-    numbers are packed in one call."""
+    """The `struct` format of the encoding's leading number, if any. Adjacent numbers are packed in
+    one call.
+    """
     number: str = "{0}"
-    """Expression for that number."""
+    """Expression that computes the leading number."""
     behind: str = "encode_{0}({0})"
-    """Expression for the bytes after the number; empty if there are none."""
+    """Expression for the bytes after the leading number; empty if there are none."""
     taken: str = "read_{0}(reader)"
-    """Expression for the value that is read; {0} is the number that was read already."""
+    """Expression for the decoded value; {0} holds the leading number, which was already read."""
 
 
-# -- Refusals of what was read
+# -- Decoding errors
 
 
 def refused(reader: Reader, *words: object) -> NoReturn:
-    """Raise CodecError."""
     raise CodecError(f"{reader.subject}: {' '.join(map(str, words))}")
 
 
 def optional_number(reader: Reader, present: int, number: int) -> int | None:
-    """Return a number; None if it is absent, and then it must be 0: each value has one encoding."""
+    """Return the number, or None if it is absent. The canonical encoding of absence is 0."""
     if number and not present:
         refused(reader, number, "where an absent number must be 0")
     return number if present else None
@@ -208,7 +202,7 @@ _UNPACK = """_start = reader.offset
 
 
 def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
-    """Split fields after each one that has more than a number: so far numbers share a call."""
+    """Group fields into runs whose leading numbers can be packed in one `struct` call."""
     run = {}
     for name, form in forms.items():
         run[name] = form
@@ -222,10 +216,10 @@ def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
 def _functions(
     forms: Mapping[str, Form[Any]], before: list[str], result: str, made: object = None
 ) -> tuple[Callable[[Any], bytes], Callable[[Reader], Any]]:
-    """Generate the functions that encode and read these fields.
+    """Generate the encoder and the decoder for a sequence of fields.
 
-    `before`: first lines of the encoder. `result`: what the reader returns, an expression. `made`:
-    the object that it calls `made`.
+    `before` holds the encoder's first lines. `result` is the expression that the decoder returns,
+    which may refer to `made`.
     """
     known: dict[str, Any] = {"made": made, "repeat": repeat}
     known |= {"refused": refused, "optional_number": optional_number}
@@ -243,26 +237,26 @@ def _functions(
             known[f"inner_{name}"] = form.inner
             pieces += [form.behind.format(name)] if form.behind else []
             reading += [f"{name} = {form.taken.format(name)}"] if form.taken != "{0}" else []
-    # Adding two is the fastest; of more, it would copy a long value several times.
+    # `+` is fastest for two pieces; with more, it would copy a long value several times.
     whole = " + ".join(pieces) if len(pieces) in {1, 2} else f"b''.join(({', '.join(pieces)}))"
     encode = "\n ".join(["def encode(it):", *before, f"return {whole}"])
     read = "\n ".join(["def read(reader):", *reading, f"return {result}"])
-    exec(f"{encode}\n{read}", known)  # noqa: S102 - all text is of this module, or a field's name
+    exec(f"{encode}\n{read}", known)  # noqa: S102 - only our templates and field names
     return known["encode"], known["read"]
 
 
 def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
-    """Return the form of a class with these fields, in this order.
+    """Return the codec for a class, which encodes the given fields in order.
 
-    `options` names the fields with a bit in the first byte, the lowest bit first: flags, and fields
-    that may be None. A number that is None is encoded as 0, anything else is left out.
+    `options` names the flags and optional fields that get a bit in the first byte, lowest bit
+    first. A number that is None is encoded as 0; any other field that is None is omitted.
     """
     names: tuple[str, ...] = kind.__match_args__  # type: ignore[attr-defined]  # of dataclasses
     bits = {name: 1 << place for place, name in enumerate(options.split())}
     assert {*bits, *fields} == {*names}, f"{kind.__name__} has the fields {names}"
     forms = {name: _optional(form, bits.get(name)) for name, form in fields.items()}
     before = [f"{name} = it.{name}" for name in names]
-    if issubclass(kind, tuple):  # a named one: faster, and a key's entry is one
+    if issubclass(kind, tuple):  # unpacking a NamedTuple such as KeyValue is faster
         before = [f"{', '.join(names)}, = it"]
     if bits:
         unknown = "refused(reader, 'unknown options', format(options, '#04x'))"
@@ -277,7 +271,7 @@ def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
 
 
 def _optional(form: Form[Any], bit: int | None) -> Form[Any]:
-    """Return the form of a field that may be None, if it has a bit that says so."""
+    """Make a field's codec accept None, if the field has a presence bit."""
     if bit is None:
         return form
     if form.behind:
@@ -288,7 +282,7 @@ def _optional(form: Form[Any], bit: int | None) -> Form[Any]:
     return form._replace(number="{0} or 0", taken=f"{{0}} if options & {bit} else {zero}")
 
 
-# -- Forms of fields
+# -- Field codecs
 
 
 def _field(
@@ -300,7 +294,7 @@ def _field(
     kind: Any = None,
     inner: Any = None,
 ) -> Form[Any]:
-    """Return a form described by source code, see `Form`."""
+    """Build a codec from source code templates; see `Form`."""
     form = Form(bytes, Reader.rest, kind, inner, letter, number, behind, taken)
     encode, read = _functions({"it": form}, [], "it")
     return form._replace(encode=encode, read=read)
@@ -315,44 +309,44 @@ FLAG: Form[bool] = _field(
 BYTES_8, BYTES_16, BYTES_32 = [
     _field(letter, "len({0})", "{0}", "reader.take({0})", kind=bytes) for letter in "BHI"
 ]
-"""Bytes after their length, a number with this many bits."""
+"""Byte strings with a length prefix of 8, 16 or 32 bits."""
 TEXT_8, TEXT_16, TEXT_32 = [
     _field(letter, "len({0} := {0}.encode())", "{0}", "reader.text({0}) if {0} else ''", kind=str)
     for letter in "BHI"
 ]
 REST: Form[bytes] = _field("", behind="{0}", taken="reader.rest()")
-"""Bytes up to the end."""
+"""All remaining bytes, without a length prefix."""
 
 
 def one_of(kind: type[E]) -> Form[E]:
-    """Return the form of an enumeration: its number, from 1, in one byte."""
+    """Return the one-byte codec for an enum whose values start at 1."""
     refusal = f"refused(reader, {{0}}, 'is not a valid {kind.__name__}')"
     members = {member.value: member for member in kind}
     return _field("B", taken=f"inner_{{0}}.get({{0}}) or {refusal}", inner=members)
 
 
 def one_or_none(kind: type[E]) -> Form[E | None]:
-    """Return the form of an enumeration or None, which is 0."""
+    """Return the one-byte codec for an optional enum; None is encoded as 0."""
     form = one_of(kind)
     return _field("B", "{0} or 0", taken=f"{form.taken} if {{0}} else None", inner=form.inner)
 
 
 def maybe(form: Form[T]) -> Form[T | None]:
-    """Return the form of a value or None: a byte that says which, and the value."""
+    """Return the codec for an optional value: a presence byte, followed by the value."""
     behind = "(b'' if {0} is None else inner_{0}.encode({0}))"
     taken = f"inner_{{0}}.read(reader) if ({FLAG.taken}) else None"
     return _field("B", "{0} is not None", behind, taken, inner=form)
 
 
 def many(count: Struct, form: Form[T]) -> Form[tuple[T, ...]]:
-    """Return the form of several values, after their count."""
+    """Return the codec for a tuple of values, prefixed with their count."""
     behind = "b''.join(map(inner_{0}.encode, {0}))"
     taken = "tuple(map(inner_{0}.read, repeat(reader, {0})))"
     return _field(count.format[1:], "len({0})", behind, taken, inner=form)
 
 
 def framed(length: Struct, form: Form[T]) -> Form[T]:
-    """Return the form of a value after the length of its encoding."""
+    """Return a codec that prefixes a value with the length of its encoding."""
     encode, read = form.encode, form.read
 
     def read_part(reader: Reader) -> T:
@@ -365,14 +359,14 @@ def framed(length: Struct, form: Form[T]) -> Form[T]:
 
 
 def constant(value: T) -> Form[T]:
-    """Return the form of a value that needs no bytes besides its tag."""
+    """Return the zero-length codec for a constant, which its tag alone identifies."""
     return Form(lambda _: b"", lambda _: value, type(value))
 
 
 def tagged(words: str, forms: Mapping[int, Form[Any]]) -> Form[Any]:
-    """Return the form of a value of one of these kinds, after a byte that tells which.
+    """Return the codec for a union of types, selected by a leading tag byte.
 
-    `words` tell in an error why another kind is refused.
+    `words` completes the error message for any other type.
     """
     encoders = {form.kind: (U8.pack(tag), form.encode) for tag, form in forms.items()}
     readers = {tag: form.read for tag, form in forms.items()}

@@ -1,10 +1,10 @@
-"""Leases: which keys belong to which lease, and when each ends in cluster time.
+"""Leases, their attached keys, and their deadlines in cluster time.
 
-A granted lease can have many keys. An implicit one was made by `ttl_ms` on a write: it has that key
-only and ends with it. What happens to the keys when a lease ends is decided in `machine`.
+A granted lease can have many keys. An implicit lease is created by a write with `ttl_ms`; it has
+only that key and is removed with it. `machine` deletes the keys when a lease expires.
 
-The invariant: `due` holds exactly one item for each live lease. So what is due, and in which order,
-depends on the leases alone, not on whether a node got them from a snapshot or from the log.
+`_due` holds exactly one item per live lease, so leases expire in the same order on every node,
+whether the node built its state from the log or from a snapshot.
 """
 
 from collections.abc import Iterator
@@ -17,36 +17,31 @@ from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import Refused
 
 LeaseRecord = tuple[int, int, bytes | None]
-"""ttl_ms, deadline_ms, and the key of an implicit lease (None: granted)."""
+"""A lease's ttl_ms, deadline_ms and, for an implicit lease, its key (otherwise None)."""
 
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 _OWN_IDS_END = 1 << 48
-"""The store never generates ids from here on, so a client's own id above needs no reservation."""
+"""Generated lease IDs stay below this bound, so larger client-chosen IDs need no reservation."""
 
 
 class Leases:
-    """All live leases, and the counter for their ids."""
-
     __slots__ = ("_attached", "_due", "_ttls", "granted_count", "next_id", "table")
 
     def __init__(self, next_id: int = 1) -> None:
         self.table: Table[int, LeaseRecord] = Table()
         self.granted_count = 0
         self.next_id = next_id
-        """The next id to use; ids grow, and none is used twice."""
         self._attached: dict[int, set[bytes]] = {}
-        # Deadline and id in one integer: sorts by (deadline, id) with a third of a tuple's memory.
+        # Each item packs (deadline, id) into one int, which needs a third of a tuple's memory.
         self._due = SortedList()
         self._ttls = SortedDict()  # ttl_ms -> number of leases
 
     @property
     def implicit_count(self) -> int:
-        """Return the number of implicit leases."""
         return len(self.table) - self.granted_count
 
     def get(self, lease_id: int) -> LeaseRecord | None:
-        """Return a lease, or None."""
         return self.table.get(lease_id)
 
     def live(self, lease_id: int) -> LeaseRecord:
@@ -56,41 +51,39 @@ class Leases:
         return lease
 
     def is_implicit(self, lease_id: int) -> bool:
-        """Return whether a live lease was made by `ttl_ms` on a write, for that key alone."""
+        """Return whether a live lease was created by a write with `ttl_ms`."""
         return self.live(lease_id)[2] is not None
 
     def keys_of(self, lease_id: int) -> list[bytes]:
-        """Return the keys of a live lease, in order."""
+        """Return the sorted keys of a live lease."""
         key = self.live(lease_id)[2]
         return sorted(self._attached.get(lease_id, ())) if key is None else [key]
 
     def key_count(self, lease_id: int) -> int:
-        """Count the keys of a live lease."""
         return 1 if self.is_implicit(lease_id) else len(self._attached.get(lease_id, ()))
 
     def ids_after(self, after: int) -> Iterator[int]:
-        """Iterate over the ids above `after`, in order."""
         return self.table.between(after + 1, None)
 
     def choose_id(self) -> int:
-        """Return a new id, which no live lease has and which was never returned before."""
+        """Return a lease ID that is not in use and was never generated before."""
         chosen = self.free_id(self.next_id)
         self.next_id = chosen + 1
         return chosen
 
     def reserve_id(self, lease_id: int) -> None:
-        """Never generate an id that a client chose: it may still use it after the lease ends."""
+        """Never generate a client-chosen ID, as the client may reuse it after the lease expires."""
         if self.next_id <= lease_id < _OWN_IDS_END:
             self.next_id = lease_id + 1
 
     def free_id(self, first: int) -> int:
-        """Return the first id from `first` on that no live lease has."""
+        """Return the lowest unused lease ID that is at least `first`."""
         while self.table.get(first) is not None:
             first += 1
         return first
 
     def add(self, lease_id: int, ttl_ms: int, deadline_ms: int, key: bytes | None = None) -> None:
-        """Add a lease under a free id; with `key`, an implicit one."""
+        """Add a lease with an unused ID. Passing `key` makes the lease implicit."""
         assert self.table.get(lease_id) is None, lease_id
         self.table.put(lease_id, (ttl_ms, deadline_ms, key))
         self._due.add(deadline_ms << _ID_BITS | lease_id)
@@ -99,7 +92,6 @@ class Leases:
             self.granted_count += 1
 
     def renew(self, lease_id: int, deadline_ms: int) -> None:
-        """Move the deadline of a live lease."""
         ttl_ms, old_deadline_ms, key = self.live(lease_id)
         if deadline_ms != old_deadline_ms:
             self._due.remove(old_deadline_ms << _ID_BITS | lease_id)
@@ -107,7 +99,7 @@ class Leases:
             self.table.put(lease_id, (ttl_ms, deadline_ms, key))
 
     def end(self, lease_id: int) -> list[bytes]:
-        """Remove a live lease; return its keys, in order."""
+        """Remove a live lease and return its sorted keys."""
         ttl_ms, deadline_ms, key = self.table.remove(lease_id)
         self._due.remove(deadline_ms << _ID_BITS | lease_id)
         count = self._ttls[ttl_ms]
@@ -121,12 +113,11 @@ class Leases:
         return sorted(self._attached.pop(lease_id, ()))
 
     def attach(self, lease_id: int, key: bytes) -> None:
-        """Attach a key to a granted lease."""
         assert not self.is_implicit(lease_id), lease_id
         self._attached.setdefault(lease_id, set()).add(key)
 
     def detach(self, lease_id: int, key: bytes) -> None:
-        """Detach a key from its lease; an implicit lease ends with it."""
+        """Detach a key from its lease, and remove the lease if it is implicit."""
         if self.is_implicit(lease_id):
             self.end(lease_id)
             return
@@ -136,26 +127,24 @@ class Leases:
             del self._attached[lease_id]
 
     def due(self, now_ms: int) -> Iterator[int]:
-        """Iterate over the leases that are due, by (deadline, id); none may end meanwhile."""
+        """Iterate over expired leases by (deadline, id). No lease may be removed meanwhile."""
         for item in self._due.irange(None, (now_ms + 1) << _ID_BITS, inclusive=(True, False)):
             yield item & _ID_MASK
 
     def next_deadline_ms(self) -> int | None:
-        """Return the earliest deadline, in cluster time; None without leases."""
         first: int | None = self._due[0] if self._due else None
         return None if first is None else first >> _ID_BITS
 
     def smallest_ttl_ms(self) -> int | None:
-        """Return the smallest TTL of a live lease; None without leases."""
         smallest: int | None = self._ttls.peekitem(0)[0] if self._ttls else None
         return smallest
 
-    # -- refusing
+    # -- Errors
 
     def refuse_grant(
         self, lease_id: int | None, ttl_ms: int, limits: ApplyLimits
     ) -> Refused | None:
-        """Return why a lease cannot be granted, or None."""
+        """Return an error if the lease cannot be granted, or None."""
         refused = refuse_ttl(ttl_ms, limits)
         if refused is not None:
             return refused
@@ -168,46 +157,43 @@ class Leases:
 
 
 def lease_not_found(lease_id: int) -> Refused:
-    """Return the refusal for a lease that does not exist, or not any more."""
     return Refused(Reason.LEASE_NOT_FOUND, f"lease {lease_id} does not exist")
 
 
 def lease_is_implicit(lease_id: int) -> Refused:
-    """Return the refusal to attach anything to an implicit lease."""
+    """Return the error for attaching a key or lock to an implicit lease."""
     message = f"lease {lease_id} was made by ttl_ms and carries its own key only"
     return Refused(Reason.LEASE_FULL, message)
 
 
 def refuse_ttl(ttl_ms: int, limits: ApplyLimits) -> Refused | None:
-    """Return why a TTL is refused, or None."""
     low, high = limits.ttl_min_ms, limits.ttl_max_ms
     if low <= ttl_ms <= high:
         return None
     return Refused(Reason.TTL_OUT_OF_RANGE, f"ttl_ms is {ttl_ms}, it must be {low} to {high}")
 
 
-# -- Attachments that a plan would make, checked together against the limits
-#
-# Only changes are noted; the leases are unchanged until the plan is applied.
+# -- Planned lease changes, checked together against the limits
+# This class only records changes; the leases themselves are untouched until the plan is committed.
 
 
 class Attachments:
-    """The changes of one plan to leases."""
+    """The lease changes that one planned mutation would make."""
 
     __slots__ = ("_ended", "_leases", "_limits", "_moved", "begun", "next_id")
 
     def __init__(self, leases: Leases, limits: ApplyLimits) -> None:
         self._leases = leases
         self._limits = limits
-        self._moved: dict[int, int] = {}  # granted lease -> change of its number of keys
-        self._ended: set[int] = set()  # implicit leases that would end
+        self._moved: dict[int, int] = {}  # granted lease ID -> change in its key count
+        self._ended: set[int] = set()  # implicit leases that the plan removes
         self.begun: dict[int, int] = {}
-        """New implicit leases, with their ttl_ms."""
+        """The TTL of each implicit lease that the plan creates, by lease ID."""
         self.next_id = leases.next_id
-        """The next lease id, once the plan is applied."""
+        """The next lease ID after the plan is committed."""
 
     def attach(self, lease_id: int | None, ttl_ms: int | None, attached: int) -> int | Refused:
-        """Return the lease that a key gets, or a refusal; `attached` is its current one, or 0."""
+        """Return the key's new lease ID, or an error. `attached` is its current lease ID, or 0."""
         if ttl_ms is not None:
             return self._begin(ttl_ms, attached)
         assert lease_id is not None
@@ -221,7 +207,7 @@ class Attachments:
         return lease_id
 
     def detach(self, attached: int) -> None:
-        """Detach a key from its lease (0: none); an implicit lease ends with it."""
+        """Plan to detach a key from the lease `attached` (0: no lease)."""
         if not attached:
             return
         if self._leases.is_implicit(attached):

@@ -24,14 +24,12 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import shown
 
-# -- Places: one for each acquisition, queued or granted
+# -- Lock requests
+# Only the table of lock requests is replicated. All other structures here are derived from it, so
+# an unused lock leaves no state. `machine` decides when to grant a lock and when to revoke a
+# request's lease.
 #
-# Only the table of places is replicated. Everything else here follows from it, whether a node got
-# it from a snapshot or from the log, so an unused lock leaves no state. Who may hold a lock, and
-# what happens to a lease when its place ends, is decided in `machine`.
-#
-# The invariant: places of one lock are granted in the order of their ids, so holders are also in
-# the order of their tokens.
+# The requests for one lock are granted in ID order, so holders are also ordered by fencing token.
 
 
 K = TypeVar("K", bytes, int)
@@ -41,66 +39,66 @@ _ID_MASK = (1 << _ID_BITS) - 1
 
 
 class LockRequest(NamedTuple):
-    """One acquisition, queued or granted."""
+    """A request for one or more locks, either queued or granted."""
 
     key: bytes
     names: tuple[bytes, ...]
-    """Names of its locks, sorted and distinct."""
+    """Lock names, sorted and distinct."""
     mode: int
-    """A `LockMode`; with several names only the exclusive one."""
+    """A `LockMode` value. A request for several locks is always exclusive."""
     capacity: int
-    """Most holders of a counted lock; 1 for other modes."""
+    """Maximum number of holders of a counted lock; 1 for other modes."""
     lease_id: int
     own_lease: bool
-    """Whether the lease was granted for this acquisition."""
+    """Whether the lease was created for this lock request."""
     owner: bytes
-    """Owner id; empty if unknown."""
+    """The lock owner's ID; empty if unknown."""
     wait_deadline_ms: int | None
-    """When it leaves the queue; None: never, or it is granted."""
+    """Deadline for the grant; None if the request waits indefinitely or is already granted."""
     attach_deadline_ms: int | None
-    """When it ends unless its client shows that it is there; None once the grant is confirmed."""
+    """Deadline for the client's next keepalive; None once the client has confirmed the grant."""
     max_hold_ms: int | None
     since_ms: int
-    """Cluster time of the grant or, while queued, of its arrival in the queue."""
+    """Cluster time at which the request was granted or, if still waiting, was queued."""
     tokens: tuple[int, ...]
-    """One token for each name, in order; empty while queued."""
+    """One fencing token per lock name; empty while the request is queued."""
 
     @property
     def deadline_ms(self) -> int | None:
-        """The earlier of both deadlines; None: it does not end by time."""
+        """The earlier of the wait and keepalive deadlines, or None if neither is set."""
         wait_ms, attach_ms = self.wait_deadline_ms, self.attach_deadline_ms
         if wait_ms is None or attach_ms is None:
             return attach_ms if wait_ms is None else wait_ms
         return min(wait_ms, attach_ms)
 
     def is_late(self, now_ms: int) -> bool:
-        """Return whether its wait is over; it then ends as soon as an entry has room for that."""
+        """Return whether the wait has timed out, even if the request has not been removed yet."""
         return self.wait_deadline_ms is not None and self.wait_deadline_ms <= now_ms
 
 
 EndedRecord = tuple[int, int, bytes, int]
-"""forget_ms, place_id, key, ending (an `Ending`)."""
+"""A finished lock request: its retention deadline, ID, key and `Ending`."""
 
 
 class LockChange(NamedTuple):
-    """A change of one place by one entry, for streams, statistics and checks."""
+    """A state change of one lock request, reported to streams, statistics and checkers."""
 
     revision: int
     kind: LockRequestState
-    """Its new state."""
+    """The request's new state."""
     key: bytes
     place_id: int
     names: tuple[bytes, ...]
     tokens: tuple[int, ...]
-    """The tokens, also of a place that has ended after it was granted."""
+    """The fencing tokens, which are also set when a granted request finishes."""
     ending: Ending | None
     lease_id: int
     owner: bytes
     since_ms: int
-    """Since when it was in its previous state; for a new place, now."""
+    """Cluster time at which the request entered its previous state; `now_ms` for a new request."""
     now_ms: int
     max_hold_ms: int | None = None
-    """The time after which a holder wants to be reported, if any."""
+    """Hold time after which the lock should be reported as held too long, if any."""
 
 
 class Lock:
@@ -110,27 +108,28 @@ class Lock:
 
     def __init__(self, mode: int, capacity: int) -> None:
         self.mode = mode
-        """The mode of the first place; exclusive and shared places can be in one queue."""
+        """The mode of the first request. Exclusive and shared requests can share one queue."""
         self.capacity = capacity
         self.held = mode
-        """The mode of its current holders. One that gets the lock at once is the first holder, or
-        has joined others of its mode."""
+        """The mode of the current holders. An immediate grant need not update this field, because
+        it either creates the lock or joins holders of the same mode.
+        """
         self.holders: dict[int, int] = {}
-        """Place ids by token, both ascending."""
+        """Maps fencing tokens to lock request IDs; both are in ascending order."""
         self.queue: list[int] = []
-        """Ids of the waiting places, ascending. A list of 10,000 removes its first item in 2 us."""
+        """Sorted IDs of the waiting requests. Removing the first of 10,000 takes only 2 us."""
 
     def between(self, start: int, end: int) -> list[int]:
-        """Return the ids of the waiting places from `start` up to, but without, `end`."""
+        """Return the IDs of the waiting requests with start <= id < end."""
         return self.queue[bisect_left(self.queue, start) : bisect_left(self.queue, end)]
 
     def position(self, request_id: int) -> int:
-        """Return the number of places that wait before one."""
+        """Return the number of requests queued ahead of a request."""
         return bisect_left(self.queue, request_id)
 
 
 class LockRequests:
-    """All places, the counter for their ids, and the indexes that follow from them."""
+    """All active lock requests, and the indexes derived from them."""
 
     __slots__ = (
         "_by_key",
@@ -148,22 +147,20 @@ class LockRequests:
     )
 
     def __init__(self, next_id: int = 1) -> None:
-        """Make an empty table."""
         self.table: Table[int, LockRequest] = Table()
         self.next_id = next_id
-        """The next id to use; ids grow, and none is used twice."""
         self.locks: dict[bytes, Lock] = {}
-        """The locks that are held or waited for."""
+        """The locks that have holders or waiters, by name."""
         self.entry_count = 0
-        """The number of holders and waiters in all locks together."""
+        """The total number of holders and waiters across all locks."""
         self._names = SortedList()
         self._by_key: dict[bytes, int] = {}
         self._of_lease: dict[int, set[int]] = {}
-        self._lease_locks: dict[int, int] = {}  # lease_id -> number of locks of its places
+        self._lease_locks: dict[int, int] = {}  # lease ID -> number of locks held or awaited
         self._of_owner: dict[bytes, set[int]] = {}
-        self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # owner and lock -> place
-        self._own_request: dict[int, int] = {}  # lease_id -> the place that it was granted for
-        # Deadline and id in one integer: sorts by (deadline, id).
+        self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # (owner, lock) -> request ID
+        self._own_request: dict[int, int] = {}  # dedicated lease's ID -> lock request ID
+        # Each item packs (deadline, id) into one sortable int.
         self._due = SortedList()
 
     def __len__(self) -> int:
@@ -172,32 +169,32 @@ class LockRequests:
     # -- reading
 
     def live(self, request_id: int) -> LockRequest:
-        """Return a place that must exist."""
+        """Return a lock request that must exist."""
         record = self.table.get(request_id)
         assert record is not None, request_id
         return record
 
     def id_of(self, key: bytes) -> int | None:
-        """Return the id of an acquisition's place; None if it has none, or not any more."""
+        """Return the ID of the active lock request with this key, or None."""
         return self._by_key.get(key)
 
     def holder(self, fence: Fence) -> int | None:
-        """Return the place that holds a lock with exactly this token."""
+        """Return the ID of the lock request that holds this fencing token, or None."""
         lock = self.locks.get(fence.lock)
         return None if lock is None else lock.holders.get(fence.token)
 
     def tokens_of(self, name: bytes, limit: int) -> tuple[int, ...]:
-        """Return the tokens of a lock's first holders."""
+        """Return the fencing tokens of a lock's first `limit` holders."""
         lock = self.locks.get(name)
         return () if lock is None else tuple(islice(lock.holders, limit))
 
     def names_from(self, start: bytes) -> Iterator[bytes]:
-        """Iterate over the names of locks in use from `start` on, in order."""
+        """Iterate in order over the names of the locks in use, beginning at `start`."""
         names: Iterator[bytes] = self._names.irange(start)
         return names
 
     def of_lease(self, lease_id: int) -> list[int]:
-        """Return the ids of a lease's places, in order."""
+        """Return the sorted IDs of the lock requests attached to a lease."""
         return sorted(self._of_lease.get(lease_id, ()))
 
     def lock_count(self, lease_id: int) -> int:
@@ -205,46 +202,43 @@ class LockRequests:
         return self._lease_locks.get(lease_id, 0)
 
     def work_of(self, lease_id: int) -> int:
-        """Return the work of ending a lease's places, as counted in `touched_entries`."""
+        """Return the cost of finishing a lease's lock requests, in units of `touched_entries`."""
         requests = self._of_lease.get(lease_id, ())
         return self.lock_count(lease_id) + PLACE_ENTRIES * len(requests)
 
     def of_owner(self, owner: bytes) -> list[int]:
-        """Return the ids of an owner's places, in order; places without an owner have no index."""
+        """Return the sorted IDs of an owner's lock requests. The empty owner has none."""
         return sorted(self._of_owner.get(owner, ()))
 
     def owner_count(self, owner: bytes) -> int:
-        """Return the number of an owner's places."""
         return len(self._of_owner.get(owner, ()))
 
     def request_of(self, owner: bytes, name: bytes) -> int | None:
-        """Return the place with which an owner holds a lock or waits for it, or None."""
+        """Return the ID of the request with which an owner holds or awaits a lock, or None."""
         return self._by_owner_lock.get((owner, name))
 
     def own_request(self, lease_id: int) -> int | None:
-        """Return the place that a lease was granted for."""
+        """Return the ID of the lock request for which a lease was created, or None."""
         return self._own_request.get(lease_id)
 
     def due(self, now_ms: int) -> Iterator[int]:
-        """Iterate over the places that are due, by (deadline, id)."""
+        """Iterate over the lock requests whose deadline has passed, by (deadline, id)."""
         for item in self._due.irange(None, (now_ms + 1) << _ID_BITS, inclusive=(True, False)):
             yield item & _ID_MASK
 
     def next_deadline_ms(self) -> int | None:
-        """Return the earliest deadline, in cluster time; None if nothing is timed."""
         first: int | None = self._due[0] if self._by_key and self._due else None
         return None if first is None else first >> _ID_BITS
 
     # -- changing
 
     def choose_id(self) -> int:
-        """Return a new id."""
         chosen = self.next_id
         self.next_id = chosen + 1
         return chosen
 
     def add(self, request_id: int, record: LockRequest) -> None:
-        """Add a place, queued or granted, behind all others."""
+        """Add a queued or granted request, whose ID must be higher than all others."""
         assert record.key not in self._by_key, record.key
         self.table.put(request_id, record)
         self._by_key[record.key] = request_id
@@ -268,7 +262,7 @@ class LockRequests:
                 lock.queue.append(request_id)
 
     def replace(self, request_id: int, record: LockRequest) -> None:
-        """Change the deadlines of a place."""
+        """Replace a lock request's record and reschedule its deadline."""
         old = self.live(request_id)
         if record != old:
             self._unschedule(request_id, old)
@@ -276,7 +270,7 @@ class LockRequests:
             self._schedule(request_id, record)
 
     def grant(self, request_id: int, record: LockRequest) -> None:
-        """Make a queued place a holder; `record` has the tokens."""
+        """Turn a queued request into a holder. `record` carries the new fencing tokens."""
         self.replace(request_id, record)
         for name, token in zip(record.names, record.tokens, strict=True):
             lock = self.locks[name]
@@ -285,7 +279,6 @@ class LockRequests:
             lock.holders[token] = request_id
 
     def remove(self, request_id: int) -> LockRequest:
-        """Remove a place, and return its record."""
         record = self.table.remove(request_id)
         self._unschedule(request_id, record)
         del self._by_key[record.key]
@@ -327,14 +320,13 @@ def _discard(index: dict[K, set[int]], key: K, request_id: int) -> None:
         del index[key]
 
 
-# -- Whether a queued place can be granted: it is first in all its queues, and no holder is in its
-# way
+# -- Conditions for granting a queued request
 
 
 def heads_all(
     requests: LockRequests, request_id: int, record: LockRequest, limits: ApplyLimits
 ) -> bool:
-    """Return whether a queued place can be granted now."""
+    """Return whether a queued request is first in all its queues and no holder blocks it."""
     for name in record.names:
         lock = requests.locks[name]
         if lock.queue[0] != request_id or not admits(lock, record, limits):
@@ -343,7 +335,7 @@ def heads_all(
 
 
 def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
-    """Return whether a lock's holders leave room for a place."""
+    """Return whether a request is compatible with a lock's current holders."""
     count = len(lock.holders)
     if not count:
         return True
@@ -356,9 +348,9 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
 def pending_locks(
     requests: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
-    """Return the locks among `names` whose first place could be granted, one for each place.
+    """Return one lock name for each grantable request at the head of a queue in `names`.
 
-    The result is the same for all names and for those that have changed.
+    Passing only the locks that have changed gives the same result as passing all locks.
     """
     pending: set[bytes] = set()
     for name in names:
@@ -370,35 +362,30 @@ def pending_locks(
     return pending
 
 
-# -- Endings: a late copy of a request must not begin its acquisition again
-#
-# They are forgotten in the order of (forget_ms, place_id); how long one is kept depends on how the
-# acquisition ended. An ending without a place has an id of its own.
+# -- Finished lock requests, remembered so that a delayed retry does not acquire the lock again
+# Records are removed in order of (forget_ms, ID); the retention time depends on how the request
+# finished. A request that was never queued also gets an ID for this purpose.
 
 
 class EndedLockRequests:
-    """All remembered endings, by key."""
+    """Recently finished lock requests, by key."""
 
     __slots__ = ("_next_ms", "_numbers", "table")
 
     def __init__(self) -> None:
-        """Make an empty table."""
         self.table: Table[int, EndedRecord] = Table()
-        """The endings, by `ended_number`."""
         self._numbers: dict[bytes, int] = {}
         self._next_ms: float = inf
-        """When the first of them will be forgotten."""
+        """Cluster time at which the next record is due for removal."""
 
     def __len__(self) -> int:
         return len(self.table)
 
     def get(self, key: bytes) -> EndedRecord | None:
-        """Return how an acquisition ended; None if that is unknown."""
         number = self._numbers.get(key)
         return None if number is None else self.table.get(number)
 
     def add(self, forget_ms: int, request_id: int, key: bytes, ending: int) -> None:
-        """Remember how an acquisition ended; its key must not be there yet."""
         assert key not in self._numbers, key
         number = ended_number(forget_ms, request_id)
         self._numbers[key] = number
@@ -406,7 +393,7 @@ class EndedLockRequests:
         self.table.put(number, (forget_ms, request_id, key, ending))
 
     def age_out(self, now_ms: int, budget: int) -> None:
-        """Forget up to `budget` endings that are due, the earliest first."""
+        """Remove up to `budget` records whose retention time has passed, earliest first."""
         if now_ms < self._next_ms:
             return
         end = ended_number(now_ms + 1, 0)
@@ -417,20 +404,20 @@ class EndedLockRequests:
 
 
 def ended_number(forget_ms: int, request_id: int) -> int:
-    """Return the number under which an ending is stored, which sorts by both arguments."""
+    """Pack a retention deadline and a lock request ID into one sortable table key."""
     return forget_ms << _ID_BITS | request_id
 
 
-# -- Descriptions of locks and acquisitions; they only read
+# -- Read-only descriptions of locks and lock requests
 
 
-_HOLDERS_SHOWN = 16  # tokens of holders in an answer to a waiter
-_REQUESTS_LISTED = 4  # holders, and waiters, of each lock in a list
-_BLOCKERS_SHOWN = 16  # most owners in one chain
+_HOLDERS_SHOWN = 16  # maximum number of holders' tokens reported to a waiter
+_REQUESTS_LISTED = 4  # maximum number of holders, and of waiters, per lock in a listing
+_BLOCKERS_SHOWN = 16  # maximum number of owners in a chain of blockers
 
 
 def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
-    """Return the state of an existing place."""
+    """Return the current state of an active lock request."""
     record = requests.live(request_id)
     if record.tokens:
         fences = tuple(map(Fence, record.names, record.tokens))
@@ -447,7 +434,7 @@ def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
 
 
 def describe_lock(requests: LockRequests, name: bytes, limit: int) -> LockDescription | None:
-    """Return a lock with its first holders and waiters; None if it is not in use."""
+    """Return a lock with its first `limit` holders and waiters, or None if it is not in use."""
     lock = requests.locks.get(name)
     return None if lock is None else _described(requests, name, lock, limit)
 
@@ -455,7 +442,7 @@ def describe_lock(requests: LockRequests, name: bytes, limit: int) -> LockDescri
 def list_locks(
     requests: LockRequests, after: bytes | None, prefix: bytes, limit: int
 ) -> tuple[list[LockDescription], bool]:
-    """Return locks after `after`, each with its first few places, and whether more follow."""
+    """Return a page of the locks named after `after`, and whether more locks follow."""
     start = prefix if after is None else max(prefix, after + b"\0")
     names = list(islice(requests.names_from(start), limit + 1))
     names = [name for name in names if name.startswith(prefix)]
@@ -491,7 +478,7 @@ def _request_description(
 
 
 def blockers(requests: LockRequests, name: bytes) -> list[str]:
-    """Return the chain of owners in each other's way, from the first waiter for a lock on."""
+    """Return the wait-for chain of owners, starting with a lock's first waiter."""
     lock = requests.locks.get(name)
     if lock is None or not lock.queue:
         return []
@@ -514,7 +501,7 @@ def _owner_name(requests: LockRequests, request_id: int) -> str:
 
 
 def _obstacle(requests: LockRequests, request_id: int) -> int | None:
-    """Return the place that a waiting one waits for: a holder or, without one, the first waiter."""
+    """Return the request that blocks a waiter: the first holder, or else the first in the queue."""
     for name in requests.live(request_id).names:
         lock = requests.locks[name]
         first = next(iter(lock.holders.values()), lock.queue[0])
@@ -524,7 +511,7 @@ def _obstacle(requests: LockRequests, request_id: int) -> int | None:
 
 
 def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
-    """Return the place at which a place's owner waits itself, or None."""
+    """Return this request if it is queued, or else another queued request of its owner, or None."""
     record = requests.live(request_id)
     if not record.tokens:
         return request_id
@@ -532,23 +519,22 @@ def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
     return next((other for other in others if not requests.live(other).tokens), None)
 
 
-# -- Deadlocks: whether a new wait would close a cycle of owners that wait for each other
+# -- Deadlock detection
+# The nodes of the wait-for graph are owners; a request without an owner is its own node. A queued
+# request waits for every conflicting holder and every conflicting request ahead of it (a reader
+# behind a writer waits for the writer). Counted locks have no edges, because any holder can release
+# a permit. The search is breadth-first in ID order, so all replicas find the same shortest cycle.
 #
-# The graph's nodes are owners; a place without an owner is a node of its own. A waiting place waits
-# for every holder in its way and for every waiter ahead that would be (a reader behind a writer
-# waits for the writer). Counted locks have no edges, as any holder can release a permit. The search
-# is breadth first, by place id, so every node finds the same shortest cycle.
-#
-# The invariant: the work is bounded, as no part of a queue is visited twice. Nearly always nobody
-# waits for the owner; then there can be no cycle, and no search is needed.
+# The work is bounded, because no part of a queue is visited twice. In the common case, no request
+# waits for the owner, so there can be no cycle and the search is skipped.
 
 
-_SHOWN_STEPS = 16  # most steps of a cycle in a message, as gRPC limits metadata to 8 KiB
-_FEW_REQUESTS = 16  # up to so many places of an owner are checked before a search
+_SHOWN_STEPS = 16  # maximum cycle length shown in an error; gRPC limits metadata to 8 KiB
+_FEW_REQUESTS = 16  # the shortcut that skips the search applies up to this many requests per owner
 
 
 class Step(NamedTuple):
-    """One edge of the graph: an owner waits for a lock, which another place holds or will hold."""
+    """A wait-for edge: `waiting` needs `lock`, which `other` holds or will be granted first."""
 
     waiting: LockRequest
     lock: bytes
@@ -556,26 +542,26 @@ class Step(NamedTuple):
 
 
 class SearchTooLongError(Exception):
-    """The search has reached its limit without a result."""
+    """The deadlock search exceeded its step limit."""
 
 
 class Search:
-    """One search, for a place that is not in the table yet."""
+    """A deadlock search for a lock request that has not been queued yet."""
 
     def __init__(self, requests: LockRequests, record: LockRequest, steps: int) -> None:
         self._lock_requests = requests
         self._steps_left = steps
         self._record = record
-        # place in the way -> the waiting place (0: the new one) and the lock
+        # blocking request ID -> (ID of the waiting request, or 0 for the new request; lock name)
         self._edges: dict[int, tuple[int, bytes]] = {}
-        self._through: dict[int, int] = {}  # waiting place -> the place that led to its owner
+        self._through: dict[int, int] = {}  # waiting request -> request that led to its owner
         self._owners: set[bytes] = set()
-        # (queue, for a reader) -> id up to which it was visited
+        # (lock name, whether the waiter is a reader) -> ID up to which the queue was visited
         self._walked: dict[tuple[bytes, bool], int] = {}
         self._open: deque[tuple[int, LockRequest]] = deque([(0, record)])
 
     def cycle(self) -> list[Step] | None:
-        """Return the shortest cycle that the new place would close, or None."""
+        """Return the shortest cycle that the new request would create, or None."""
         edges, owner = self._edges, self._record.owner
         while self._open:
             request_id, record = self._open.popleft()
@@ -592,7 +578,7 @@ class Search:
     def _obstacles(
         self, request_id: int, record: LockRequest, name: bytes
     ) -> list[tuple[int, LockRequest]]:
-        """Return the places in the way in one queue that were not visited yet."""
+        """Return the unvisited requests that block `record` on one lock."""
         lock = self._lock_requests.locks.get(name)
         if lock is None or (lock.mode == LockMode.COUNTED and lock.capacity > 1):
             return []
@@ -611,7 +597,7 @@ class Search:
         return [each for each in found if each[1].mode != LockMode.SHARED]
 
     def _follow(self, request_id: int, record: LockRequest) -> None:
-        """Continue with what the owner of a place in the way waits for."""
+        """Extend the search to the queued requests of a blocking request's owner."""
         if not record.owner:
             if not record.tokens:
                 self._through[request_id] = request_id
@@ -645,9 +631,9 @@ class Search:
 def refuse_deadlock(
     requests: LockRequests, record: LockRequest, limits: ApplyLimits
 ) -> Refused | None:
-    """Return the refusal of a wait that would deadlock, or None.
+    """Return an error if queueing the request would cause a deadlock, or None.
 
-    An owner with no other place cannot close a cycle.
+    An owner with no other lock request cannot create a cycle.
     """
     if not record.owner or not requests.owner_count(record.owner):
         return None
@@ -657,16 +643,16 @@ def refuse_deadlock(
 
 
 def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
-    """Return whether any search must stay within its limit.
+    """Return whether the table is so small that no deadlock search can exceed its step limit.
 
-    A search that exceeds the limit is refused, so it must not be skipped. Each search visits each
-    queue once for readers and once for others, and each owner once.
+    Skipping a search that would exceed the limit would change the result. A search visits each
+    queue once for readers and once for writers, and each owner once.
     """
     return 2 * requests.entry_count + len(requests) <= limits.deadlock_steps
 
 
 def _is_awaited_by_nobody(requests: LockRequests, record: LockRequest) -> bool:
-    """Return whether nobody waits, or would wait, for another place of the owner, who has few."""
+    """Return True if a quick check shows that no request waits for the owner's other requests."""
     if requests.owner_count(record.owner) > _FEW_REQUESTS:
         return False
     for request_id in requests.of_owner(record.owner):
@@ -680,7 +666,7 @@ def _is_awaited_by_nobody(requests: LockRequests, record: LockRequest) -> bool:
 def search_deadlock(
     requests: LockRequests, record: LockRequest, limits: ApplyLimits
 ) -> Refused | None:
-    """Search for a cycle that a wait would close; return the refusal, or None."""
+    """Run the full deadlock search; return an error, or None if there is no cycle."""
     try:
         cycle = Search(requests, record, limits.deadlock_steps).cycle()
     except SearchTooLongError:
@@ -706,23 +692,20 @@ def _whose(record: LockRequest) -> str:
     return shown(record.owner) if record.owner else f"acquisition {shown(record.key)}"
 
 
-# -- The binary form of places and endings, in snapshots
-#
-# It is canonical: decoding and encoding again gives the same bytes.
+# -- Snapshot encoding of active and finished lock requests
+# The encoding is canonical: decoding and re-encoding gives the same bytes.
 
 
-# A wait may end beyond the last int64: both its begin and its length are at most that.
+# The wait deadline is unsigned, because the sum of two int64 values can exceed int64.
 _LOCK_REQUEST = Struct("<qBB2qQ3q")
-"""place_id, options, mode, capacity, lease_id, wait_deadline_ms, attach_deadline_ms, max_hold_ms,
-since_ms."""
+"""The fixed fields of an encoded lock request, in the order used by `encode_lock_request`."""
 _GRANTED, _OWN_LEASE, _WAIT, _ATTACH, _MAX_HOLD = 1, 2, 4, 8, 16
 _MODES = frozenset(LockMode)
-_ENDED = Struct("<2qB")  # forget_ms, place_id, ending
-_SIZED_ENDED = Struct("<I2qB")  # the same, after the size of all that follows
+_ENDED = Struct("<2qB")  # forget_ms, lock request ID, ending
+_SIZED_ENDED = Struct("<I2qB")  # _ENDED with a length prefix
 
 
 def encode_lock_request(request_id: int, record: LockRequest) -> bytes:
-    """Encode a place."""
     options = (
         (bool(record.tokens) and _GRANTED)
         | (record.own_lease and _OWN_LEASE)
@@ -747,7 +730,6 @@ def encode_lock_request(request_id: int, record: LockRequest) -> bytes:
 
 
 def read_lock_request(reader: Reader) -> tuple[int, LockRequest]:
-    """Read a place and its id; a granted one has a token for each of its names."""
     request_id, options, mode, capacity, lease_id, *numbers, since_ms = reader.unpack(_LOCK_REQUEST)
     if options & ~(_GRANTED | _OWN_LEASE | _WAIT | _ATTACH | _MAX_HOLD):
         refused(reader, f"unknown options {options:#04x}")
@@ -776,7 +758,7 @@ def read_lock_request(reader: Reader) -> tuple[int, LockRequest]:
 
 
 def encode_ended(records: Iterable[EndedRecord]) -> list[bytes]:
-    """Encode endings, each preceded by its size, as there are many of them."""
+    """Encode finished lock requests in bulk, each with a length prefix."""
     pack, size = _SIZED_ENDED.pack, _ENDED.size
     return [
         pack(size + len(key), forget_ms, request_id, ending) + key
@@ -785,6 +767,5 @@ def encode_ended(records: Iterable[EndedRecord]) -> list[bytes]:
 
 
 def read_ended(reader: Reader) -> EndedRecord:
-    """Read an ending."""
     forget_ms, request_id, ending = reader.unpack(_ENDED)
     return forget_ms, request_id, reader.rest(), ending

@@ -1,9 +1,9 @@
-"""The replicated state machine: applies log entries, with the same result on every node.
+"""The replicated state machine, which applies log entries deterministically.
 
-It is pure: even the time comes with the entry (`stamp_ms`). For each entry it advances time, drops
-what is old and expires what is due. Then it executes each command in the state that the one before
-has left: it looks up the identity, evaluates the condition, applies the mutation, and records the
-outcome. A user's mistake is a `Refused`; an exception is a bug and stops the node.
+It performs no I/O, and takes the time from each entry's timestamp. For each entry, it advances
+cluster time, removes old records and expires leases and lock requests. It then executes the
+commands in order: it looks up the request ID, evaluates the condition, applies the mutation and
+stores the result. A user error is returned as `Refused`; an exception is a bug and stops the node.
 """
 
 from collections.abc import Mapping
@@ -82,14 +82,14 @@ from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
 
 
 class StateMachine(State):
-    """The replicated state, and the only way to change it: `apply`."""
+    """The replicated state, which only `apply` modifies."""
 
     __slots__ = ()
 
     def apply(self, index: int, entry: Entry) -> list[Result]:
-        """Apply one committed entry; return one result for each command, in order.
+        """Apply one committed entry and return one result per command.
 
-        Indexes grow, with gaps: entries that consensus writes for itself do not come here.
+        Indexes increase but may have gaps, because Raft's internal entries are not passed here.
         """
         assert index > self.index, f"index {index} after {self.index}"
         self.index = index
@@ -163,7 +163,7 @@ class StateMachine(State):
     # -- requests
 
     def _request(self, command: Request) -> Result:
-        """Return the answer recorded for this identity, or execute the request and record it."""
+        """Return the stored result for the request ID, or execute the request and store it."""
         identity = command.identity
         if identity is None:
             return self._decide(command)
@@ -173,7 +173,7 @@ class StateMachine(State):
             return known
         result = self._decide(command)
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:
-            return result  # not recorded: the request may succeed later
+            return result  # not stored, so that a retry can succeed
         self._deduplication.record(
             identity,
             digest,
@@ -210,7 +210,7 @@ class StateMachine(State):
         return plan
 
     def _mutate(self, plan: Plan, mutation: Mutation) -> Result:
-        """Execute a mutation; a refused one changes nothing."""
+        """Execute a mutation. A rejected mutation changes nothing."""
         if not isinstance(mutation, KeyMutation):
             return self._mutate_others(mutation)
         result = PLANNERS[type(mutation)](plan, mutation)
@@ -221,7 +221,7 @@ class StateMachine(State):
     def _mutate_others(
         self, mutation: LeaseGrant | LeaseRevoke | SetInvariant | GuardPrefix | Release
     ) -> Result:
-        """Execute a mutation that writes no keys itself: of leases, locks, invariants or guards."""
+        """Execute a mutation of leases, locks, invariants or guards."""
         match mutation:
             case LeaseGrant():
                 return self._grant_lease(mutation)
@@ -250,10 +250,10 @@ class StateMachine(State):
         self.revision += changed
         return GuardResult(command.prefix)
 
-    # -- committing a plan, which has checked everything: nothing is refused here
+    # -- Committing a plan, which has passed all checks and cannot fail
 
     def _commit(self, plan: Plan) -> None:
-        """Apply a plan's steps, in order, at one revision."""
+        """Apply a plan's steps in order, as one revision."""
         keyspace, attachments = self._keyspace, plan.attachments
         for key, record, before, _ in plan.steps:
             if attachments is not None:
@@ -307,7 +307,7 @@ class StateMachine(State):
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def _configure(self, command: Configure) -> MemberResult:
-        """Take a new list of members; new ones have no disk yet."""
+        """Install a new member list. New members have no disk ID yet."""
         self._configuration = command
         self._members = {
             peer.name: self._members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
@@ -316,7 +316,7 @@ class StateMachine(State):
         return MemberResult(self.cluster_id, "", 0)
 
     def _upgrade(self, command: Upgrade) -> UpgradeResult | Refused:
-        """Use a newer version from the next entry on."""
+        """Raise the cluster version, starting with the next entry."""
         if command.version > self._next_version:
             late = members_behind(self._members, command.version)
             if late:
@@ -326,7 +326,7 @@ class StateMachine(State):
         return UpgradeResult(self._next_version)
 
     def _name_cluster(self, command: NameCluster) -> NameResult:
-        """Give the cluster its name, for good: what was agreed on first stays."""
+        """Set the cluster name, unless the cluster already has one."""
         self.cluster_name = self.cluster_name or command.name
         return NameResult(self.cluster_name)
 
@@ -336,9 +336,7 @@ class StateMachine(State):
         if isinstance(changed, str):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
-            self._unsettled |= (
-                self._lock_requests.locks.keys()
-            )  # more of a queue may hold its lock now
+            self._unsettled |= self._lock_requests.locks.keys()  # a higher limit admits waiters
         self.limits = changed
         return LimitsResult(changed)
 
@@ -358,18 +356,17 @@ class StateMachine(State):
                 each.discard(budget)
 
     # -- Granting locks
+    # A request is granted when it is first in the queues of all its locks and no holder conflicts
+    # with it. Until then it blocks those queues, so grants are FIFO and writers do not starve. One
+    # pass over the changed locks suffices: a multi-lock request is exclusive, so granting it
+    # unblocks nothing.
     #
-    # A place is granted when it is first in the queues of all its locks and no holder of them is in
-    # its way. Otherwise its queues wait, so nobody is overtaken (FIFO) and no writer starves. One
-    # pass over the changed locks is enough: a place with several locks is exclusive, so granting it
-    # can free nobody else.
-    #
-    # One entry grants at most `grants_per_entry` locks, and the next one continues. The invariant:
-    # between two entries, `_unsettled` names exactly the queues whose first place could be granted,
-    # each once. So it follows from the places, and a snapshot need not contain it.
+    # One entry grants at most `grants_per_entry` locks, and the next entry continues. Between
+    # entries, `_unsettled` names exactly one queue per grantable request. The set can therefore be
+    # derived from the lock requests, and snapshots need not contain it.
 
     def _resume_grants(self) -> None:
-        """Grant what the last entry had no room for, at a revision of its own."""
+        """Make the grants that exceeded the previous entry's budget, in a separate revision."""
         if not self._unsettled:
             return
         before = self.next_token
@@ -378,7 +375,7 @@ class StateMachine(State):
             self._end_revision(self.revision + 1, [])
 
     def _settle(self) -> None:
-        """Grant what has become possible since the last time, by name of the lock."""
+        """Grant the requests that have become grantable, in order of lock name."""
         if self._grants_left <= 0:
             return
         names, self._unsettled = self._unsettled, set()
@@ -386,7 +383,7 @@ class StateMachine(State):
             self._admit(name)
 
     def _park_grants(self) -> None:
-        """At the end of an entry, keep the queues whose first place could still be granted."""
+        """At the end of an entry, keep only the queues whose first request is still grantable."""
         self._unsettled = pending_locks(
             self._lock_requests, self._unsettled, self.limits, self.cluster_time_ms
         )
@@ -400,8 +397,8 @@ class StateMachine(State):
                 return
             request_id = lock.queue[0]
             record = lock_requests.live(request_id)
-            # Nothing is granted to a place that ends in this entry or, for want of room, in the
-            # next one. When it ends, its locks are looked at again.
+            # Never grant a request that is about to expire, in this entry or a later one. Its
+            # queues are checked again when the request is removed.
             ending = (
                 record.is_late(self.cluster_time_ms)
                 or request_id in self._ending_requests
@@ -415,7 +412,7 @@ class StateMachine(State):
             self._note(LockRequestState.GRANTED, request_id, held, record.since_ms)
 
     def _with_tokens(self, record: LockRequest) -> LockRequest:
-        """Return a place as granted, with the next tokens."""
+        """Return the granted form of a request, with newly allocated fencing tokens."""
         first = self.next_token
         self.next_token = first + len(record.names)
         now_ms = self.cluster_time_ms
@@ -427,7 +424,7 @@ class StateMachine(State):
         )
 
     def _attach_request(self, request_id: int) -> bool:
-        """Keep a waiting place alive; return whether the place exists."""
+        """Extend a queued request's keepalive deadline; return whether the request exists."""
         record = self._lock_requests.table.get(request_id)
         if record is None:
             return False
@@ -437,7 +434,7 @@ class StateMachine(State):
         return True
 
     def _confirm_request(self, request_id: int) -> None:
-        """Note that the client knows of its grant or, while the place is queued, still waits."""
+        """Confirm a granted request, or extend the keepalive deadline of a queued request."""
         record = self._lock_requests.live(request_id)
         if record.tokens:
             self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=None))
@@ -445,7 +442,7 @@ class StateMachine(State):
             self._attach_request(request_id)
 
     def _leave(self, request_id: int, ending: Ending) -> None:
-        """Remove a place, and remember how it ended; its locks may then be granted to others."""
+        """Remove a lock request, record how it finished, and mark its locks for granting."""
         record = self._lock_requests.remove(request_id)
         self._unsettled.update(record.names)
         released = bool(record.tokens) and ending is Ending.RELEASED
@@ -455,7 +452,7 @@ class StateMachine(State):
     def _remember(
         self, request_id: int, key: bytes, ending: Ending, *, short: bool = False
     ) -> None:
-        """Remember how an acquisition ended; `short`: its caller knows, and will not ask again."""
+        """Record how a request finished. `short` selects `released_ms` as the retention time."""
         kept_ms = self.limits.released_ms if short else self.limits.ended_ms
         self._ended.add(self.cluster_time_ms + kept_ms, request_id, key, ending)
 
@@ -484,16 +481,14 @@ class StateMachine(State):
         self.lock_changes.append(change)
 
     # -- Leases
-    #
-    # When a lease ends, its keys and places end with it in one revision, in which its locks are
-    # granted to the next in line. The events tell whether it was revoked or has expired.
+    # When a lease expires or is revoked, one revision deletes its keys, removes its lock requests
+    # and grants the freed locks to the next waiters. The events record the cause.
 
     def _expire(self) -> None:
-        """End the leases and places that are due, by (deadline, id), each at one revision.
+        """Expire due leases and lock requests in (deadline, id) order, one revision each.
 
-        At most `expiries_per_entry` leases and as many places end in one entry, with at most
-        `touched_entries` keys and locks, but always at least one; the rest waits for the next
-        entry. What will end is collected first, so that nothing is granted to it.
+        `expiries_per_entry` and `touched_entries` bound the work per entry, but at least one item
+        always expires. The items are collected first, so that no lock is granted to them.
         """
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
@@ -511,14 +506,14 @@ class StateMachine(State):
             self._end_lease(lease_id, Cause.EXPIRED)
         for request_id in lock_requests:
             record = self._lock_requests.table.get(request_id)
-            if record is not None:  # it has not ended with its lease
+            if record is not None:  # it was not already removed together with its lease
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
                 self._end_request(request_id, ending, Cause.EXPIRED)
         self._ending_leases, self._ending_requests = set(), frozenset()
 
     def _due(self) -> tuple[list[int], list[int]]:
-        """Return the leases and the places that end in this entry."""
+        """Return the IDs of the leases and of the lock requests that expire in this entry."""
         limits, now_ms = self.limits, self.cluster_time_ms
         left = limits.touched_entries
         leases: list[int] = []
@@ -544,7 +539,7 @@ class StateMachine(State):
         return self._leases.key_count(lease_id) + self._lock_requests.work_of(lease_id)
 
     def _end_lease(self, lease_id: int, cause: Cause) -> int:
-        """End a lease with its keys and places, in one revision; return the number of keys."""
+        """Remove a lease with its keys and lock requests in one revision; return the key count."""
         ending = Ending.LEASE_EXPIRED if cause is Cause.EXPIRED else Ending.LEASE_REVOKED
         for request_id in self._lock_requests.of_lease(lease_id):
             self._leave(request_id, ending)
@@ -558,7 +553,7 @@ class StateMachine(State):
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """End a place, in one revision, and its own lease if that was never used."""
+        """Remove a lock request in one revision, and its dedicated lease if that was never used."""
         record = self._lock_requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
         self._leave(request_id, ending)
@@ -595,12 +590,11 @@ class StateMachine(State):
         return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
 
     # -- Locks
-    #
-    # An acquisition is known by its key. If it is sent again, the answer is its present state, as
-    # an earlier "granted" may be over, and its ending is remembered for longer than a copy of the
-    # request can be on its way.
+    # A lock request is identified by its key. A retry returns the request's current state, because
+    # an earlier grant may no longer be valid. A finished request is remembered for longer than a
+    # retry can stay in flight.
 
-    # -- beginning
+    # -- acquiring
 
     def _acquire(self, command: Acquire) -> AcquireResult | Refused:
         request_id = self._lock_requests.id_of(command.key)
@@ -641,7 +635,7 @@ class StateMachine(State):
         return request_state(self._lock_requests, request_id)
 
     def _wanted(self, command: Acquire) -> LockRequest:
-        """Return the place for a command as if queued, without its own lease."""
+        """Build the queued form of a lock request, before any dedicated lease is created."""
         now_ms = self.cluster_time_ms
         return LockRequest(
             command.key,
@@ -659,21 +653,21 @@ class StateMachine(State):
         )
 
     def would_wait(self, command: Acquire) -> bool:
-        """Return whether a command would be queued now, or has a place that is."""
+        """Return whether the lock request would have to queue now, or is already queued."""
         request_id = self._lock_requests.id_of(command.key)
         if request_id is not None:
             return not self._lock_requests.live(request_id).tokens
         return self._ended.get(command.key) is None and not self._is_free(self._wanted(command))
 
     def _is_free(self, record: LockRequest) -> bool:
-        """Return whether all locks can be granted at once: no waiter or holder is in the way."""
+        """Return whether no waiter or holder prevents granting all requested locks immediately."""
         locks = [self._lock_requests.locks.get(name) for name in record.names]
         return all(
             lock is None or (not lock.queue and admits(lock, record, self.limits)) for lock in locks
         )
 
     def _grant_at_once(self, command: Acquire, record: LockRequest) -> AcquireResult:
-        """Grant at once, not counted in `grants_per_entry`: each command grants one at most."""
+        """Grant without queueing. `grants_per_entry` does not count this one grant per command."""
         record = self._with_tokens(self._with_lease(command, record))
         return self._enter(record, LockRequestState.GRANTED)
 
@@ -694,10 +688,10 @@ class StateMachine(State):
         self._end_revision(self.revision + 1, [])
         return request_state(self._lock_requests, request_id)
 
-    # -- refusing
+    # -- Errors
 
     def _refuse_memory(self) -> Refused | None:
-        """Refuse a new place if there is no room for its ending, which is remembered later."""
+        """Reject a new lock request if there would be no room to remember it after it finishes."""
         count, limit = len(self._lock_requests) + len(self._ended), self.limits.ended_places
         if count < limit:
             return None
@@ -720,7 +714,7 @@ class StateMachine(State):
         return Refused(Reason.TOO_MANY_LOCKS, message)
 
     def _refuse_locks(self, command: Acquire) -> Refused | None:
-        """Refuse locks that the owner has or waits for, or that are in use in another mode."""
+        """Reject locks that the owner already holds or awaits, or that use a conflicting mode."""
         for name in command.names:
             request_id = self._lock_requests.request_of(command.owner, name)
             if request_id is not None:
@@ -752,7 +746,7 @@ class StateMachine(State):
                 return Refused(Reason.TOO_MANY_WAITERS, message)
         return None
 
-    # -- keeping
+    # -- keepalives and confirmations
 
     def _attach(self, command: Attach) -> AttachResult:
         return AttachResult(sum(self._attach_request(request_id) for request_id in command.places))
@@ -767,7 +761,7 @@ class StateMachine(State):
         message = f"no acquisition has the key {shown(command.key)}"
         return Refused(Reason.LOCK_NOT_FOUND, message)
 
-    # -- ending
+    # -- releasing
 
     def _release(self, command: Release) -> ReleaseResult | Refused:
         request_id: int | None = None
@@ -788,9 +782,9 @@ class StateMachine(State):
         return ReleaseResult(True)
 
     def _release_absent(self, key: bytes) -> ReleaseResult | Refused:
-        """Remember the release of an unknown acquisition, whose Acquire may still arrive.
+        """Record the release of an unknown lock request, whose Acquire may still be in flight.
 
-        That must not begin then, as nobody would release it.
+        A late Acquire must not take the lock, because no client would release it.
         """
         if self._ended.get(key) is None:
             refused = self._refuse_memory()
@@ -801,14 +795,14 @@ class StateMachine(State):
 
 
 def _described(command: Command) -> str:
-    """Return the kind of a command, and its identity if it has one."""
+    """Describe a command's type and request ID for an error message."""
     kind = type(command.mutation if isinstance(command, Request) else command).__name__
     identity = command.identity if isinstance(command, Request | Resolve) else None
     return kind if identity is None else f"{kind} with {named(identity)}"
 
 
 def members_behind(members: Mapping[str, Member], version: int) -> list[str]:
-    """Return the members that do not know a version, or hold the upgrade to it."""
+    """Return the members that do not support `version` or on which upgrades are held."""
     return sorted(
         name
         for name, member in members.items()

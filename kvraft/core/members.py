@@ -1,4 +1,4 @@
-"""The list of members after an operator's request, or why it is refused."""
+"""Computes and validates the new configuration for a membership change."""
 
 from collections.abc import Iterable, Mapping
 
@@ -9,17 +9,16 @@ from kvraft.core.validation import invalid, shown
 
 
 def successor(present: Configure, peers: Iterable[Peer]) -> Configure:
-    """Return the configuration that replaces this one."""
+    """Return the next configuration, with the given members."""
     return Configure(present.generation + 1, tuple(sorted(peers, key=lambda peer: peer.name)))
 
 
 def voters(configuration: Configure) -> set[str]:
-    """Return the names of the voters."""
     return {peer.name for peer in configuration.peers if not peer.is_learner}
 
 
 def with_learners(present: Configure, addresses: Mapping[str, str]) -> Configure | Refused:
-    """Return the configuration with these learners; `present` if all are members already."""
+    """Return the configuration with these learners added, or `present` if all are members."""
     peers = {peer.name: peer for peer in present.peers}
     for name, address in sorted(addresses.items()):
         known = peers.get(name)
@@ -41,7 +40,7 @@ def with_learners(present: Configure, addresses: Mapping[str, str]) -> Configure
 
 
 def without(present: Configure, name: str, *, allow_single: bool) -> Configure | Refused:
-    """Return the configuration without this member."""
+    """Return the configuration with a member removed."""
     names = [peer.name for peer in present.peers]
     if name not in names:
         text = f"name: a member ({', '.join(names)}), got {shown(name.encode())}"

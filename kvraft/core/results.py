@@ -1,6 +1,6 @@
-"""The answers of the state machine, as values and as bytes, and how their size is limited.
+"""The results of the state machine, their binary encoding and their size limits.
 
-A new result is a class and a line of `_KEPT`, or of `_LAYOUTS` if nobody can ask for it again.
+To add a result, add a class and a row in `_KEPT`, or in `_LAYOUTS` if it is never stored.
 """
 
 from dataclasses import replace
@@ -35,11 +35,11 @@ from kvraft.core.layouts import (
 )
 from kvraft.core.limits import ApplyLimits
 
-# -- Answers: immutable values, one type for each command
+# -- Result types
 
 
 class KeyValue(NamedTuple):
-    """One key with its value and revisions, at the time of the answer."""
+    """A key with its value and metadata."""
 
     key: bytes
     value: bytes
@@ -47,14 +47,14 @@ class KeyValue(NamedTuple):
     mod_revision: int
     version: int
     lease_id: int
-    """Its lease; 0 if there is none."""
+    """The key's lease ID, or 0 if the key has no lease."""
     value_omitted: bool = False
-    """Whether the value was left out, because the reply would exceed `reply_bytes`."""
+    """Whether the value was omitted because the response would exceed `reply_bytes`."""
 
 
 @value
 class PutResult:
-    """A put was applied; `previous` is the old entry, if it was requested and there was one."""
+    """The result of a put. `previous` is the old entry, if it was requested and existed."""
 
     entry: KeyValue
     previous: KeyValue | None = None
@@ -62,7 +62,7 @@ class PutResult:
 
 @value
 class DeleteResult:
-    """The number of deleted entries; with 0 there is no new revision."""
+    """The number of deleted keys. Deleting no keys creates no revision."""
 
     deleted: int
     previous: KeyValue | None = None
@@ -70,7 +70,7 @@ class DeleteResult:
 
 @value
 class CasResult:
-    """Whether a compare-and-set was applied, and the entry after it (None: absent)."""
+    """Whether a compare-and-set succeeded, and the key's resulting entry (None if absent)."""
 
     succeeded: bool
     entry: KeyValue | None
@@ -78,7 +78,7 @@ class CasResult:
 
 @value
 class UpdateResult:
-    """An update was applied: the entry after it and before it (None: absent)."""
+    """The key's entries after and before an update (None if absent)."""
 
     entry: KeyValue | None
     previous: KeyValue | None
@@ -89,25 +89,25 @@ class Unmet:
     """The condition was false, so nothing was applied."""
 
     clause: int
-    """Index, in reading order, of the first clause that made it false."""
+    """Zero-based index, from the left, of the first clause that made the condition false."""
     mismatched: tuple[int, ...]
-    """Clauses that could not be compared, because the types differ."""
+    """Indexes of the clauses that could not be compared because of a type mismatch."""
     entries: tuple[KeyValue, ...]
-    """Current entries of the keys that the condition names, each once, without absent ones."""
+    """The current entry of each existing key that the condition refers to."""
 
 
 @value
 class GetResult:
-    """The entry that a transaction has read; None: absent."""
+    """The entry read by a transaction, or None if the key is absent."""
 
     entry: KeyValue | None
 
 
 @value
 class TxnResult:
-    """A transaction was applied, with one result for each operation.
+    """The result of a transaction, with one result per operation.
 
-    `unmet` is None if `then` was done; otherwise it tells why `orelse` was.
+    `unmet` is None if the `then` branch ran; otherwise it explains why the condition was false.
     """
 
     unmet: Unmet | None
@@ -116,24 +116,20 @@ class TxnResult:
 
 @value
 class InvariantResult:
-    """The invariant is set or, if it demands nothing, removed."""
-
     key: bytes
     is_prefix: bool
 
 
 @value
 class SessionResult:
-    """A session was opened or closed."""
-
     session_id: int
 
 
 @value
 class Resolved:
-    """The final answer to an identity's mutation; None: it was not applied, and never will be.
+    """The final result for a request ID; None if the mutation was not and never will be applied.
 
-    `omitted`: part of the answer was too large to keep (see `truncate`); read that at `revision`.
+    `omitted` means that the stored result was truncated; the rest can be read at `revision`.
     """
 
     result: "Result | None"
@@ -143,17 +139,17 @@ class Resolved:
 
 @value
 class Replayed:
-    """The stored answer to a mutation that was sent again, and the revision after it."""
+    """The stored result returned for a retried mutation, and the revision after that mutation."""
 
     result: "Result"
     revision: int
     omitted: bool = False
-    """Whether part of it was too large to keep (see `truncate`); read that at `revision`."""
+    """Whether the stored result was truncated; the rest can be read at `revision`."""
 
 
 @value
 class LeaseResult:
-    """A lease with its TTL, and what is left of that in cluster time."""
+    """A lease with its TTL and its remaining lifetime in cluster time."""
 
     lease_id: int
     ttl_ms: int
@@ -162,76 +158,72 @@ class LeaseResult:
 
 @value
 class RevokeResult:
-    """A lease was revoked, with this number of keys."""
+    """A revoked lease, and the number of keys deleted with it."""
 
     lease_id: int
     deleted: int
 
 
 class LockRequestState(IntEnum):
-    """The state of an acquisition."""
-
     QUEUED = 1
     GRANTED = 2
     ENDED = 3
 
 
 class Ending(IntEnum):
-    """Why an acquisition ended."""
+    """Why a lock request finished."""
 
     RELEASED = 1
-    """Released on request, or cancelled while it waited."""
+    """The client released the lock or cancelled the queued request."""
     TIMED_OUT = 2
-    """It waited for longer than `wait_ms`."""
+    """The lock was not granted within `wait_ms`."""
     UNATTENDED = 3
-    """Nobody waited for it any more, or confirmed the grant."""
+    """The client stopped sending keepalives, or did not confirm the grant."""
     LEASE_EXPIRED = 4
     LEASE_REVOKED = 5
 
 
 @value
 class AcquireResult:
-    """The current state of an acquisition; only an ending is final."""
+    """The current state of a lock request. Only the state ENDED is final."""
 
     place: int
-    """Its id; lower ones came first."""
+    """The lock request's ID. IDs are assigned in arrival order."""
     standing: LockRequestState
     lease_id: int = 0
     fences: tuple[Fence, ...] = ()
-    """If granted, each lock with its token."""
+    """For a granted request, the fencing token of each lock."""
     position: int = 0
-    """If queued, the number of places ahead of it, in the longest of its queues."""
+    """For a queued request, the largest number of requests ahead of it in any of its queues."""
     holders: tuple[int, ...] = ()
-    """If queued, the tokens of holders in its way, at most 16."""
+    """For a queued request, the fencing tokens of up to 16 current holders."""
     ending: Ending | None = None
 
 
 @value
 class ReleaseResult:
-    """Whether the acquisition existed; if not, nothing changed."""
+    """Whether an active lock request was found and released."""
 
     released: bool
 
 
 @value
 class AttachResult:
-    """The number of places that still exist."""
+    """The number of the listed lock requests that still exist."""
 
     attached: int
 
 
 @value
 class GuardResult:
-    """The guard is set or removed."""
-
     prefix: bytes
 
 
 @value
 class MemberResult:
-    """The member table has changed: the cluster, and the disk of one name.
+    """The result of a membership command: the cluster ID, and the affected member's disk ID.
 
-    The answer to a `Bootstrap` is about no single name, so it has "" and 0.
+    For `Bootstrap` and `Configure`, `name` is empty and `disk_id` is 0.
     """
 
     cluster_id: int
@@ -249,28 +241,24 @@ class MarkerResult:
 
 @value
 class UpgradeResult:
-    """The version in force from the next entry on."""
+    """The cluster version that applies from the next entry on."""
 
     version: int
 
 
 @value
 class NameResult:
-    """The name that the cluster has."""
-
     name: str
 
 
 @value
 class LimitsResult:
-    """All limits, after a change."""
-
     limits: ApplyLimits
 
 
 @value
 class Refused:
-    """The command changed nothing: `reason` is for programs, `message` for people."""
+    """A rejected command, which changed nothing. Programs should use `reason`, not `message`."""
 
     reason: Reason
     message: str
@@ -278,7 +266,7 @@ class Refused:
 
 @value
 class Malformed(Refused):
-    """Refused for its own content, before it was proposed: never part of the state."""
+    """A request that failed validation before it was proposed. This result is never stored."""
 
     limit: int | None = None
     actual: int | None = None
@@ -312,7 +300,7 @@ Result = (
 
 @value
 class Page:
-    """Part of a range in key order; `more` says that entries follow the last one."""
+    """One page of a range, in key order. `more` is true if further entries follow."""
 
     entries: tuple[KeyValue, ...]
     more: bool
@@ -324,33 +312,33 @@ OperationResult = PutResult | DeleteResult | UpdateResult | GetResult | Page | T
 
 @value
 class LeaseDescription:
-    """A lease with its keys, as `lease show` prints it; a list leaves the keys out."""
+    """A lease and its keys. Lease listings leave `keys` empty."""
 
     lease_id: int
     ttl_ms: int
     remaining_ms: int
     keys: tuple[bytes, ...]
     key_count: int = 0
-    """Number of its keys, even if `keys` is left out."""
+    """The number of attached keys, even if `keys` is left empty."""
 
 
 @value
 class LockRequestDescription:
-    """One holder or waiter of a lock, as shown to people."""
+    """One holder or waiter of a lock, for display."""
 
     place: int
     owner: bytes
     lease_id: int
     mode: int
     token: int
-    """Its token; 0 if it is queued."""
+    """The fencing token, or 0 if the request is queued."""
     since_ms: int
-    """Cluster time of the grant or, if queued, of its arrival in the queue."""
+    """Cluster time at which the request was granted or, if still waiting, was queued."""
 
 
 @value
 class LockDescription:
-    """A lock in use: holders by token, waiters in queue order."""
+    """A lock in use, with its holders in token order and its waiters in queue order."""
 
     name: bytes
     capacity: int
@@ -360,10 +348,9 @@ class LockDescription:
     waiter_count: int
 
 
-# -- Answers of limited size
-#
-# Values are counted in reading order. One that does not fit into `reply_bytes` is left out and
-# marked; a smaller one after it may still fit. Nothing but values is left out.
+# -- Limiting the size of a response
+# Values are counted in response order. A value that does not fit into `reply_bytes` is omitted and
+# flagged; a later, smaller value may still fit. Keys and metadata are never omitted.
 
 
 def bounded_unmet(unmet: Unmet, reply_bytes: int) -> Unmet:
@@ -372,7 +359,7 @@ def bounded_unmet(unmet: Unmet, reply_bytes: int) -> Unmet:
 
 
 def value_bytes(result: Result | OperationResult) -> int:
-    """Return the bytes of an answer's values, without encoding them."""
+    """Return the total size of the values in a result, without encoding the result."""
     if isinstance(result, PutResult | UpdateResult):  # the hot path
         entry, previous = result.entry, result.previous
         size = 0 if entry is None else len(entry.value)
@@ -400,7 +387,7 @@ def bounded(result: R, reply_bytes: int) -> R:
 
 
 class _Room:
-    """The bytes that are left for values."""
+    """Omits the values of a result that exceed a byte budget."""
 
     __slots__ = ("_left",)
 
@@ -437,11 +424,9 @@ class _Room:
         return entry
 
 
-# -- Results as bytes, for answers that travel between nodes or are kept: {type u8, version u8,
-#    body}
-#
-# Canonical, and bounded in depth: a kept answer holds no other kept answer, and a transaction
-# inside another holds none.
+# -- Encoding of results that are stored or forwarded between nodes
+# The encoding is {type u8, version u8, body}. It is canonical and has bounded depth: stored results
+# cannot be nested, and transactions nest only one level.
 
 
 def _read_reason(reader: Reader) -> Reason:
@@ -482,7 +467,7 @@ _KEPT: dict[int, Form[Any]] = {
     19: layout(ReleaseResult, released=FLAG),
     21: layout(GuardResult, prefix=BYTES_16),
 }
-"""The answers to mutations: kept for whoever asks again."""
+"""Result types of mutations, which are stored so that a retry gets the same result."""
 _READS: dict[int, Form[Any]] = {
     16: layout(GetResult, entry=_MAYBE_ENTRY),
     17: layout(Page, more=FLAG, entries=_ENTRIES),
@@ -490,7 +475,7 @@ _READS: dict[int, Form[Any]] = {
 
 
 def _txn(results: dict[int, Form[Any]]) -> Form[TxnResult]:
-    """Return the form of a transaction's result with these results of operations."""
+    """Return the codec of a transaction result that may contain these result types."""
     each = tagged("cannot stand in a transaction here", results)
     return layout(TxnResult, unmet=maybe(_UNMET), results=many(U16, each))
 
@@ -531,12 +516,12 @@ _FRAME = Struct("<BB")
 _ENCODERS = {
     form.kind: (_FRAME.pack(kind, _RESULT_VERSION), form.encode) for kind, form in _LAYOUTS.items()
 }
-_ENCODERS[Malformed] = _ENCODERS[Refused]  # what travels between nodes has no numbers
+_ENCODERS[Malformed] = _ENCODERS[Refused]  # `limit` and `actual` are not sent between nodes
 _READERS = {kind: form.read for kind, form in _LAYOUTS.items()}
 
 
 def encode_result(result: Result) -> bytes:
-    """Encode one result; CodecError if a number or a length does not fit."""
+    """Encode a result. Raises CodecError if a number or length is out of range."""
     assert result.__class__ in _ENCODERS, f"{result!r} is no result"
     head, encode = _ENCODERS[result.__class__]
     try:
@@ -546,7 +531,7 @@ def encode_result(result: Result) -> bytes:
 
 
 def decode_result(data: bytes) -> Result:
-    """Decode one result; CodecError on anything else."""
+    """Decode a result. Raises CodecError if the data is malformed."""
     reader = Reader(data, "result")
     kind, version = reader.unpack(_FRAME)
     read = _READERS.get(kind)
@@ -557,20 +542,19 @@ def decode_result(data: bytes) -> Result:
     return result
 
 
-# -- The outline of an answer: what is kept for a retry if the whole answer is too large
-#
-# Status, numbers and revisions always stay: a false condition must never be replayed like a
-# success. Values are left out first, then entries, results of operations, and lists.
+# -- Truncation of results that are too large to store for a retry
+# Status, counts and revisions are always kept, so a failed condition is never replayed as a
+# success. Values are dropped first, then entries, operation results and lists.
 
 
-_MISMATCH_BYTES = 4  # of one index, encoded
+_MISMATCH_BYTES = 4  # encoded size of one clause index
 
 
 def truncate(result: Result, limit: int) -> Result:
-    """Return an answer whose encoding has at most `limit` bytes, the same one if it has.
+    """Shrink a result, if necessary, until its encoding has at most `limit` bytes.
 
-    Values in reading order stay as far as they fit. Where not even their keys do, an `Unmet` loses
-    its entries, a transaction its results. One key and 400 bytes fit any answer.
+    Values are kept in order while they fit. If even the keys do not fit, an `Unmet` loses its
+    entries and a transaction its results. Any result can be shrunk to one key plus 400 bytes.
     """
     if value_bytes(result) <= limit and len(encode_result(result)) <= limit:
         return result
@@ -580,7 +564,7 @@ def truncate(result: Result, limit: int) -> Result:
 
 
 def restored(result: Result) -> Result:
-    """Return an outlined answer with the key of `previous`, which was left out as a second copy."""
+    """Restore the key of `previous`, which truncation drops because it duplicates `entry.key`."""
     match result:
         case PutResult(KeyValue() as entry, KeyValue(key=b"") as previous) | UpdateResult(
             KeyValue() as entry, KeyValue(key=b"") as previous
@@ -590,7 +574,7 @@ def restored(result: Result) -> Result:
 
 
 def _with_values(result: Result, size: int) -> Result:
-    """Leave out the values that do not fit into `size`."""
+    """Omit the values that do not fit into `size` bytes."""
     match result:
         case PutResult() | DeleteResult() | UpdateResult() | TxnResult():
             return bounded(result, size)
@@ -602,7 +586,7 @@ def _with_values(result: Result, size: int) -> Result:
 
 
 def _shortest(bare: Result, limit: int) -> Result:
-    """Leave out entries, results and list items, and the second copy of a key."""
+    """Drop entries, operation results, list items and duplicate keys from a result."""
     match bare:
         case PutResult(KeyValue(), KeyValue() as previous) | UpdateResult(
             KeyValue(), KeyValue() as previous
@@ -620,7 +604,7 @@ def _shortest(bare: Result, limit: int) -> Result:
 
 
 def _missed(missed: Unmet, limit: int) -> Unmet:
-    """Return a transaction's `Unmet` as an outline that fits into the transaction's."""
+    """Truncate a transaction's `Unmet` so that the whole result fits into `limit` bytes."""
     others = len(encode_result(TxnResult(missed, ()))) - len(encode_result(missed))
     kept = truncate(missed, limit - others)
     assert isinstance(kept, Unmet)

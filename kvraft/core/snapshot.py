@@ -1,4 +1,4 @@
-"""Loads a state from its encoding, checking and building it in small steps."""
+"""Incrementally decodes and validates a snapshot of the state."""
 
 from collections.abc import Generator
 from dataclasses import replace
@@ -66,17 +66,16 @@ from kvraft.core.machine import StateMachine
 from kvraft.core.results import Ending
 from kvraft.core.versions import FIRST_VERSION, NEWEST_VERSION
 
-# -- Parts of a state that is being loaded
-#
-# Each item is checked before it is kept; a wrong one raises CodecError and nothing else. All items
-# cost about the same, so the work is in proportion to the bytes.
+# -- Loaders for the parts of a state
+# Each item is validated before it is stored, and an invalid item raises CodecError. All items cost
+# about the same, so the work is proportional to the input size.
 
 
 _CAUSES = frozenset(Cause)
 
 
 class LoadedLeases:
-    """The leases of a state, before its keys are loaded: an implicit lease needs its key."""
+    """Loads leases. An implicit lease is completed later, when its key is loaded."""
 
     def __init__(self, counters: Counters) -> None:
         self.leases = Leases(counters.next_lease_id)
@@ -84,7 +83,6 @@ class LoadedLeases:
         self._last = 0
 
     def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, implicit: int) -> None:
-        """Add the next lease."""
         if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or implicit > 1:
             raise CodecError(f"state: lease {lease_id} behind {self._last}, or impossible")
         self._last = lease_id
@@ -94,7 +92,6 @@ class LoadedLeases:
             self.leases.add(lease_id, ttl_ms, deadline_ms)
 
     def attach(self, lease_id: int, key: bytes) -> None:
-        """Attach a key to its lease."""
         implicit = self._waiting.pop(lease_id, None)
         if implicit is not None:
             self.leases.add(lease_id, *implicit, key)
@@ -112,8 +109,6 @@ class LoadedLeases:
 
 
 class LoadedDeduplication:
-    """The sessions and outcomes of a state."""
-
     def __init__(self, counters: Counters) -> None:
         self.deduplication = Deduplication(counters.next_session_id)
         self._counters = counters
@@ -122,7 +117,6 @@ class LoadedDeduplication:
         self._last_ms = 0
 
     def load_session(self, session_id: int, first_unacked: int, used_ms: int) -> None:
-        """Add the next session."""
         known = self._last_session < session_id < self._counters.next_session_id
         if not (known and first_unacked > 0 and 0 <= used_ms <= self._counters.cluster_time_ms):
             raise CodecError(f"state: session {session_id} behind {self._last_session}, or odd")
@@ -130,7 +124,6 @@ class LoadedDeduplication:
         self.deduplication.sessions.add(session_id, first_unacked, used_ms)
 
     def load_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
-        """Add the next outcome of a session."""
         if not (0 < session_id < self._counters.next_session_id and sequence > 0):
             raise CodecError(f"state: an outcome of sequence {sequence} of session {session_id}")
         number = sequence_number(session_id, sequence)
@@ -147,7 +140,6 @@ class LoadedDeduplication:
             outcomes.drop_below(session_id, session[0])
 
     def load_key(self, completed_ms: int, revision: int, key: bytes, packed: bytes) -> None:
-        """Add the next outcome of an idempotency key."""
         if not self._last_ms <= completed_ms <= self._counters.cluster_time_ms:
             raise CodecError(f"state: an outcome at {completed_ms} ms behind {self._last_ms} ms")
         self._last_ms = completed_ms
@@ -163,27 +155,26 @@ class LoadedDeduplication:
 
 
 class LoadedHistory:
-    """The history of a state, after its keys were loaded.
+    """Loads the history, after the keys have been loaded.
 
-    What an event wrote is found in the key's next event or, after the last one, in the current
-    record. Two counts show whether they all fit together, so `finish` costs nothing.
+    The record that an event wrote comes from the key's next event or, for the last event, from the
+    current record. Two running counts track consistency, so `finish` takes constant time.
     """
 
     def __init__(self, counters: Counters, keyspace: Keyspace, recent: int) -> None:
-        """`recent`: number of keys written above the compacted revision."""
+        """`recent` is the number of keys that were modified after the compacted revision."""
         self.history = History(counters.compacted_revision)
         self._counters = counters
         self._keyspace = keyspace
         self._recent = recent
-        self._open = 0  # keys whose latest event did not write the current record
-        self._reached = 0  # current keys whose latest event wrote the record
+        self._open = 0  # number of keys whose latest event does not match the current record
+        self._reached = 0  # number of existing keys whose latest event matches the current record
         self._last = (counters.compacted_revision, 0)
-        self._latest: dict[bytes, tuple[Chunk, int]] = {}  # where each key's latest event is
+        self._latest: dict[bytes, tuple[Chunk, int]] = {}  # location of each key's latest event
 
     def load(
         self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
     ) -> None:
-        """Add the next event."""
         if cause not in _CAUSES:
             raise CodecError(f"state: an event of cause {cause}")
         self._check_time(revision, time_ms)
@@ -203,7 +194,7 @@ class LoadedHistory:
         self._latest[key] = self.history.load(revision, time_ms, event, latest)
 
     def finish(self) -> None:
-        """Raise a CodecError if the events do not lead to the current keys."""
+        """Raise CodecError if the events are inconsistent with the current keys."""
         if self._open or self._reached != self._recent:
             raise CodecError(
                 f"state: the history of {self._open} keys ends elsewhere, that of"
@@ -226,20 +217,19 @@ class LoadedHistory:
 
 
 def _leads_to(revision: int, before: Record | None, after: Record | None) -> bool:
-    """Return whether an event can have left `after`: it wrote that, or deleted the key."""
+    """Return whether an event at `revision` could have changed `before` into `after`."""
     return before is not None if after is None else after[2] == revision
 
 
-# -- Places, endings and guards
-#
-# What loads can be granted and ended like what a machine made itself.
+# -- Lock requests
+# Validation ensures that loaded lock requests satisfy the same invariants as newly created ones.
 
 
 _ENDINGS = frozenset(Ending)
 
 
 class LoadedLockRequests:
-    """The places of a state, after its leases were loaded, and then the endings."""
+    """Loads active and then finished lock requests, after the leases have been loaded."""
 
     def __init__(self, counters: Counters, leases: Leases) -> None:
         self.lock_requests = LockRequests(counters.next_place_id)
@@ -250,7 +240,6 @@ class LoadedLockRequests:
         self._last_ended = (0, 0)
 
     def load(self, request_id: int, record: LockRequest) -> None:
-        """Add the next place."""
         if not self._last_request < request_id < self._counters.next_place_id:
             raise CodecError(f"state: place {request_id} behind {self._last_request}, or odd")
         self._last_request = request_id
@@ -268,7 +257,6 @@ class LoadedLockRequests:
         self.lock_requests.add(request_id, record)
 
     def load_ended(self, record: EndedRecord) -> None:
-        """Add the next ending."""
         forget_ms, request_id, key, ending = record
         if (forget_ms, request_id) <= self._last_ended or forget_ms < 0:
             raise CodecError(f"state: the ending of place {request_id} is out of order")
@@ -312,7 +300,7 @@ def _is_asked_well(record: LockRequest) -> bool:
 
 
 def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
-    """Return whether a place can come after all others of a lock, the `number`-th of its own."""
+    """Return whether a request can be appended to `lock`, which is `record.names[number]`."""
     counted = record.mode == LockMode.COUNTED
     if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != record.capacity:
         return False
@@ -325,9 +313,8 @@ def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
 
 
 # -- The loader
-#
-# Whatever the bytes are, only CodecError is raised. A state that loads satisfies the machine's
-# invariants: order, attachments in both directions, no revision from the future.
+# Malformed input raises only CodecError. A loaded state satisfies the state machine's invariants:
+# sorted tables, consistent links between keys and leases, and no revisions from the future.
 
 
 __all__ = ["FrozenState", "Section", "StateLoader", "restored", "revision_of", "state_hash"]
@@ -338,11 +325,11 @@ _OTHER_VERSIONS = {
     Section.LIMITS: (LIMITS_WITH_STATE,),
 }
 _HEAD_BYTES = 1 << 17
-"""Largest head of a section, with room for 255 members with names of 255 bytes."""
+"""Maximum size of a section's head; enough for 255 members with 255-byte names."""
 
 
 class StateLoader:
-    """Builds a machine from the blocks of an encoded state, joined."""
+    """Builds a state machine from an encoded state that is fed in pieces."""
 
     __slots__ = ("_data", "_loaded", "_offset", "_parser", "_pending", "_wanted")
 
@@ -355,7 +342,7 @@ class StateLoader:
         self._wanted = next(self._parser)
 
     def feed(self, data: bytes) -> None:
-        """Decode the next piece, of any size; CodecError if it is malformed."""
+        """Decode the next piece, of any size. Raises CodecError if it is malformed."""
         self._pending += data
         if len(self._pending) < self._wanted:
             return
@@ -374,7 +361,7 @@ class StateLoader:
             raise CodecError(f"state: {len(self._pending)} bytes behind the end")
 
     def finish(self) -> StateMachine:
-        """Return the machine, after the last piece; CodecError if the state is incomplete."""
+        """Return the loaded state machine. Raises CodecError if the input is incomplete."""
         if self._loaded is None:
             raise CodecError("state: cut off before its end")
         return self._loaded
@@ -468,7 +455,7 @@ class StateLoader:
             if lease_id:
                 leases.attach(lease_id, key)
             if created == modified:
-                modified = created  # share one object: most keys are written once
+                modified = created  # share one int object, as most keys are written only once
             keyspace.put(key, (both[key_size:], created, modified, version, lease_id))
             recent += modified > counters.compacted_revision
             last = key
@@ -558,7 +545,7 @@ class StateLoader:
 
 
 def revision_of(head: bytes) -> int:
-    """Return the revision of an encoded state from its first bytes; CodecError if it has none."""
+    """Read the revision from the first bytes of an encoded state, or raise CodecError."""
     reader = Reader(head, "state")
     if reader.take(len(MAGIC)) != MAGIC or reader.unpack(SECTION_HEADER)[0] != Section.COUNTERS:
         raise CodecError(f"state: begins with {head[:32]!r}")
@@ -566,10 +553,10 @@ def revision_of(head: bytes) -> int:
 
 
 def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
-    """Return the first state of a new cluster from a backup's; do not use `machine` any more.
+    """Turn a backup's state into the initial state of a new cluster. This consumes `machine`.
 
-    The new cluster has no id and no members until its `Bootstrap`, and its name comes from its
-    settings. All counters continue far above whatever the old cluster reached after the backup.
+    The new cluster has no ID, name or members until it is bootstrapped. All counters jump far above
+    any value that the old cluster can have reached after the backup.
     """
     return machine.successor(index=index, leap=REVISION_LEAP)
 
@@ -577,14 +564,14 @@ def restored(machine: StateMachine, *, index: int = 0) -> StateMachine:
 def _counters(head: Reader) -> Counters:
     counters = Counters(*head.unpack(COUNTERS))
     head.finish()
-    positive = counters[1:2] + counters[3:]  # all but the index and the time
+    positive = counters[1:2] + counters[3:]  # all counters except the applied index and the time
     if min(counters) < 0 or 0 in positive or counters.compacted_revision > counters.revision:
         raise CodecError(f"state: impossible counters {counters}")
     return counters
 
 
 def _cluster(head: Reader) -> tuple[int, int, str]:
-    """Return the cluster's id, the version in force, and the cluster's name."""
+    """Decode the cluster's ID, version and name."""
     if head.end < CLUSTER.size:
         cluster_id = head.number(I64)
         head.finish()

@@ -1,4 +1,4 @@
-"""The replicated state, for reading; only `machine` changes it."""
+"""The replicated state and its read methods. Only `machine` modifies the state."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
@@ -44,12 +44,10 @@ from kvraft.core.results import (
 from kvraft.core.versions import FIRST_VERSION
 
 EMPTY_REVISION = 1
-"""The revision of a store that was never written (precedent: etcd)."""
+"""The revision of an empty store, as in etcd."""
 
 
 class State:
-    """The whole replicated state, for reading."""
-
     __slots__ = (
         "_configuration",
         "_deduplication",
@@ -98,20 +96,20 @@ class State:
         guards: Sequence[GuardPrefix] = (),
         version: int = FIRST_VERSION,
     ) -> None:
-        """Make an empty state, or one from the parts of a snapshot."""
+        """Create an empty state, or assemble a state from the parts of a snapshot."""
         counters = counters or Counters(0, EMPTY_REVISION, 0, 1, 1, 1, EMPTY_REVISION, 1)
         self.index, self.revision = counters.applied_index, counters.revision
         self.cluster_time_ms, self.next_token = counters.cluster_time_ms, counters.next_token
         self.cluster_id, self.cluster_name = cluster_id, cluster_name
         self.limits = limits or ApplyLimits()
         self.version = self._next_version = version
-        """The version in force (see `versions`), and that of the next entry."""
+        """The cluster version for the current entry, and for the next entry (see `versions`)."""
         self.revisions: list[int] = []
         """The store's revision after each command of the last entry."""
         self.changes: list[Revision] = []
-        """The revisions of the last entry that have events."""
+        """The revisions of the last applied entry that changed keys."""
         self.lock_changes: list[LockChange] = []
-        """The changes of the last entry to places, in order."""
+        """The state changes of lock requests in the last applied entry, in order."""
         self._members, self._configuration = dict(members or {}), configuration
         self._leases = leases or Leases(counters.next_lease_id)
         self._keyspace = Keyspace() if keyspace is None else keyspace
@@ -126,41 +124,39 @@ class State:
         self._unsettled = pending_locks(
             self._lock_requests, self._lock_requests.locks, self.limits, self.cluster_time_ms
         )
-        """Locks whose queue must be checked for a grant (see "Granting locks" in `machine`)."""
+        """Locks whose queues must be checked for grants (see "Granting locks" in `machine`)."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
-        """Leases that end before the first command of the current entry; empty at other times."""
+        """Leases that are expiring in the current entry; empty outside the expiry phase."""
         self._ending_requests: frozenset[int] = frozenset()
 
     # -- reading
 
     @property
     def members(self) -> Mapping[str, Member]:
-        """Return the disk of each member; a change replaces the whole mapping."""
+        """The members with their disk IDs, by name. A change replaces the whole mapping."""
         return self._members
 
     @property
     def configuration(self) -> Configure:
-        """Return the list of members; at first, all are voters without an address."""
+        """The member list. Initially, all members are voters without a recorded address."""
         return self._configuration or Configure(0, tuple(map(Peer, sorted(self._members))))
 
     @property
     def state_bytes(self) -> int:
-        """Return the bytes of all keys and values."""
+        """The total size of all keys and values."""
         return self._keyspace.size_bytes
 
     @property
     def key_count(self) -> int:
-        """Return the number of keys."""
         return len(self._keyspace)
 
     @property
     def lease_count(self) -> int:
-        """Return the number of granted leases, without those of `ttl_ms` on a write."""
+        """The number of granted leases, excluding implicit leases created by writes with a TTL."""
         return self._leases.granted_count
 
     def amounts(self) -> Amounts:
-        """Return the amounts of everything that takes memory; cheap."""
         return Amounts(
             keys=len(self._keyspace),
             state_bytes=self._keyspace.size_bytes,
@@ -173,7 +169,6 @@ class State:
         )
 
     def get(self, key: bytes) -> KeyValue | None:
-        """Return a key's entry; None if absent."""
         return self._keyspace.entry(key)
 
     def page(
@@ -185,36 +180,34 @@ class State:
         max_bytes: int,
         keys_only: bool = False,
     ) -> Page:
-        """Read start <= key < end: at most `limit` entries and `max_bytes`, but at least one."""
         return self._keyspace.page(
             start, end, limit=limit, max_bytes=max_bytes, keys_only=keys_only
         )
 
     @property
     def session_count(self) -> int:
-        """Return the number of open sessions."""
         return len(self._deduplication.sessions)
 
     def invariants(self) -> Sequence[SetInvariant]:
-        """Return all invariants, by (key, is_prefix)."""
+        """Return all invariants, sorted by (key, is_prefix)."""
         return self._invariants.rows()
 
     # -- reading the past
 
     @property
     def compacted_revision(self) -> int:
-        """Return the oldest revision that can still be read at."""
+        """The oldest revision that can still be read."""
         return self._history.compacted_revision
 
     def read_past(self, page: PastPage, steps: int | None = PAST_READ_STEPS) -> bool:
-        """Continue to read a page at a past revision; return whether it is complete.
+        """Continue reading a page at a past revision; return whether the page is complete.
 
-        In between the state may change, or be replaced by another machine's.
+        Between calls, the state may change or be replaced by a snapshot.
         """
         return page.read(self._history, self._keyspace, steps)
 
     def get_at(self, key: bytes, revision: int) -> KeyValue | None:
-        """Return a key's entry at a past revision, in one step, however long that takes."""
+        """Read a key at a past revision in a single step, without a bound on the work."""
         page = PastPage(key, key + b"\0", revision, limit=1, max_bytes=1)
         self.read_past(page, None)
         return page.entries[0] if page.entries else None
@@ -229,34 +222,29 @@ class State:
         max_bytes: int,
         keys_only: bool = False,
     ) -> Page:
-        """Read a page at a past revision, in one step, however long that takes."""
+        """Read a page at a past revision in a single step, without a bound on the work."""
         page = PastPage(start, end, revision, limit=limit, max_bytes=max_bytes, keys_only=keys_only)
         self.read_past(page, None)
         return page.page()
 
     def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return the first revisions with events above one that is not compacted.
-
-        At most `limit` whole revisions are returned, and none is added once there are `events`
-        events.
-        """
+        """Return the revisions with events after `revision`; see `History.after`."""
         return self._history.after(revision, limit, events)
 
     # -- leases
 
     def has_lease(self, lease_id: int) -> bool:
-        """Return whether a lease exists."""
         return self._leases.get(lease_id) is not None
 
     def describe_lease(self, lease_id: int) -> LeaseDescription | None:
-        """Return a lease with its keys, or None; the cost grows with the keys."""
+        """Return a lease with all its keys, or None. The cost grows with the number of keys."""
         if not self.has_lease(lease_id):
             return None
         keys = tuple(self._leases.keys_of(lease_id))
         return self._describe(lease_id, keys)
 
     def list_leases(self, after: int, limit: int) -> tuple[list[LeaseDescription], bool]:
-        """Return leases with an id above `after`, without their keys, and whether more follow."""
+        """Return a page of the leases with IDs above `after`, and whether more leases follow."""
         ids = list(islice(self._leases.ids_after(after), limit + 1))
         return [self._describe(lease_id, ()) for lease_id in ids[:limit]], len(ids) > limit
 
@@ -267,7 +255,7 @@ class State:
         return LeaseDescription(lease_id, ttl_ms, remaining_ms, keys, count)
 
     def next_deadline_ms(self) -> int | None:
-        """Return the cluster time at which something is due next; None: never."""
+        """Return the cluster time of the next expiry or pending grant, or None if there is none."""
         if self._unsettled:
             return self.cluster_time_ms
         of_leases, of_requests = (
@@ -279,18 +267,17 @@ class State:
         return min(of_leases, of_requests)
 
     def smallest_ttl_ms(self) -> int | None:
-        """Return the smallest TTL of a live lease; None without leases."""
         return self._leases.smallest_ttl_ms()
 
     # -- locks
 
     @property
     def place_count(self) -> int:
-        """Return the number of acquisitions that hold a lock or wait for one."""
+        """The number of granted and queued lock requests."""
         return len(self._lock_requests)
 
     def places(self) -> Iterator[tuple[int, LockRequest]]:
-        """Yield every acquisition's place with its id, the oldest first."""
+        """Yield every active lock request with its ID, oldest first."""
         lock_requests = self._lock_requests
         return (
             (request_id, lock_requests.live(request_id))
@@ -298,11 +285,11 @@ class State:
         )
 
     def holds(self, lock: bytes, token: int) -> bool:
-        """Return whether a current holder of a lock has exactly this token."""
+        """Return whether a current holder of `lock` has this fencing token."""
         return self._lock_requests.holder(Fence(lock, token)) is not None
 
     def acquisition(self, key: bytes) -> AcquireResult | None:
-        """Return an acquisition's state or ending; None if it is unknown or forgotten."""
+        """Return the state of a lock request, or None if it is unknown or no longer remembered."""
         request_id = self._lock_requests.id_of(key)
         if request_id is not None:
             return request_state(self._lock_requests, request_id)
@@ -312,17 +299,16 @@ class State:
         return AcquireResult(ended[1], LockRequestState.ENDED, ending=Ending(ended[3]))
 
     def describe_lock(self, name: bytes, limit: int) -> LockDescription | None:
-        """Return a lock with its first holders and waiters; None if it is not in use."""
         return describe_lock(self._lock_requests, name, limit)
 
     def list_locks(
         self, after: bytes | None, prefix: bytes, limit: int
     ) -> tuple[list[LockDescription], bool]:
-        """Return locks after `after`, each with its first few places, and whether more follow."""
+        """Return a page of the locks named after `after`, and whether more locks follow."""
         return list_locks(self._lock_requests, after, prefix, limit)
 
     def blockers(self, name: bytes) -> list[str]:
-        """Return the chain of owners in each other's way, from the first waiter for a lock on."""
+        """Return the wait-for chain of owners, starting with a lock's first waiter."""
         return blockers(self._lock_requests, name)
 
     def has_places(self, owner: bytes) -> bool:
@@ -330,7 +316,7 @@ class State:
         return bool(self._lock_requests.of_owner(owner))
 
     def lease_extent(self, command: Release | LeaseRevoke) -> int:
-        """Return the number of keys and locks of a lease, or of a place's lease (0: none)."""
+        """Return the number of keys and locks attached to the lease that a command affects."""
         if isinstance(command, LeaseRevoke):
             return self._lease_extent(command.lease_id) if self.has_lease(command.lease_id) else 0
         if command.key is not None:
@@ -347,13 +333,15 @@ class State:
         return self._leases.key_count(lease_id) + self._lock_requests.lock_count(lease_id)
 
     def guards(self) -> Sequence[GuardPrefix]:
-        """Return all guards, by prefix."""
+        """Return all guards, sorted by prefix."""
         return self._guards.rows()
 
     # -- freezing
 
     def freeze(self) -> FrozenState:
-        """Return a frozen view of the state, in O(1); release it when done."""
+        """Return a frozen view of the state without copying it. The caller must release the
+        view.
+        """
         return FrozenState(
             self._counters(),
             cluster_id=self.cluster_id,
@@ -373,12 +361,11 @@ class State:
         )
 
     def successor(self, *, index: int, leap: int) -> Self:
-        """Return the first state of a new cluster, with this content; this one must go.
+        """Return the initial state of a restored cluster. This state must not be used afterwards.
 
-        It has no cluster id, name or members, and all counters of ids continue `leap` higher.
-        Sessions and places end, and the history begins anew, so that watchers are told of the
-        break. Outcomes of idempotency keys are kept, as their callers cannot know that anything
-        happened, and so are the endings of acquisitions.
+        The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
+        Sessions, lock requests and the history are dropped, so watchers learn of the gap.
+        Idempotency keys and finished lock requests are kept, because their clients may still retry.
         """
         old = self._counters()
         self._leases.next_id += leap

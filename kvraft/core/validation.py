@@ -1,6 +1,7 @@
-"""Checks requests before they are proposed, without looking at the state.
+"""Validates requests before they are proposed, without reading the state.
 
-Only here is a command refused for its own content. Messages name fields as the API does.
+Error messages use the field names of the API. `apply` also calls `invalid`, `shown` and
+`attachment_conflict`; the texts that it returns are stored and hashed, so they must not change.
 """
 
 from dataclasses import replace
@@ -57,21 +58,19 @@ from kvraft.core.limits import JSON_DEPTH, MEMBERS_MAX, OF_ALL_VERSIONS, Request
 from kvraft.core.results import Malformed, Refused
 from kvraft.core.versions import NEWEST_VERSION
 
-# -- Single fields: each refusal tells what is allowed, and what was given
-#
-# The fields of reads, which are no commands, are checked by these too.
+# -- Single fields; each error states the allowed and the actual value
+# Read requests use these checks too, although they are not commands.
 
 
-_SHOWN_BYTES = 64  # most bytes of a key in a message: each may take four, and gRPC allows 8 KiB
+_SHOWN_BYTES = 64  # longest key prefix shown in an error, because gRPC limits metadata to 8 KiB
 
 
 def invalid(message: str) -> Refused:
-    """Return the refusal of an invalid request."""
     return Refused(Reason.INVALID, message)
 
 
 def too_large(field: str, actual: int, limit: int) -> Refused | None:
-    """Return a refusal if a size in bytes exceeds its limit."""
+    """Return an error if a size in bytes exceeds its limit."""
     if actual <= limit:
         return None
     message = f"{field}: at most {limit} bytes, got {actual}"
@@ -79,14 +78,14 @@ def too_large(field: str, actual: int, limit: int) -> Refused | None:
 
 
 def too_many(what: str, actual: int, limit: int) -> Refused | None:
-    """Return a refusal if a number exceeds its limit; counting may have ended there."""
+    """Return an error if a count exceeds its limit. The caller may have stopped counting early."""
     if actual <= limit:
         return None
     return Malformed(Reason.INVALID, f"at most {limit} {what}, got {actual} or more", limit, actual)
 
 
 def not_within(field: str, actual: int, limit: int, unit: str = "") -> Refused | None:
-    """Return a refusal unless a number is 1 to its limit."""
+    """Return an error unless 1 <= actual <= limit."""
     if 0 < actual <= limit:
         return None
     message = f"{field}: 1 to {limit}{unit}, got {actual}"
@@ -94,7 +93,7 @@ def not_within(field: str, actual: int, limit: int, unit: str = "") -> Refused |
 
 
 def below(least: int, field: str, actual: int | None) -> Refused | None:
-    """Return a refusal unless a number is `least` to the largest int64; None: there is none."""
+    """Return an error unless `actual` is None or an int64 of at least `least`."""
     if actual is None or least <= actual <= INT64_MAX:
         return None
     allowed = f"{least} or more" if actual < least else f"at most {INT64_MAX}"
@@ -102,23 +101,22 @@ def below(least: int, field: str, actual: int | None) -> Refused | None:
 
 
 def not_int64(field: str, number: int | None) -> Refused | None:
-    """Return a refusal if a number is not int64; None means that there is none."""
     if number is None or INT64_MIN <= number <= INT64_MAX:
         return None
     return invalid(f"{field}: an int64, got {number}")
 
 
 def name_refusal(field: str, name: bytes, limit: int) -> Refused | None:
-    """Return a refusal unless the name of a key or lock has 1 to `limit` bytes."""
+    """Return an error unless a key or lock name has 1 to `limit` bytes."""
     if not name:
         return invalid(f"{field}: 1 to {limit} bytes, got 0")
     return too_large(field, len(name), limit)
 
 
 def range_refusal(start: bytes, end: bytes | None, limits: RequestLimits) -> Refused | None:
-    """Return a refusal if a range ends before it starts, or an end of it is too long.
+    """Return an error if a range is reversed or one of its bounds is too long.
 
-    The range of a single key ends with the next one, which is a byte longer.
+    The end may be one byte longer than a key, so that a range can select just the longest key.
     """
     if end is not None and start > end:
         return invalid(f"range: start must not lie behind end, got {shown(start)} and {shown(end)}")
@@ -128,31 +126,28 @@ def range_refusal(start: bytes, end: bytes | None, limits: RequestLimits) -> Ref
 
 
 def lease_id_refusal(lease_id: int | None, limits: RequestLimits) -> Refused | None:
-    """Return a refusal if a lease id is invalid; None means that there is none."""
     if lease_id is None or 0 < lease_id <= limits.lease_id_max:
         return None
     return invalid(f"lease_id: 1 to {limits.lease_id_max}, got {lease_id}")
 
 
 def shown(key: bytes) -> str:
-    """Return a user's bytes for a message: quoted, and cut if they are long."""
-    text = repr(key[:_SHOWN_BYTES])[1:]  # without the `b` of Python's notation
+    """Format user-supplied bytes for an error message: quoted, and truncated if long."""
+    text = repr(key[:_SHOWN_BYTES])[1:]  # drop the `b` prefix of the bytes literal
     return text if len(key) <= _SHOWN_BYTES else f"{text}..."
 
 
 def at(location: str, refused: Refused) -> Refused:
-    """Return the same refusal for a place inside the request."""
+    """Prefix an error message with its location in the request."""
     return replace(refused, message=f"{location}: {refused.message}")
 
 
-# -- Conditions: their shape, and what fits each target and operator
-#
-# A condition comes from the network, so it is walked without recursion, and only as far as the
-# limits allow.
+# -- Conditions
+# Conditions are untrusted input, so validation uses no recursion and stops at the limits.
 
 
 class ConditionCheck:
-    """Checks the conditions of one command, which share its limit of clauses."""
+    """Validates the conditions of one command, which share one limit on the number of clauses."""
 
     __slots__ = ("_limits", "clauses", "request_bytes")
 
@@ -160,10 +155,9 @@ class ConditionCheck:
         self._limits = limits
         self.clauses = 0
         self.request_bytes = 0
-        """Bytes of the keys, pointers and operands checked so far; an operand counts at least 8."""
+        """Total size of the keys, pointers and operands so far; each operand counts at least 8."""
 
     def refusal(self, condition: Condition | None) -> Refused | None:
-        """Return the refusal of a condition, or None."""
         clauses_before = self.clauses
         pending = [] if condition is None else [(condition, 0)]
         while pending:
@@ -207,7 +201,7 @@ class ConditionCheck:
 
 
 def pointer_refusal(pointer: str, limits: RequestLimits) -> Refused | None:
-    """Return a refusal if a text is no JSON pointer, or too long."""
+    """Return an error if a JSON pointer is malformed or too long."""
     fault = pointer_fault(pointer)
     if fault is not None:
         return invalid(fault)
@@ -218,7 +212,7 @@ def pointer_refusal(pointer: str, limits: RequestLimits) -> Refused | None:
 
 
 def operand_refusal(operand: Literal, limits: RequestLimits) -> Refused | None:
-    """Return a refusal if an operand exceeds the limits of its type."""
+    """Return an error if an operand exceeds the limits of its type."""
     if isinstance(operand, float):
         return None if isfinite(operand) else invalid(f"the operand {operand} is not finite")
     if isinstance(operand, int):
@@ -229,7 +223,7 @@ def operand_refusal(operand: Literal, limits: RequestLimits) -> Refused | None:
 
 
 def literal_bytes(operand: Literal) -> int:
-    """Return the bytes that an operand counts towards `request_bytes`."""
+    """Return an operand's size for the `request_bytes` limit."""
     if isinstance(operand, bytes):
         return len(operand)
     if isinstance(operand, str):
@@ -245,7 +239,7 @@ def _utf8_bytes(text: str) -> int | None:
 
 
 def _clause_subject(clause: Clause, limits: RequestLimits) -> Refused | None:
-    if clause.target is Target.COUNT:  # an empty prefix stands for all keys
+    if clause.target is Target.COUNT:  # an empty prefix matches all keys
         refused = too_large("key", len(clause.key), limits.key_bytes)
     elif clause.target is Target.FENCE:
         refused = name_refusal("key", clause.key, limits.lock_name_bytes)
@@ -281,7 +275,7 @@ _LITERALS: dict[Target, dict[type, frozenset[Operator]]] = {
         type(None): _EQUALITY,
     },
 }
-"""The operators that each type of operand may have, for each target."""
+"""The allowed operators for each combination of target and operand type."""
 _FIELDS: dict[type, str] = {
     bytes: "raw",
     int: "integer",
@@ -290,7 +284,7 @@ _FIELDS: dict[type, str] = {
     bool: "flag",
     type(None): "null",
 }
-"""The fields in which the API has operands of each type."""
+"""The name of the API field that carries each operand type."""
 
 
 def _shape(clause: Clause) -> Refused | None:
@@ -318,17 +312,15 @@ def _shape(clause: Clause) -> Refused | None:
 
 
 # -- Locks, fences and guards
-#
-# Each check has a function for the bytes that count towards `request_bytes`.
 
 
 LockCommand = Acquire | Attach | Confirm | Release | GuardPrefix
 
-_NUMBER_BYTES = 8  # size of a place or a token in a request
+_NUMBER_BYTES = 8  # size of a lock request ID or fencing token
 
 
 def lock_refusal(command: LockCommand, limits: RequestLimits) -> Refused | None:
-    """Return the refusal of a lock command, apart from its share of the request's size, or None."""
+    """Validate a lock command, except for its total size; return an error or None."""
     match command:
         case Acquire():
             return _acquire(command, limits)
@@ -345,7 +337,7 @@ def lock_refusal(command: LockCommand, limits: RequestLimits) -> Refused | None:
 
 
 def lock_bytes(command: LockCommand) -> int:
-    """Return what it counts towards `request_bytes`."""
+    """Return the command's size for the `request_bytes` limit."""
     match command:
         case Acquire(key, names):
             return len(key) + len(command.owner) + sum(map(len, names))
@@ -362,7 +354,6 @@ def lock_bytes(command: LockCommand) -> int:
 
 
 def fences_refusal(fences: tuple[Fence, ...], limits: RequestLimits) -> Refused | None:
-    """Return the refusal of a mutation's fences, or None."""
     refused = not_within("fences", len(fences), limits.fences)
     if refused is not None:
         return refused
@@ -379,7 +370,7 @@ def fences_refusal(fences: tuple[Fence, ...], limits: RequestLimits) -> Refused 
 
 
 def fences_bytes(fences: tuple[Fence, ...]) -> int:
-    """Return the bytes that fences count towards `request_bytes`."""
+    """Return the size of fencing tokens for the `request_bytes` limit."""
     return sum(len(fence.lock) + _NUMBER_BYTES for fence in fences)
 
 
@@ -450,7 +441,6 @@ def _release(command: Release, limits: RequestLimits) -> Refused | None:
 
 
 def fence_refusal(field: str, fence: Fence, limits: RequestLimits) -> Refused | None:
-    """Return a refusal if no holder can have this fence."""
     refused = name_refusal(f"{field}.lock", fence.lock, limits.lock_name_bytes)
     return refused or below(1, f"{field}.token", fence.token)
 
@@ -484,7 +474,6 @@ _WITH_POINTER = frozenset({ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.
 
 
 def actions_refusal(actions: tuple[Action, ...], limits: RequestLimits) -> Refused | None:
-    """Return the refusal of an update's actions, or None."""
     refused = not_within("actions", len(actions), limits.actions)
     if refused is not None:
         return refused
@@ -500,7 +489,7 @@ def actions_refusal(actions: tuple[Action, ...], limits: RequestLimits) -> Refus
 
 
 def actions_bytes(actions: tuple[Action, ...]) -> int:
-    """Return the bytes that actions count towards `request_bytes`."""
+    """Return the size of update actions for the `request_bytes` limit."""
     size = 0
     for action in actions:
         size += len(action.pointer) + literal_bytes(action.operand)
@@ -530,8 +519,7 @@ def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
 
 
 # -- Single operations, alone or inside a transaction
-#
-# Each kind has a check and a size; the caller adds up the sizes of a request and checks the sum.
+# Each operation has a check and a size. The caller sums the sizes and checks the total.
 
 
 _EMPTY = Expect()
@@ -539,7 +527,7 @@ SingleOperation = Put | CompareAndSet | Delete | DeleteRange | Update | Get | Ge
 
 
 def operation_refusal(operation: SingleOperation, limits: RequestLimits) -> Refused | None:
-    """Return the refusal of an operation, apart from its share of the request's size, or None."""
+    """Validate an operation, except for the total request size; return an error or None."""
     match operation:
         case Put():
             return _write(operation, limits)
@@ -563,10 +551,9 @@ def operation_refusal(operation: SingleOperation, limits: RequestLimits) -> Refu
 
 
 def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0) -> bool:
-    """Return whether a write is valid by a quick check, which most writes without a lease pass.
+    """Fast path: return True for a write that has no lease and is within all size limits.
 
-    `extra` is the number of bytes of the request outside key and value. What a compare-and-set
-    expects is checked separately.
+    `extra` is the size of the rest of the request. The `expect` field is validated separately.
     """
     if command.lease_id is not None or command.ttl_ms is not None:
         return False
@@ -576,7 +563,7 @@ def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0
 
 
 def operation_bytes(operation: SingleOperation) -> int:
-    """Return what it counts towards `request_bytes`."""
+    """Return the command's size for the `request_bytes` limit."""
     match operation:
         case Put():
             return len(operation.key) + len(operation.value)
@@ -594,7 +581,7 @@ def operation_bytes(operation: SingleOperation) -> int:
 
 
 def attachment_conflict(command: Put | CompareAndSet | Update) -> Refused | None:
-    """Return a refusal if a write sets its lease in more than one way."""
+    """Return an error if a write specifies its lease in more than one way."""
     asked = (command.lease_id is not None) + (command.ttl_ms is not None)
     if isinstance(command, Update):
         if command.keeps_lease:
@@ -640,19 +627,18 @@ def _expect(expect: Expect, limits: RequestLimits) -> Refused | None:
 
 
 # -- Transactions: no key may be written twice
-#
-# Only one level is nested, so recursion is safe.
+# Transactions nest only one level deep, so recursion is safe.
 
 
 def txn_refusal(txn: Txn, limits: RequestLimits) -> tuple[Refused | None, int]:
-    """Return the refusal of a transaction, or None, and the bytes that were checked."""
+    """Validate a transaction; return an error or None, and the size of the validated parts."""
     check = _TxnCheck(limits)
     refused = check.transaction(txn, "", inner=False) or _writes(txn, _Writes())
     return refused, check.request_bytes + check.conditions.request_bytes
 
 
 class _TxnCheck:
-    """Checks the operations of one transaction, and adds up their number and size."""
+    """Validates the operations of one transaction, and totals their number and size."""
 
     def __init__(self, limits: RequestLimits) -> None:
         self._limits = limits
@@ -695,9 +681,10 @@ class _Writes:
         self.ranges: set[tuple[bytes, bytes | None]] = set()
 
     def add(self, operation: Operation) -> bytes | None:
-        """Add what an operation writes; return a key that was already written, or None.
+        """Record an operation's writes; return a key that was already written, or None.
 
-        Two ranges may overlap: what the first one deletes no longer exists for the second.
+        Range deletes may overlap, because the second no longer sees the keys that the first
+        deleted.
         """
         if isinstance(operation, Put | Delete | Update):
             key = operation.key
@@ -726,9 +713,9 @@ def _within(key: bytes, bounds: tuple[bytes, bytes | None]) -> bool:
 
 
 def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
-    """Return a refusal if a key is written twice on one path; add what is written to `before`.
+    """Return an error if any execution path writes a key twice; add the writes to `before`.
 
-    A path takes one branch of each transaction, so both branches may write the same key.
+    A path takes one branch of each transaction, so the two branches may write the same key.
     """
     branches = []
     for name, branch in (("then", txn.then), ("otherwise", txn.orelse)):
@@ -749,21 +736,19 @@ def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
     return None
 
 
-# -- Requests: a refusal here means NOT_APPLIED
-#
-# What depends on the state (leases, TTL limits, the size of a range) is decided by `apply`, the
-# same on every node.
+# -- Whole requests; a request that is rejected here is never applied
+# Checks that depend on the state, such as leases, TTL limits and range sizes, belong to `apply`.
 
 
-_NAME_BYTES = 255  # the encoding has one byte for its length
-_VERSION_MAX = (1 << 16) - 1  # the encoding has two bytes for it
+_NAME_BYTES = 255  # the encoded length of a name is one byte
+_VERSION_MAX = (1 << 16) - 1  # an encoded version is two bytes
 _UNCONDITIONAL = Txn | LeaseGrant | LeaseRevoke | SetInvariant | Release | GuardPrefix
 
 
 def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
     command: Command, limits: RequestLimits
 ) -> Refused | None:
-    """Return the refusal of a command, or None."""
+    """Return an error if a command is invalid, or None."""
     if isinstance(command, Request):  # the hot path
         return _request(command, limits)
     if isinstance(command, Mutation):
@@ -800,7 +785,7 @@ def validate(  # noqa: C901, PLR0911, PLR0912 - one line for each command
 
 
 def _mutation(command: Mutation, limits: RequestLimits, extra: int) -> Refused | None:
-    """Return the refusal of a mutation, or None; `extra` is the size of the rest of its request."""
+    """Validate a mutation. `extra` is the size of the rest of its request."""
     if isinstance(command, Put) and is_plain(command, limits, extra):
         return None
     match command:
@@ -862,7 +847,7 @@ def _identity(identity: RequestId, limits: RequestLimits) -> Refused | None:
 
 def _invariant(command: SetInvariant, limits: RequestLimits) -> Refused | None:
     field, key, most = "invariant.key", command.key, limits.key_bytes
-    # An empty prefix stands for all keys.
+    # An empty prefix matches all keys.
     refused = too_large(field, len(key), most) if command.is_prefix else None
     refused = refused if command.is_prefix else name_refusal(field, key, most)
     low, high = command.minimum, command.maximum
@@ -910,7 +895,7 @@ def _limits(command: SetLimits) -> Refused | None:
 
 
 def _name(text: str) -> Refused | None:
-    """Refuse a name or an address that no entry can hold."""
+    """Reject a name or address that cannot be encoded in a log entry."""
     name = text.encode(errors="surrogatepass")
     if not 0 < len(name) <= _NAME_BYTES or name.decode(errors="replace") != text:
         return invalid(f"the name {text!r} is not 1 to {_NAME_BYTES} bytes of UTF-8")

@@ -1,40 +1,41 @@
-"""Versions of what nodes and clusters share, and what `apply` does otherwise in older ones.
+"""Cluster versions, and the behaviour of `apply` that depends on them.
 
-One number stands for all formats: commands, entries, snapshots, and messages between nodes. Each
-cluster has one in force, which is part of its state. A newer one is used once every member knows
-it, from the entry behind the one that says so. So nodes can be replaced one at a time, and what an
-older release stored is read as that release meant it.
+One version number covers all formats: commands, entries, snapshots and peer messages. The cluster
+version is part of the replicated state. It is raised by a log entry once every member supports the
+new version, and takes effect with the following entry. Nodes can therefore be upgraded one at a
+time, and data from an older release keeps its original meaning.
 """
 
 FIRST_VERSION = 2
-"""The version of the first release, and of every cluster that has agreed on no newer one."""
+"""The cluster version of the first release, and of every cluster that has not been upgraded."""
 NEWEST_VERSION = 4
-"""The newest version that this code knows; each member reports its own (`Member`)."""
+"""The newest cluster version that this code supports. Each member reports its own maximum."""
 RELEASES = {2: "0.1", 3: "0.2", 4: "0.3"}
-"""The first release of kvraft that knows each version."""
+"""The first kvraft release that supports each cluster version."""
 
 
 HELD = 1 << 15
-"""Set in the version of a member's row while an operator holds the upgrade. The first release
-stores the number, and does not look at it."""
+"""Flag set in a member's reported version while an operator holds back the upgrade. kvraft 0.1
+stores the number without interpreting it.
+"""
 
 
 def known_version(command_version: int) -> int:
-    """Return the newest version that a member knows, by the number in its row."""
+    """Return the newest cluster version that a member supports, ignoring the HELD flag."""
     return command_version & ~HELD
 
 
 def keeps_limits(version: int) -> bool:
-    """Return whether a cluster that begins from a backup keeps the limits that were set.
+    """Return whether a cluster restored from a backup keeps the backup's limits.
 
-    In version 2 they cannot be set, and every cluster begins with those of its first leader.
+    In version 2, limits cannot be changed, and every cluster uses those of its first leader.
     """
     return version >= 3
 
 
 def keeps_numbers(version: int) -> bool:
-    """Return whether a JSON action leaves the other numbers of a value as they were written.
+    """Return whether a JSON action preserves the text of the numbers that it does not modify.
 
-    Version 2 writes them as Python does: 0.10 becomes 0.1, and digits behind the 17th are lost.
+    Version 2 reformats them as Python does: 0.10 becomes 0.1, and only 17 digits are kept.
     """
     return version >= 3

@@ -64,45 +64,43 @@ from kvraft.core.results import (
 )
 from kvraft.core.validation import attachment_conflict, shown
 
-# -- The keys as a transaction sees them: the current ones with its own staged writes
+# -- A transaction's view of the keys
 
 
 class Overlay:
-    """The staged writes of a transaction, over the current keys, which do not change meanwhile."""
+    """A transaction's staged writes, layered over the unchanging current keys."""
 
     __slots__ = ("_added", "_live", "_removed", "_staged")
 
     def __init__(self, live: Keyspace) -> None:
         self._live = live
         self._staged: dict[bytes, Record | None] = {}
-        self._added: list[bytes] = []  # staged keys that are new, in order
-        self._removed = SortedList()  # current keys that are staged as deleted
+        self._added: list[bytes] = []  # sorted staged keys that do not exist yet
+        self._removed = SortedList()  # existing keys that are staged for deletion
 
     def get(self, key: bytes) -> Record | None:
-        """Return a key's record; None if absent."""
         if key in self._staged:
             return self._staged[key]
         return self._live.get(key)
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """Count start <= key < end, in O(log n)."""
+        """Count the keys with start <= key < end, in O(log n)."""
         low: int = self._removed.bisect_left(start)
         high: int = len(self._removed) if end is None else self._removed.bisect_left(end)
         added = _count(self._added, start, end)
         return self._live.count(start, end) + added - max(0, high - low)
 
     def keys(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
-        """Iterate over start <= key < end, including keys that are staged as deleted."""
+        """Iterate over the keys with start <= key < end, including keys staged for deletion."""
         low = bisect_left(self._added, start)
         high = len(self._added) if end is None else bisect_left(self._added, end)
         return merge(self._live.between(start, end), self._added[low:high])
 
     def is_staged(self, key: bytes) -> bool:
-        """Return whether a key is staged, as written or deleted."""
         return key in self._staged
 
     def stage(self, key: bytes, record: Record | None, before: Record | None) -> None:
-        """Stage one key, which was not staged before; `before` is its current record."""
+        """Stage the first write or deletion of a key. `before` is the key's current record."""
         self._staged[key] = record
         if before is None:
             insort(self._added, key)
@@ -110,7 +108,7 @@ class Overlay:
             self._removed.add(key)
 
     def stage_removed(self, keys: list[bytes]) -> None:
-        """Stage the deletion of a range's current keys."""
+        """Stage the deletion of existing keys."""
         self._staged.update(dict.fromkeys(keys))
         self._removed.update(keys)
 
@@ -121,33 +119,31 @@ def _count(keys: list[bytes], start: bytes, end: bytes | None) -> int:
 
 
 # -- The plan of one mutation
-#
-# A refused plan is dropped without a trace, any other is applied as a whole. A plan writes each key
-# at most once: transactions that write one twice are not proposed (`validation`).
+# A plan is either discarded or committed as a whole. It writes each key at most once, because
+# validation rejects transactions that write a key twice.
 
 
 class Plan:
-    """The changes of one mutation, in the order of its actions."""
+    """The pending changes of one mutation, in execution order."""
 
-    # No __slots__: what only transactions and leases need stays a class attribute until it is set.
+    # These class-level defaults keep a simple write's plan cheap to create, and rule out __slots__.
     attachments: Attachments | None = None
     overlay: Overlay | None = None
-    """The staged writes of a transaction; a single mutation does not read its own."""
+    """A transaction's staged writes; None for a single mutation, which never reads its writes."""
     touched = 0
-    """Number of entries written, deleted, or visited by ranges."""
+    """Number of keys written, deleted or scanned so far."""
     read_bytes = 0
-    """Bytes of the keys that ranges have read."""
+    """Total size of the keys returned by range reads."""
     written_bytes = 0
-    """Bytes of the values that updates have produced."""
+    """Total size of the values produced by updates."""
     lock_requests: LockRequests
-    """The places, for conditions on locks."""
+    """The active lock requests, used to evaluate conditions on fencing tokens."""
     guards: Guards | None = None
-    """The guards; None if there are none."""
     held: frozenset[bytes] = frozenset()
-    """Locks that the request's fences hold exclusively."""
+    """The locks for which the request carries the exclusive holder's fencing token."""
     cause = Cause.REQUEST
     keeps_numbers = False
-    """Whether JSON actions leave other numbers as they were written (`versions`)."""
+    """Whether JSON actions preserve the text of unmodified numbers (see `versions`)."""
     _json: JsonBudget | None = None
 
     def __init__(
@@ -163,25 +159,24 @@ class Plan:
         self.invariants = invariants
         self.limits = limits
         self.revision = revision
-        """The revision that the changes get."""
+        """The revision at which the changes will be committed."""
         self.steps: list[Event] = []
-        """The planned changes, at most one for each key."""
 
     # -- reading
 
     def get(self, key: bytes) -> Record | None:
-        """Return a key's record, as planned so far; None if absent."""
+        """Return a key's record, including staged writes; None if the key is absent."""
         overlay = self.overlay
         return self.keyspace.get(key) if overlay is None else overlay.get(key)
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """Count the keys start <= key < end, as planned so far."""
+        """Count the keys with start <= key < end, including staged writes."""
         overlay = self.overlay or self.keyspace
         return overlay.count(start, end)
 
     @property
     def json(self) -> JsonBudget:
-        """The JSON that this command may still parse and write."""
+        """The command's remaining budget for parsing and writing JSON."""
         if self._json is None:
             self._json = JsonBudget(self.limits.json_bytes, keeps_numbers=self.keeps_numbers)
         return self._json
@@ -196,7 +191,7 @@ class Plan:
         *,
         keep_lease: bool,
     ) -> Record | Refused:
-        """Plan to write a key whose current record is `old`; return its record, or a refusal."""
+        """Plan to write a key whose current record is `old`; return the new record or an error."""
         lease_id = lease_of(old)
         if lease_id or command.lease_id is not None or command.ttl_ms is not None:
             chosen = self._attach(command, lease_id, keep_lease=keep_lease)
@@ -225,7 +220,9 @@ class Plan:
         return self._add(key, record, old) or record
 
     def count_written(self, value: bytes) -> Refused | None:
-        """Count a value that an update produces; return a refusal if it is too much."""
+        """Count an update's new value towards `written_bytes`; return an error if over the
+        limit.
+        """
         self.written_bytes += len(value)
         limit = self.limits.written_bytes
         if self.written_bytes <= limit:
@@ -262,7 +259,7 @@ class Plan:
         return None
 
     def delete(self, key: bytes, old: Record) -> Refused | None:
-        """Plan to delete a key whose current record is `old`; return a refusal, or None."""
+        """Plan to delete a key whose current record is `old`; return an error or None."""
         if self.guards is not None:
             refused = self.guards.refuse(key, self.held)
             if refused is not None:
@@ -276,7 +273,7 @@ class Plan:
         return self._add(key, None, old)
 
     def delete_range(self, start: bytes, end: bytes | None) -> int | Refused:
-        """Plan to delete start <= key < end; return the number of keys, or a refusal."""
+        """Plan to delete the keys with start <= key < end; return their number or an error."""
         refused = self._refuse_range(start, end)
         if refused is not None:
             return refused
@@ -311,14 +308,14 @@ class Plan:
         )
 
     def _next_key(self, start: bytes, end: bytes | None) -> bytes | None:
-        """Return a range's first current key, even one whose deletion is staged.
+        """Return the first existing key in a range, even if it is staged for deletion.
 
-        An earlier range has checked such a key already.
+        Such a key has already passed the guard check, so checking it again is harmless.
         """
         return next(self.keyspace.between(start, end), None)
 
     def touch(self, count: int) -> Refused | None:
-        """Count entries that are written or visited; return a refusal if there are too many."""
+        """Count keys towards `touched_entries`; return an error if over the limit."""
         self.touched += count
         limit = self.limits.touched_entries
         if self.touched <= limit:
@@ -327,16 +324,14 @@ class Plan:
         return Refused(Reason.TOO_MANY_ENTRIES, message)
 
 
-# -- Planners of the single mutations
-#
-# Each returns the answer as it will be once the plan is applied.
+# -- Planners for single mutations
+# Each planner returns the result that the client gets once the plan is committed.
 
 
 R = TypeVar("R", PutResult, UpdateResult)
 
 
 def put(plan: Plan, command: Put) -> PutResult | Refused:
-    """Write a key."""
     key = command.key
     old = plan.keyspace.get(key)
     record = plan.write(command, command.value, old, keep_lease=command.keep_lease)
@@ -348,7 +343,6 @@ def put(plan: Plan, command: Put) -> PutResult | Refused:
 
 
 def compare_and_set(plan: Plan, command: CompareAndSet) -> CasResult | Refused:
-    """Write a key if its entry is as expected."""
     key = command.key
     old = plan.keyspace.get(key)
     if not meets(command.expect, old):
@@ -358,7 +352,6 @@ def compare_and_set(plan: Plan, command: CompareAndSet) -> CasResult | Refused:
 
 
 def delete(plan: Plan, command: Delete) -> DeleteResult | Refused:
-    """Delete a key, if it is there."""
     key = command.key
     old = plan.get(key)
     if old is None:
@@ -370,13 +363,12 @@ def delete(plan: Plan, command: Delete) -> DeleteResult | Refused:
 
 
 def delete_range(plan: Plan, command: DeleteRange) -> DeleteResult | Refused:
-    """Delete all keys of a range."""
     deleted = plan.delete_range(command.start, command.end)
     return deleted if isinstance(deleted, Refused) else DeleteResult(deleted)
 
 
 def update(plan: Plan, command: Update) -> UpdateResult | Refused:
-    """Apply actions to a key; if none of them writes, nothing changes but a lease to be ended."""
+    """Plan an update. If no action writes, the only possible change is detaching the lease."""
     key = command.key
     old = plan.keyspace.get(key) if plan.overlay is None else plan.overlay.get(key)
     value, previous = (None, None) if old is None else (old[0], KeyValue(key, *old))
@@ -404,12 +396,12 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
 
 
 def _bounded(plan: Plan, result: R) -> R:
-    """Keep an answer within `reply_bytes`, unless a transaction does that for all its answers."""
+    """Limit a result to `reply_bytes`. A transaction limits all its results together instead."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 
 
 def meets(expect: Expect, old: Record | None) -> bool:
-    """Return whether an entry is as expected; an absent key matches `absent` only."""
+    """Return whether a record matches `expect`. An absent key matches only `absent`."""
     if old is None:
         return expect is ABSENT or expect == ABSENT
     value, create_revision, mod_revision, version, _ = old
@@ -422,22 +414,21 @@ def meets(expect: Expect, old: Record | None) -> bool:
     )
 
 
-# -- Actions: all are applied to a value in order, or none
-#
-# The operands were validated. Under JSON actions, a value stays a parsed document until its bytes
-# are needed.
+# -- Update actions
+# The operands have been validated. Consecutive JSON actions share one parsed document, which is
+# encoded only when its bytes are needed.
 
 
 class Changed(NamedTuple):
-    """The value after the actions (None: absent)."""
+    """The value after all actions (None if absent)."""
 
     value: bytes | None
     written: bool
-    """Whether an action wrote; otherwise there is no new revision."""
+    """Whether any action wrote the value. If not, the update creates no revision."""
 
 
 def apply_add(actions: Sequence[Action], value: bytes | None, value_bytes: int) -> Changed | None:
-    """Apply a single valid ADD, as most updates are; None: use `apply_actions`."""
+    """Fast path for a single ADD that succeeds. Returns None if `apply_actions` is needed."""
     if len(actions) != 1 or actions[0].kind is not ActionKind.ADD:
         return None
     current, operand = 0 if value is None else number(value), actions[0].operand
@@ -452,11 +443,11 @@ def apply_add(actions: Sequence[Action], value: bytes | None, value_bytes: int) 
 def apply_actions(
     actions: Sequence[Action], value: bytes | None, budget: JsonBudget, value_bytes: int
 ) -> Changed | Refused:
-    """Apply actions to a value; the result has at most `value_bytes`."""
+    """Apply actions to a value, and reject a result larger than `value_bytes`."""
     draft = _Draft(value, budget)
     written = False
     try:
-        for index, action in enumerate(actions):  # noqa: B007 - named by a refusal
+        for index, action in enumerate(actions):  # noqa: B007 - used in the error message
             written |= _STEPS[action.kind](draft, action)
         after = draft.value
     except _RefusedStep as step:
@@ -468,7 +459,7 @@ def apply_actions(
     return Changed(after, written)
 
 
-class _RefusedStep(Exception):  # noqa: N818 - an answer, and it never leaves this module
+class _RefusedStep(Exception):  # noqa: N818 - converted to `Refused` within this module
     def __init__(self, reason: Reason, message: str) -> None:
         super().__init__(message)
         self.reason = reason
@@ -476,13 +467,13 @@ class _RefusedStep(Exception):  # noqa: N818 - an answer, and it never leaves th
 
 
 class _Draft:
-    """The value between two actions: as bytes, or as a JSON document."""
+    """The intermediate value of an update, held as bytes or as a parsed JSON document."""
 
     __slots__ = ("_budget", "_bytes", "_document", "_edited", "_tails")
 
     def __init__(self, value: bytes | None, budget: JsonBudget) -> None:
         self._bytes = value
-        self._tails: list[bytes] = []  # appended to the bytes, and joined when the value is read
+        self._tails: list[bytes] = []  # pending appends, concatenated when the value is read
         self._document: JsonValue | Missing = Missing.MISSING
         self._edited = False
         self._budget = budget
@@ -510,9 +501,9 @@ class _Draft:
         self._tails = []
 
     def append(self, tail: bytes) -> None:
-        """Append bytes to the value, which is copied only once for many of them."""
+        """Append lazily, so that many appends copy the value only once."""
         if self._edited:
-            self.value = self.value  # replaces the document by its bytes
+            self.value = self.value  # encodes the JSON document back to bytes
         elif not self._tails:
             self._document = Missing.MISSING
         self._tails.append(tail)
@@ -526,11 +517,10 @@ class _Draft:
         return self._document
 
     def edit(self, document: JsonValue) -> None:
-        """Replace the value by a JSON document."""
         self._document, self._edited = document, True
 
     def read(self, data: bytes, reason: Reason, name: str) -> JsonValue:
-        """Parse JSON into a document that may be changed, or raise a refusal."""
+        """Parse JSON into a mutable document, or raise `_RefusedStep`."""
         document = self._budget.take(data)
         if document is Unreadable.OVER_BUDGET:
             raise _over_budget(data)
@@ -544,7 +534,7 @@ def _over_budget(data: bytes) -> _RefusedStep:
     return _RefusedStep(Reason.TOO_LARGE, message)
 
 
-# Each function changes the draft, and returns whether it wrote.
+# Each action function modifies the draft and returns whether it wrote the value.
 
 
 def _set(draft: _Draft, action: Action) -> bool:
@@ -672,10 +662,9 @@ def _shown(action: Action) -> str:
     return f"the place {action.pointer[:64]!a}"
 
 
-# -- Transactions: the condition selects the operations, and each sees those before it
-#
-# One level may be nested. The first operation that is refused refuses the whole transaction, and
-# the message names its position. Single mutations are planned the same way.
+# -- Transactions: the condition selects a branch, and each operation sees the earlier writes
+# Transactions nest one level deep. The first rejected operation rejects the whole transaction, and
+# the error message gives that operation's position.
 
 
 KeyMutation = Put | CompareAndSet | Update | DetachingUpdate | Delete | DeleteRange | Txn
@@ -685,7 +674,7 @@ KeyResult = PutResult | DeleteResult | CasResult | UpdateResult | TxnResult
 
 
 def unmet(plan: Plan, condition: Condition) -> Unmet | None:
-    """Evaluate a condition on what is planned so far; return None if it is true."""
+    """Evaluate a condition, including staged writes; return None if the condition is true."""
     verdict = evaluate(
         condition,
         plan.get,
@@ -701,7 +690,6 @@ def unmet(plan: Plan, condition: Condition) -> Unmet | None:
 
 
 def transact(plan: Plan, txn: Txn) -> TxnResult | Refused:
-    """Plan the operations of `then` or `orelse`."""
     missed = None if txn.condition is None else unmet(plan, txn.condition)
     name, operations = ("then", txn.then) if missed is None else ("orelse", txn.orelse)
     results: list[OperationResult] = []
@@ -728,8 +716,7 @@ PLANNERS: dict[type[KeyMutation], Callable[[Plan, Any], KeyResult | Refused]] = 
     DetachingUpdate: update,
     Txn: _transact_bounded,
 }
-"""The planner of each mutation of keys. An answer with several entries is kept within
-`reply_bytes`."""
+"""The planner for each mutation of keys. Results with several values respect `reply_bytes`."""
 
 
 def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # noqa: PLR0911 - one line for each operation
@@ -752,7 +739,7 @@ def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # 
 
 
 def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
-    """Read a range with what is staged; every key visited counts, even a deleted one."""
+    """Read a range, including staged writes. Deleted keys also count towards `touched_entries`."""
     overlay = plan.overlay
     assert overlay is not None
     entries: list[KeyValue] = []
@@ -763,7 +750,7 @@ def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
     for key in islice(overlay.keys(operation.start, operation.end), left + 1):
         record = overlay.get(key)
         if record is not None:
-            # A page has at most as many keys as fit into a reply, but at least one.
+            # A page holds only as many keys as fit into a response, but at least one.
             if entries and (len(entries) == operation.limit or len(key) > bytes_left):
                 more = True
                 break

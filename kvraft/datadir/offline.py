@@ -1,7 +1,7 @@
-"""What a stopped node has stored: for a backup without a majority, and to try a version of kvraft.
+"""Reads the state from stopped nodes, to back up without a quorum or to test a kvraft version.
 
-A log does not show which of its last entries a majority has, so all are used: whoever was told that
-a write is done must find it, and whoever was told nothing must expect either.
+A log does not show which of its last entries were committed, so all entries are applied. This
+includes every acknowledged write, and possibly writes whose clients got no response.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,25 +31,25 @@ from kvraft.v1.cluster_pb2 import SnapshotResponse
 
 ASK_IT = "leave out --data-dir to ask it, or stop it first"
 CANNOT_READ = (StorageError, JournalError, RecordError, CodecError)
-"""What `stored_state` can raise besides ApplyError."""
+"""The exceptions that `stored_state` can raise, in addition to ApplyError."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredState:
-    """The state that a stopped node has stored."""
+    """The state rebuilt from a stopped node's data directory."""
 
     node: str
     machine: StateMachine
     term: int
-    """Term of the last entry in it."""
+    """Term of the last applied entry."""
     left_out: int
-    """Number of entries in the log after that one."""
+    """Number of later log entries that were not applied."""
     doubts: Sequence[str] = ()
-    """Lines for people, about writes that damage may have taken."""
+    """Warnings for the operator about writes that may have been lost to corruption."""
 
 
 def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredState:
-    """Apply a stopped node's log to its snapshot, whole or up to the entry `before`."""
+    """Replay a stopped node's log onto its snapshot, optionally stopping before index `before`."""
     with closing(open_idle(disk, path, ASK_IT)) as directory:
         node, opened = directory.identity.node_name, open_contents(disk, directory)
         current, journal = opened.snapshots.current, Journal(opened.wal)
@@ -63,7 +63,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
 
 
 def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
-    """Like `stored_state`, from what several directories have together, damaged or not."""
+    """Like `stored_state`, but merge the intact data of possibly damaged directories."""
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, before)
     if not stored.machine.cluster_id:
@@ -72,7 +72,7 @@ def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None)
 
 
 def salvaged_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
-    """Return all that these directories have, whole or damaged."""
+    """Recover as much state as possible from data directories, which may be damaged."""
     if len(paths) > 1 or (disk.exists(paths[0]) and folders_set_aside(disk, paths[0])):
         return _combined_state(disk, paths, before)
     try:
@@ -118,7 +118,7 @@ def _apply(machine: StateMachine, entry: Entry) -> None:
 
 
 def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
-    """Yield the file as a node's backup call does."""
+    """Yield a backup file in the same messages as a running node's snapshot RPC."""
     machine = stored.machine
     encoder = SnapshotEncoder(machine.index, stored.term, b"")
     head = encoder.header()

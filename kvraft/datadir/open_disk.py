@@ -45,17 +45,17 @@ from kvraft.storage.wal import WriteAheadLog
 logger = logging.getLogger("kvraft")
 
 RESTORED_INDEX = 2
-"""First log index of a restored cluster: after the entry that every empty log has."""
+"""Log index of a restored snapshot. Index 1 is the placeholder entry of an empty log."""
 HEAD_BYTES = 4096
-"""First bytes of an encoded state, enough to contain its counters."""
+"""Number of leading bytes of an encoded state that are certain to include its counters."""
 ANOTHER_BACKUP = "take another backup"
 UNPACKED_OR_ANOTHER = f"unpack or decrypt it if it was packed or encrypted, else {ANOTHER_BACKUP}"
-"""Advice for a damaged backup, for which the advice for a node's own files is wrong."""
+"""Advice for a damaged backup file, to which the usual advice to rejoin does not apply."""
 GONE = (
     "the data in %s is gone: it was deleted or moved, or its volume was unmounted, while the node "
     "ran; put it back, or start the node with --rejoin if other members have the data"
 )
-"""Explanation for a node that ends because a file is missing."""
+"""Logged when a node exits and its data directory has disappeared."""
 NAMES_ADVICE = (
     "put these names back (a name can have a new address, and a machine that is gone is replaced "
     "under its name, with --rejoin); for other names, use `kvraft member` once all nodes run this "
@@ -65,7 +65,7 @@ GROWING = "--single; to let it grow, add --peer-listen and run `kvraft member ad
 
 
 class Backup:
-    """A `BackupReader` for the newest snapshot, which is kept until it is closed."""
+    """A `BackupReader` for the newest snapshot, whose file stays pinned until `close`."""
 
     def __init__(self, store: SnapshotStore) -> None:
         snapshot = store.pin()
@@ -78,11 +78,10 @@ class Backup:
         self.total_bytes = snapshot.file_bytes
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return bytes of the file; blocks."""
+        """Read bytes of the snapshot file (blocking)."""
         return self._snapshot.read_file(offset, size)
 
     def close(self) -> None:
-        """Release the file."""
         self._store.unpin(self._snapshot)
 
 
@@ -96,11 +95,10 @@ class OpenDisk:
     snapshots: SnapshotStore
 
     def free_bytes(self) -> int:
-        """Return the free bytes of the file system."""
         return self.disk.free_bytes(self.directory.path)
 
     def idle_s(self) -> float:
-        """Return how long ago something was last committed here, by the machine's clock."""
+        """Return the wall-clock seconds since this node last recorded a commit."""
         return time.time() - Path(self.directory.path, "committed").stat().st_mtime
 
     def open_current(self) -> Backup:
@@ -108,34 +106,34 @@ class OpenDisk:
         return Backup(self.snapshots)
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
-        """Save the cluster id and whether the node is rejoining, before that counts."""
+        """Durably save the cluster ID and the rejoining flag, before the node acts on them."""
         identity = self.directory.identity
         self.directory.save_identity(
             dataclasses.replace(identity, cluster_id=cluster_id, rejoining=rejoining)
         )
 
     def save_metadata(self, metadata: NodeMetadata) -> None:
-        """Save what this disk may do, before it does that."""
+        """Durably save the node metadata, before the node acts on it."""
         self.directory.facts.save(metadata)
 
     def save_name(self, name: str) -> None:
-        """Save the name that the members of its cluster have agreed on."""
+        """Save the cluster name that the members have agreed on."""
         self.directory.save_name(name)
 
     @property
     def committed(self) -> Committed | None:
-        """Return the newest entry that this disk is known to have committed."""
+        """The newest entry that this disk has recorded as committed."""
         record = self.directory.facts.committed
         return None if record is None else Committed(*record)
 
     @property
     def term_starts(self) -> Sequence[TermStart]:
-        """Return starts of terms that may be older than the log."""
+        """The first entries of past terms, which may precede the start of the log."""
         return [TermStart(*start) for start in self.directory.facts.term_starts]
 
     def prepare_for_the_next_start(self) -> None:
-        """Log if the data is gone; on a full disk, free the reserved space for the recovery."""
-        # The node is ending for another reason, which matters more.
+        """Log an error if the data directory has vanished; on a full disk, free the reserve."""
+        # The node is already exiting, and an error here must not hide the original cause.
         with contextlib.suppress(Exception):
             try:
                 identity_of(self.disk, self.directory.path)
@@ -145,12 +143,11 @@ class OpenDisk:
                 self.directory.release_after_enospc()
 
     def close(self) -> None:
-        """Unlock the directory."""
         self.directory.close()
 
 
 def open_disk(config: ServerConfig) -> OpenDisk:
-    """Open or create a data directory; the text of a `StorageError` says what to do."""
+    """Open or create a data directory. Raises StorageError with advice for the operator."""
     disk = OsDisk()
     path = str(config.data_dir)
     directory = DataDirectory.open(
@@ -185,10 +182,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
 
 
 def refuse_stopped(directory: DataDirectory) -> None:
-    """Refuse a directory whose node has stopped to protect its data, until `resume`.
-
-    That of a removed node is refused for good.
-    """
+    """Refuse to start a removed node, or a node that stopped for safety and was not resumed."""
     if directory.facts.metadata.is_removed:
         raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
     name, reason = directory.identity.node_name, directory.facts.metadata.stopped
@@ -197,7 +191,7 @@ def refuse_stopped(directory: DataDirectory) -> None:
 
 
 def open_idle(disk: Disk, path: str, if_it_runs: str) -> DataDirectory:
-    """Open the directory of a stopped node; WrongDirectory if it is running."""
+    """Open a stopped node's data directory. Raises WrongDirectory if the node is running."""
     name = identity_of(disk, path).node_name
     try:
         return DataDirectory.open(disk, path, name, rejoin=False, new_disk_id=0)
@@ -206,9 +200,9 @@ def open_idle(disk: Disk, path: str, if_it_runs: str) -> DataDirectory:
 
 
 def resume(path: str) -> str:
-    """Let a node start again that had stopped to protect its data, and return its reason.
+    """Allow a node that stopped for safety to start again, and return why it had stopped.
 
-    WrongDirectory if it had not stopped.
+    Raises WrongDirectory if the node had not stopped for safety.
     """
     with closing(open_idle(OsDisk(), path, "there is nothing to resume")) as directory:
         metadata = directory.facts.metadata
@@ -220,7 +214,7 @@ def resume(path: str) -> str:
 
 
 def check_name(directory: DataDirectory, cluster: str) -> None:
-    """Refuse another name in --cluster than the cluster has: the data is probably a copy."""
+    """Reject a --cluster name that differs from the stored name; the data may be a copy."""
     path, name = directory.path, directory.cluster_name
     if name and cluster not in ("", name):
         raise WrongDirectory(
@@ -233,20 +227,20 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
 def check_members(
     disk: Disk, directory: DataDirectory, peers: Collection[str], *, has_port: bool = True
 ) -> None:
-    """Refuse other names in --peers than the cluster began with, as majorities would differ.
+    """Reject --peers names that differ from the initial members, as quorums would not overlap.
 
-    Once the log has the members, it wins; but `--peers` makes no store of one node grow.
-    `has_port`: whether the node listens for peers.
+    Once the log records the members, the log takes precedence, but `--peers` never turns a
+    single-node store into a cluster. `has_port` is whether the node listens for peers.
     """
     facts = directory.facts
     if directory.identity.cluster_id and not facts.metadata.members:
-        # A disk of version 0.1 has no list of its own.
+        # A directory written by kvraft 0.1 has no member list in its node metadata.
         found = _members_on_disk(open_contents(disk, directory))
         facts.save(dataclasses.replace(facts.metadata, members=found))
     recorded, rejoins = facts.metadata.addresses, directory.identity.rejoining
     has_had_peers = recorded and max(len(recorded), len(facts.metadata.members)) > 1
     if has_port and (has_had_peers or (rejoins and len(peers) > 1)):
-        return  # a rejoining node may have replayed the log only to an older list
+        return  # a rejoining node's recorded member list may be outdated
     members = recorded or facts.metadata.members
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
@@ -256,7 +250,7 @@ def check_members(
     if not members or set(members) == set(peers):
         return
     names = ", ".join(sorted(members))
-    if 1 in (len(members), len(peers)):  # also without a cluster ID, as one node is a majority
+    if 1 in (len(members), len(peers)):  # even without a cluster ID: one node is a quorum
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster of {names}",
@@ -272,7 +266,7 @@ def check_members(
 
 
 def refuse_single(directory: DataDirectory) -> None:
-    """Refuse to join with the data of a store of one node, which would go on serving by itself."""
+    """Refuse to join with a single-node store's data, as the node would keep serving alone."""
     metadata = directory.facts.metadata
     if (
         len(metadata.members) == 1
@@ -286,7 +280,7 @@ def refuse_single(directory: DataDirectory) -> None:
 
 
 def _members_on_disk(opened: OpenDisk) -> Mapping[str, int]:
-    """Return the members from the newest snapshot, or else from the log's first entries."""
+    """Return the members from the newest snapshot, or else from the log's Bootstrap entry."""
     current = opened.snapshots.current
     members = [] if current is None else [*load_state(current).members.values()]
     if not members:
@@ -303,10 +297,10 @@ def _commands(entry: Entry) -> Sequence[Command]:
 
 
 def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
-    """Mark an empty directory as a lost disk that rejoins; do nothing if there is data.
+    """Mark an empty directory as rejoining after a disk loss; do nothing if it holds data.
 
-    One that has begun a cluster has forgotten nothing, though its log may still be empty: if all
-    nodes were killed then and marked so, none would vote any more.
+    A directory that took part in a bootstrap has lost nothing, even if its log is still empty. If
+    all nodes crashed at that point and were marked as rejoining, no node could vote again.
     """
     identity = directory.identity
     if identity.rejoining:
@@ -320,20 +314,20 @@ def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
 
 
 def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
-    """Open log and snapshots, and repair what a crash has left."""
+    """Open the log and the snapshots, and repair the effects of a crash."""
     snapshots = SnapshotStore.open(disk, directory.snapshot_path)
     wal = WriteAheadLog.open(disk, directory.wal_path, disk_id=directory.identity.disk_id)
     if directory.identity.cluster_id and not wal.sequence:
-        # A member has voted and acknowledged entries; without its log it would have forgotten both.
+        # A member has cast votes and acknowledged entries, so it must not start with an empty log.
         raise DamagedFile(directory.wal_path, 0, "the log of a member of a cluster is gone")
     return OpenDisk(disk, directory, wal, snapshots)
 
 
 def restore(opened: OpenDisk, path: str) -> None:
-    """Make a backup the first state of a new cluster."""
+    """Install a backup as the initial state of a new cluster."""
     identity = opened.directory.identity
     if identity.origin and identity.cluster_id == 0:
-        # It waits for the others, and needs the backup no more.
+        # The backup is already restored, and the node is waiting for the other members.
         try:
             is_another = identity.origin != _origin_of(verify_backup(opened.disk, path))
         except StorageError:
@@ -369,12 +363,12 @@ def restore(opened: OpenDisk, path: str) -> None:
 
 
 def _origin_of(backup: SnapshotFile) -> int:
-    """Return what tells this backup from others in an identity; never 0."""
+    """Return a non-zero fingerprint of a backup, for the directory's identity file."""
     return int.from_bytes(hashlib.blake2b(backup.digest, digest_size=8).digest()) >> 1 | 1
 
 
 def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
-    """Read a backup and its state; DamagedFile if it is incomplete or no backup."""
+    """Read a backup and its state. Raises DamagedFile if it is incomplete or not a backup."""
     head = disk.read(path, 0, max(map(len, COMPRESSED)))
     for start, program in COMPRESSED.items():
         if head.startswith(start):
@@ -383,14 +377,14 @@ def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
         backup = verify_backup(disk, path)
         return backup, load_state(backup)
     except DamagedFile as error:
-        if error.needs_rejoin:  # the remedy for a node's own files does not apply to a backup
+        if error.needs_rejoin:  # rejoining repairs a node's own files, but not a backup
             error.needs_rejoin = False
             error.advice = ANOTHER_BACKUP if error.offset else UNPACKED_OR_ANOTHER
         raise
 
 
 def load_state(backup: SnapshotFile) -> StateMachine:
-    """Return the state in a snapshot; StorageError if it is damaged, or of a newer kvraft."""
+    """Load a snapshot's state. Raises StorageError if it is damaged or needs a newer kvraft."""
     loader = StateLoader()
     try:
         for block in backup.blocks():

@@ -1,7 +1,8 @@
-"""A node that finds its data damaged at the start: it sets the data aside, and rejoins.
+"""Quarantines a data directory that is found damaged at startup, so that the node can rejoin.
 
-It does so only if every other voter answers as one, and has what was committed here. A node
-with a damaged directory never answers so, so two members never give up their data at once.
+The data is moved aside only if every other voter responds with valid data, and the entries
+committed on this node exist elsewhere. A node with a damaged directory never gives such a response,
+so two members never discard their data at the same time.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ from kvraft.storage.set_aside import is_set_aside
 logger = logging.getLogger("kvraft")
 
 PROBE_TIMEOUT_S: Final = 5.0
-"""Time for the other members to answer. Then the node ends, and its supervisor tries again."""
+"""Timeout for the other members to respond. The node then exits, for its supervisor to retry."""
 LEFT_ADVICE: Final = (
     "nothing was changed, and the next start tries again. If a majority is damaged, save what "
     "their directories have together: kvraft snapshot save --data-dir A --data-dir B FILE"
@@ -38,7 +39,7 @@ LEFT_ADVICE: Final = (
 
 
 def metadata_of(config: ServerConfig) -> NodeMetadata:
-    """Return what a directory has noted of its cluster; nothing if that cannot be read."""
+    """Return a data directory's node metadata, or empty metadata if it cannot be read."""
     try:
         return read_metadata(OsDisk(), str(config.data_dir))
     except StorageError:
@@ -46,7 +47,7 @@ def metadata_of(config: ServerConfig) -> NodeMetadata:
 
 
 def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
-    """Return who must answer: by the newest member table that was heard, else those `known`."""
+    """Return the peers that must respond: the newest reported member list, or else `known`."""
     configured = [each for each in heard.values() if each.is_configured]
     newest = max(configured, key=lambda each: each.members_index, default=None)
     return sorted({*(known if newest is None else newest.members)} - {name})
@@ -55,7 +56,7 @@ def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello])
 def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
 ) -> Iterator[str]:
-    """Yield why the data must stay where it is, given the other members' HELLOs."""
+    """Yield each reason not to quarantine the data, given the other members' HELLO messages."""
     if is_set_aside(Path(directory.path).name):
         yield "this folder has data that was set aside; check --data-dir"
     if directory.stopped:
@@ -84,7 +85,7 @@ def _no_voter(hello: Hello | None) -> str | None:
 
 
 class _PeerProbe:
-    """A `LinkListener` that only collects HELLOs, as a node with an empty disk."""
+    """A `LinkListener` that poses as a node with an empty disk and only collects HELLO messages."""
 
     def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
         self._transport = transport
@@ -116,7 +117,7 @@ class _PeerProbe:
         return other_members(self._hello.name, self._known, self.heard)
 
     def member(self) -> Address | None:
-        """Return where a voter has answered, if the cluster is one whose members can change."""
+        """Return the address of a responding voter, if the cluster supports membership changes."""
         found = (name for name, it in self.heard.items() if it.is_configured and not it.is_learner)
         return next((read_address(self._reached_at[name]) for name in found), None)
 
@@ -136,7 +137,7 @@ class _PeerProbe:
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """Dial back a member of the cluster that has answered."""
+        """Dial an unknown peer back if its cluster ID matches that of a peer that has responded."""
         if peer in self.heard:
             return
         if hello.cluster_id and any(
@@ -151,16 +152,17 @@ class _PeerProbe:
         self._dial(peer)
 
     def _ignore(self, *_: object, **__: object) -> None:
-        """Nothing but the answer to a dial matters."""
+        """Ignore the event; only responses to outgoing connections matter."""
 
     on_outbound_down = on_inbound_down = on_introduced = _ignore
     on_message = on_piece = on_writable = _ignore
 
 
 async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> ServerConfig:
-    """Set the data aside; a StorageError says why that must not be done now.
+    """Quarantine the damaged data, or raise StorageError if that is not safe now.
 
-    Returns the settings to go on with: the members that they name may all have gone.
+    Returns the configuration to continue with. It joins through a member that responded, because
+    the configured peers may all have been removed.
     """
     probe = _PeerProbe(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:

@@ -1,8 +1,9 @@
-"""One log from several data directories, each of which may be damaged in other places.
+"""Reconstructs one log from several data directories that may each be partly damaged.
 
-An index and a term name one entry, and with it all before it (Raft's Log Matching). So the pieces
-of all logs fit together. The entry with the highest term and index ends the log that an election
-among these nodes would choose, and that log has all that a majority of them had committed.
+An index and a term identify an entry and all its predecessors (Raft's Log Matching property), so
+fragments from different logs can be combined. The result ends at the entry with the highest term
+and index. That is the log which would win an election among these nodes, so it contains every entry
+that a majority of them had committed.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,7 +26,7 @@ _MORE_DATA = "add another node's, or restore a backup"
 
 
 class _Id(NamedTuple):
-    """Names an entry; the order is that of elections."""
+    """Identifies a log entry. IDs sort in the order that Raft uses to compare candidates' logs."""
 
     term: int
     log_index: int
@@ -33,35 +34,35 @@ class _Id(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Salvaged:
-    """The newest whole snapshot, and the log behind it."""
+    """The newest intact snapshot, and the log entries that follow it."""
 
     snapshot: SnapshotFile | None
     entries: Sequence[Entry]
     doubts: Sequence[str]
-    """Lines for people, about writes that may be missing at its end."""
+    """Warnings for the operator about writes that may be missing from the end of the log."""
 
 
 @dataclass(slots=True)
 class _Log:
-    """What the records of one directory say besides their entries."""
+    """Metadata collected from the log records of one directory."""
 
     cluster_id: int = 0
     committed_index: int = 0
     last_index: int = FIRST_INDEX
     lost_behind: int = 0
-    """Records behind the last good entry that were durable, and are damaged."""
+    """Number of once-durable records after the last intact entry that are now damaged."""
 
 
 class _Pieces:
-    """All entries that were found, each with the term of the one before it where that is known."""
+    """All intact entries found so far, each with its predecessor's term if that is known."""
 
     def __init__(self) -> None:
         self._entries: dict[_Id, Entry] = {}
         self._previous: dict[_Id, int] = {}
 
     def add(self, records: Iterable[Record]) -> _Log:
-        """Take in the records of one log."""
-        terms: dict[int, int] = {}  # of its entries since the last hole
+        """Add the intact records of one directory's log."""
+        terms: dict[int, int] = {}  # index -> term, for the entries since the last gap
         log, sequence = _Log(), None
         for record in records:
             before = record.sequence if record.kind == MARK else record.sequence - 1
@@ -89,7 +90,7 @@ class _Pieces:
             self._previous[name] = previous_term
 
     def behind(self, base: _Id) -> list[Entry]:
-        """Return the log from behind a committed entry to the newest one."""
+        """Return the entries after the committed entry `base`, up to the newest entry."""
         at, found = max(self._entries, default=base), []
         if at <= base:
             return []
@@ -101,7 +102,7 @@ class _Pieces:
                     _MORE_DATA,
                 )
             found.append(self._entries[at])
-            # Without a link, only an entry of the same term is certain to be the one before it.
+            # If the predecessor's term is unknown, only an entry of the same term is safe to use.
             guess = base.term if at.log_index - 1 == base.log_index else at.term
             at = _Id(self._previous.get(at, guess), at.log_index - 1)
         if at != base:
@@ -116,9 +117,9 @@ def _parted(index: int) -> WrongDirectory:
 
 
 def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
-    """Read directories of stopped nodes, and what was set aside in them.
+    """Merge the logs of stopped nodes' data directories, including their quarantined data.
 
-    A StorageError says why they make no whole log.
+    Raises StorageError if the fragments do not form a complete log.
     """
     pieces, logs = _Pieces(), {}
     snapshots: list[SnapshotFile] = []
@@ -151,7 +152,7 @@ def _require_one_cluster(ids: Iterable[int]) -> None:
 
 
 def _doubts(logs: Mapping[str, _Log], last_index: int) -> list[str]:
-    """Return what may have been behind the last entry; StorageError if something certainly was."""
+    """Warn about possibly lost entries; raise StorageError if a committed entry is missing."""
     committed = max(log.committed_index for log in logs.values())
     if last_index < committed:
         raise StorageError(

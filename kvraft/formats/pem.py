@@ -1,8 +1,8 @@
-"""Converts PEM files to what gRPC can read, for nodes and clients.
+"""Normalises PEM files so that gRPC can read them, for both nodes and clients.
 
-gRPC stops at the first line that it does not know, and trusts only what came before it. Editors
-write byte-order marks, some write UTF-16, and files joined without a last newline have two marks in
-one line. An empty file ends the whole process. So every file is read here first.
+gRPC stops parsing at the first unrecognised line and ignores the certificates after it, and an
+empty file aborts the process. Real files contain byte-order marks, UTF-16, or two delimiters on one
+line after concatenation. Every PEM file therefore passes through this module first.
 """
 
 import os
@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
 _MAY_BE_KEY = re.compile(
-    # A file's content; or 40 characters of base64 with all three kinds, as each of its lines has.
+    # Matches PEM content, or 40 base64 characters that mix upper case, lower case and digits.
     r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])(?=[A-Za-z+/=]{0,39}[0-9])"
     r"[A-Za-z0-9+/=]{40}.*",
     re.DOTALL,
@@ -23,21 +23,20 @@ _MAY_BE_KEY = re.compile(
 
 
 class PemError(ValueError):
-    """A PEM file that cannot be used; the text says why, but does not name the file."""
+    """A PEM file is unusable. The message gives the reason, but not the file name."""
 
 
 def certificates(data: bytes) -> bytes:
-    """Return the certificates of a file without other text; PemError if there are none."""
+    """Return a file's certificates as clean PEM. Raises PemError if there are none."""
     return _tidy(data, "CERTIFICATE", "certificate")
 
 
 def private_key(data: bytes) -> bytes:
-    """Return the file's private key."""
     return _tidy(data, "PRIVATE KEY", "private key")
 
 
 def authorities(data: bytes) -> bytes:
-    """Return the certificates of trusted authorities, each one checked."""
+    """Return a file's CA certificates, after checking that OpenSSL can load them."""
     found = certificates(data)
     each = [match for match in _BLOCK.finditer(found.decode()) if match[1] != _TRUSTED]
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -50,28 +49,28 @@ def authorities(data: bytes) -> bytes:
 
 
 def without_keys(text: str) -> str:
-    """Return a message without what may be a private key, as logs keep it."""
+    """Redact anything that looks like a private key from a message before it is logged."""
     return _MAY_BE_KEY.sub("(not shown, as it may be a private key)", text)
 
 
 def trust(context: ssl.SSLContext, ca: bytes) -> None:
-    """Make a context trust the result of `authorities`."""
+    """Make an SSL context trust the CA certificates returned by `authorities`."""
     with _as_file(ca) as path:
         context.load_verify_locations(path)
 
 
 def load_pair(context: ssl.SSLContext, cert: bytes, key: bytes) -> None:
-    """Set a context's own certificate and key; PemError if they do not belong together."""
+    """Load a certificate and key into an SSL context. Raises PemError if they do not match."""
     with _as_file(cert + key) as path:
         try:
-            # A prompt for a password would hang a program without a terminal.
+            # A password prompt would hang a process that has no terminal.
             context.load_cert_chain(path, password=_no_password)
         except (ssl.SSLError, ValueError) as error:
             raise PemError(str(error)) from error
 
 
 _TRUSTED = "TRUSTED CERTIFICATE"
-"""OpenSSL's own type of certificate, which it only reads from a file."""
+"""The label of OpenSSL's own certificate format, which OpenSSL loads only from a file."""
 
 
 def _tidy(data: bytes, kind: str, name: str) -> bytes:
@@ -90,7 +89,7 @@ def _tidy(data: bytes, kind: str, name: str) -> bytes:
 def _text(data: bytes) -> str:
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         return data.decode("utf-16", errors="replace")
-    return data.decode("latin-1")  # a UTF-8 mark becomes three characters outside any block
+    return data.decode("latin-1")  # a UTF-8 BOM becomes three characters outside any PEM block
 
 
 def _block(label: str, body: str) -> str:
@@ -104,7 +103,7 @@ def _no_password() -> str:
 
 @contextmanager
 def _as_file(data: bytes) -> Iterator[str]:
-    """Write a secret where OpenSSL can open it: in memory, if possible."""
+    """Expose secret data to OpenSSL as a file path, in memory if the platform allows it."""
     if hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd"):  # noqa: PTH110 - no Path
         with os.fdopen(os.memfd_create("pem"), "wb") as memory:
             memory.write(data)

@@ -1,8 +1,7 @@
-"""Text of users as it may be printed: it neither controls a terminal nor begins a line."""
+"""Escapes user-supplied text, so that it cannot control a terminal or forge a log line."""
 
 
 def printable(given: bytes | str) -> str:
-    """Return a text with everything escaped that is no visible character."""
     text = given.decode("utf-8", "backslashreplace") if isinstance(given, bytes) else given
     if text.isprintable():
         return text

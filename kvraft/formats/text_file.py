@@ -16,17 +16,17 @@ COMPRESSED = {
 
 
 def opened(path: Path) -> TextIO:
-    """Open a file for reading, in the Unicode encoding that its first bytes show."""
+    """Open a text file for reading, detecting its Unicode encoding from the first bytes."""
     file = path.open("rb")
     return TextIOWrapper(file, json.detect_encoding(file.peek(4)[:4]))
 
 
 def is_compressed(file: TextIO) -> bool:
-    """Whether a file that was just opened must be unpacked first."""
+    """Return whether a newly opened file starts with the magic bytes of a compression format."""
     return bool(file.buffer.peek(8).startswith((*COMPRESSED,)))  # type: ignore[attr-defined]
 
 
 def text_of(path: Path) -> str:
-    """Return the whole text; UnicodeDecodeError if it is not Unicode."""
+    """Return a file's text. Raises UnicodeDecodeError if it is not valid Unicode."""
     with opened(path) as file:
         return file.read()

@@ -1,7 +1,7 @@
-"""What a certificate says of itself, from its bytes: `ssl` tells that for authorities only.
+"""A minimal X.509 parser, needed because `ssl` exposes these fields only for CA certificates.
 
-RFC 5280, 4.1: a Certificate is a sequence that begins with tbsCertificate, which has its version,
-serial number, signature algorithm, issuer, validity, subject and public key in this order.
+Per RFC 5280, 4.1, a Certificate begins with tbsCertificate, whose fields are the version, serial
+number, signature algorithm, issuer, validity, subject and public key, in that order.
 """
 
 import ssl
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 _VERSION, _UTC_TIME = 0xA0, 0x17
 _ISSUER, _VALIDITY, _SUBJECT, _KEY = 2, 3, 4, 5
-"""Positions, without the version."""
+"""Field positions in tbsCertificate, not counting the optional version."""
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 _EC = bytes.fromhex("2a8648ce3d0201")
 _TYPES = {
@@ -22,42 +22,42 @@ _TYPES = {
     bytes.fromhex("2b81040023"): "P-521",
     bytes.fromhex("2b6570"): "Ed25519",
 }
-"""Types of keys, by their object identifier or that of their curve."""
+"""Key type names, by the object identifier of the algorithm or elliptic curve."""
 FOR_GRPC = ("RSA", "P-256", "P-384")
-"""Keys with which gRPC proves who it is. With others it takes the files, and nobody gets in."""
+"""Key types that gRPC supports for a certificate. It loads other types, but handshakes fail."""
 AUTHORITIES_FOR_GRPC = (*FOR_GRPC, "P-224", "P-521", "Ed25519")
-"""Keys of authorities whose signatures gRPC can check (tried with 1.85 and 1.86)."""
+"""CA key types whose signatures gRPC can verify (tested with gRPC 1.85 and 1.86)."""
 
 
 MONTH = timedelta(days=30)
 
 
 class Certificate(NamedTuple):
-    """One certificate; its names are encoded."""
+    """The parsed fields of a certificate. Issuer and subject stay DER-encoded."""
 
     begin: datetime
     end: datetime
     key: str
-    """The type of its key; "another type" if it is an unusual one."""
+    """The key type, or "another type" if it is not recognised."""
     issuer: bytes = b""
     subject: bytes = b""
 
     def is_due(self, now: datetime) -> bool:
-        """Return whether it should have been renewed: in its last month, or its last third."""
+        """Return whether the remaining validity is under both 30 days and a third of the total."""
         return now > self.end - min(MONTH, (self.end - self.begin) / 3)
 
 
 def certificates_in(pem: bytes) -> Iterator[Certificate]:
-    """Yield the certificates of a file; ValueError if one is none."""
+    """Yield the certificates in a PEM file. Raises ValueError if a certificate is malformed."""
     for block in pem.decode("ascii").split(_BEGIN)[1:]:
         yield _read(ssl.PEM_cert_to_DER_cert(_BEGIN + block.partition(_END)[0] + _END))
 
 
 def in_force(authorities: Sequence[Certificate], own: Certificate) -> Sequence[Certificate]:
-    """Return the authorities that still let somebody in, or whose end shuts a node out.
+    """Return the CA certificates whose expiry matters.
 
-    One that has ended may stand beside its successor: nobody needs it any more, unless it has
-    signed the node's `own` certificate. If all have ended, all count.
+    An expired CA may remain in the file next to its successor. It is ignored, unless it is the only
+    issuer of the node's `own` certificate. If every CA has expired, all are returned.
     """
     now = datetime.now(UTC)
     valid = [each for each in authorities if each.end > now]
@@ -84,10 +84,10 @@ def _time(kind: int, text: bytes) -> datetime:
 
 
 def _parts(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the tag and the content of each part (X.690, 8.1)."""
+    """Yield the tag and content of each DER element (X.690, 8.1)."""
     while data:
         tag, size, start = data[0], data[1], 2
-        if size & 0x80:  # the length of the length
+        if size & 0x80:  # long form: the low bits give the size of the length field
             start += size & 0x7F
             size = int.from_bytes(data[2:start])
         yield tag, data[start : start + size]

@@ -1,4 +1,4 @@
-"""Uses TLS files that have changed, and warns of certificates that end."""
+"""Reloads changed TLS files, and warns about expiring certificates."""
 
 import asyncio
 import logging
@@ -12,28 +12,28 @@ from kvraft.problems import Code, Problem
 logger = logging.getLogger("kvraft")
 
 POLL_S: Final = 0.5
-"""Pause between two looks at the TLS files."""
+"""Polling interval for the TLS files."""
 
 
 class CertificateReloader:
-    """The certificates of one node, by their use: for clients or for peers."""
+    """Watches a node's certificates, keyed by their use: client or peer connections."""
 
     def __init__(self, used: Mapping[str, Certificates | None]) -> None:
         self._used = {use: each for use, each in used.items() if each is not None}
 
     def ends(self) -> Mapping[str, datetime]:
-        """Return when TLS ends to work for each use."""
+        """Return the earliest certificate expiry time for each use."""
         return {use: each.end for use, each in self._used.items() if each.end}
 
     def problems(self) -> Iterator[Problem]:
-        """Yield what an operator must do about the files."""
+        """Yield the problems with the TLS files that need an operator."""
         for each in self._used.values():
             if each.trouble is not None:
                 yield Code.TLS_FILES_INVALID.of(detail=each.trouble)
         yield from self._due()
 
     def _due(self) -> Iterator[Problem]:
-        """Yield what is wrong with the files in use."""
+        """Yield the problems with the certificates that are currently loaded."""
         for why in filter(None, (each.without_grpc for each in self._used.values())):
             yield Code.TLS_UNUSABLE_FOR_GRPC.of(detail=why)
         now = datetime.now(UTC)
@@ -44,7 +44,7 @@ class CertificateReloader:
                 yield code.of(certificate=place, date=found.end.date())
 
     async def run(self) -> None:
-        """Use files that have changed from the next connection on; ends only if cancelled."""
+        """Poll the TLS files until cancelled. Reloaded files apply to new connections only."""
         self._tell()
         while self._used:
             await asyncio.sleep(POLL_S)

@@ -1,7 +1,7 @@
-"""Listening sockets whose connections are accepted by hand, so that each gets what holds now.
+"""A TCP listener with its own accept loop, so that each connection gets the current TLS context.
 
-`asyncio` takes one TLS context for all connections of a server, and tells of them only after their
-handshake.
+An `asyncio` server uses one TLS context for all connections, and reports a connection only after
+its handshake.
 """
 
 import asyncio
@@ -11,19 +11,19 @@ from collections.abc import Callable, Collection, Sequence
 
 _BACKLOG = 128
 _RETRY_S = 0.1
-"""Pause after running out of file descriptors or memory."""
+"""Delay before accepting again after running out of file descriptors or memory."""
 
 
 class BindError(OSError):
-    """A listener for clients cannot be opened; the text names the address."""
+    """A client listener could not be opened. The message includes the address."""
 
 
 async def open_sockets(
     host: str, port: int, segment_bytes: int | None = None
 ) -> list[socket.socket]:
-    """Return non-blocking listening sockets for every address of a host; OSError if one fails.
+    """Open non-blocking listening sockets on every address of a host, or raise OSError.
 
-    `segment_bytes`: largest TCP segment, for both sides of each connection.
+    `segment_bytes` sets the maximum TCP segment size for both directions of each connection.
     """
     sockets: list[socket.socket] = []
     try:
@@ -33,12 +33,12 @@ async def open_sockets(
         for family, kind, protocol, _, target in dict.fromkeys(infos):
             sockets.append(sock := socket.socket(family, kind, protocol))
             sock.setblocking(False)
-            # A restart must not wait for TIME_WAIT. A second live listener is refused all the same.
+            # Allow a restart during TIME_WAIT. Binding still fails if another process is listening.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if family == socket.AF_INET6:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             if segment_bytes is not None:
-                with contextlib.suppress(OSError):  # macOS accepts no value above its default
+                with contextlib.suppress(OSError):  # macOS rejects values above its default
                     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, segment_bytes)
             sock.bind(target)
             sock.listen(_BACKLOG)
@@ -50,7 +50,7 @@ async def open_sockets(
 
 
 class Listener:
-    """Accepts the connections of listening sockets, until it is closed."""
+    """Accepts connections on a set of listening sockets."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Listener:
         admit: Callable[[socket.socket], None],
         failed: Callable[[OSError], None],
     ) -> None:
-        """`admit` gets each connection, and `failed` why one could not be accepted."""
+        """`admit` is called with each new connection, and `failed` with each accept error."""
         self._sockets = sockets
         self._admit = admit
         self._failed = failed
@@ -67,16 +67,15 @@ class Listener:
 
     @property
     def hosts(self) -> set[str]:
-        """The addresses where it listens."""
         return {sock.getsockname()[0] for sock in self._sockets}
 
     @property
     def port(self) -> int:
-        """The port, which is the same for all addresses."""
+        """The TCP port, which is the same on all addresses."""
         return int(self._sockets[0].getsockname()[1])
 
     def move(self, hosts: Collection[str], opened: Sequence[socket.socket]) -> None:
-        """Add sockets, and leave all earlier ones whose address is not among `hosts`."""
+        """Add the `opened` sockets, and close existing sockets whose address is not in `hosts`."""
         self._unwatch()
         before, self._sockets = self._sockets, list(opened)
         for sock in before:
@@ -87,7 +86,6 @@ class Listener:
         self._watch()
 
     def close(self) -> None:
-        """Accept nothing more."""
         self._unwatch()
         sockets, self._sockets = self._sockets, []
         for sock in sockets:
@@ -102,9 +100,9 @@ class Listener:
             self._loop.remove_reader(sock)
 
     def accept(self, listening: socket.socket) -> None:
-        """Accept one connection a turn, so that a flood of them does not block the loop.
+        """Accept one connection per loop iteration, so that a flood cannot block the event loop.
 
-        Not with `sock_accept`: if that is cancelled at the wrong moment, it loses the socket.
+        `loop.sock_accept` is not used, because cancelling it at the wrong moment leaks the socket.
         """
         try:
             sock, _ = listening.accept()

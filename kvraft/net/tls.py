@@ -1,9 +1,9 @@
-"""TLS for peers and clients, from three PEM files.
+"""TLS for peer and client connections, configured from three PEM files.
 
-Peers authenticate each other (mutual TLS, 1.2 or newer). A certificate signed by the configured CA
-is the right to join, so each cluster should have its own CA. Host names are not compared: a node
-may be reached through a proxy or under another address, and its identity comes from HELLO and the
-member table. Certificates therefore need both extended key usages, server and client, or none.
+Peers use mutual TLS, version 1.2 or newer. Any certificate signed by the configured CA may join, so
+each cluster should have its own CA. Peers do not verify host names, because a node may be reached
+through a proxy or at another address; HELLO and the member table identify the node. A certificate
+must allow both server and client authentication, or have no extended key usage.
 """
 
 import ssl
@@ -25,12 +25,13 @@ from kvraft.formats.x509 import (
 )
 
 SESSIONS_S: Final = 10.0
-"""Time for which accepted connections share a context. Clients with TLS 1.2 can resume sessions
-that it knows, and then nobody looks at their certificate, which may have ended."""
+"""Lifetime of a server SSL context. TLS 1.2 clients can resume the context's sessions without a new
+certificate check, so this bounds how long an expired certificate keeps working.
+"""
 
 
 class TlsError(Exception):
-    """The files cannot be used together; the text names the file."""
+    """The TLS files are unusable. The message names the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,16 +39,16 @@ class TlsFiles:
     """Paths of PEM files."""
 
     ca: str
-    """Certificates of the authority that must have signed both sides' certificates."""
+    """Certificates of the CA that must have signed the certificates of both sides."""
     cert: str
-    """This node's certificate, followed by intermediate ones."""
+    """This node's certificate, followed by any intermediate certificates."""
     key: str
-    """Its private key, not encrypted."""
+    """The certificate's unencrypted private key."""
 
 
 @dataclass(frozen=True, slots=True)
 class TlsPem:
-    """The content of the files, as gRPC needs it (see `kvraft.formats.pem`)."""
+    """The contents of the TLS files, normalised for gRPC (see `kvraft.formats.pem`)."""
 
     ca: bytes
     cert: bytes
@@ -55,7 +56,7 @@ class TlsPem:
 
 
 class _Accepting(NamedTuple):
-    """A context for accepting connections, until a moment of the monotonic clock."""
+    """A server SSL context, and the monotonic time at which it must be replaced."""
 
     context: ssl.SSLContext
     pem: TlsPem
@@ -63,7 +64,7 @@ class _Accepting(NamedTuple):
 
 
 class Certificates:
-    """TLS files in use: connections keep what they began with, the next one gets the newest."""
+    """The loaded TLS files. A reload affects new connections only."""
 
     def __init__(
         self,
@@ -73,29 +74,29 @@ class Certificates:
         for_grpc: bool = False,
         for_http: bool = False,
     ) -> None:
-        """Read them; TlsError if they do not fit together, or nobody would get in.
+        """Load the files. Raises TlsError if they do not match or no client could connect.
 
-        `host`: where clients reach this node; peers compare no names. gRPC (`for_grpc`) lets nobody
-        in with some keys, with which HTTP (`for_http`) does.
+        `host` is the name that clients verify; it is None for peers. Some key types work for HTTP
+        but not for gRPC, and are accepted together with `for_grpc` only if `for_http` is set.
         """
         self._files = files
         self._host = host
         self._for_grpc = for_grpc
         self.without_grpc: str | None = None
-        """Why gRPC lets nobody in with the files in use, or None."""
+        """The reason why gRPC clients cannot connect with the loaded files, or None."""
         self._may_lack_grpc = for_http
         self.trouble: str | None = None
-        """Why the files as they are now cannot be used, so that the next start would fail."""
+        """The reason why the files now on disk are unusable and would fail a restart, or None."""
         self._used = self._seen = self._told = _versions(files)
         self._load()
 
     def refresh(self) -> bool:
-        """Read the files again if they have changed; return whether others are used from now on.
+        """Reload the files if they have changed, and return whether new files are in use.
 
-        Nobody replaces several files at once, so they must look the same for the second time.
-        TlsError, once for each change, if they cannot be used; those in use stay. So they do if the
-        others would refuse the new certificate, and not the old one. Each call tries again: a file
-        may become readable, and a certificate of a faster clock valid.
+        The files are not replaced atomically, so they must be unchanged between two calls. If the
+        new files are unusable, or other parties would reject the new certificate but accept the
+        old, the old files stay in use and TlsError is raised once per change. Every call retries,
+        because a file may become readable, or a certificate from a faster clock may become valid.
         """
         before, self._seen = self._seen, _versions(self._files)
         if before != self._seen:
@@ -123,32 +124,32 @@ class Certificates:
         client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, self._files)
         if instead_of is not None and (fault := self._new_fault(instead_of, pem)):
             raise TlsError(f"{fault} (if that is meant, restart the node)")
-        # Files that gRPC can use are not replaced by others.
+        # Once gRPC works, a reload must not switch to files that gRPC cannot use.
         self.without_grpc, self._may_lack_grpc = without_grpc, without_grpc is not None
         self._chain = [*certificates_in(pem.cert)]
         self._authorities = [*certificates_in(pem.ca)]
         self.pem = pem
-        """For gRPC, which would report a pair that does not fit only as failed handshakes."""
+        """The validated PEM data for gRPC, which reports a key mismatch only as failed
+        handshakes.
+        """
         self._accepting = _Accepting(server, pem, monotonic() + SESSIONS_S)
         self.client = client
-        """For dialling peers."""
+        """The SSL context for outgoing peer connections."""
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For accepting the next connection, if it has a certificate of the CA."""
+        """The SSL context for the next incoming connection; it requires a CA-signed certificate."""
         found, pem, now = self._accepting, self.pem, monotonic()
-        if found.pem is not pem or now >= found.until:  # a thread may have read other files
-            with suppress(OSError, TlsError):  # out of files: the old one lets the same clients in
+        if found.pem is not pem or now >= found.until:  # another thread may have reloaded the files
+            with suppress(OSError, TlsError):  # out of file descriptors: keep the old context
                 self._accepting = _Accepting(_accepting(pem, self._files), pem, now + SESSIONS_S)
         return self._accepting.context
 
     @property
     def first(self) -> Mapping[str, Certificate]:
-        """The certificate that ends first in each file, and where it is: the node's own, or that of
-        an authority, with which all that it has signed are worth nothing.
-        """
+        """The first certificate to expire in the cert file and in the CA file, by location."""
         found: dict[str, Certificate] = {}
-        if self._chain:  # OpenSSL's own type of certificate cannot be read here
+        if self._chain:  # empty for OpenSSL's TRUSTED CERTIFICATE format, which is not parsed
             found |= _first(self._files.cert, self._chain, self._chain)
             counted = in_force(self._authorities, self._chain[0])
             found |= _first(self._files.ca, self._authorities, counted)
@@ -156,24 +157,24 @@ class Certificates:
 
     @property
     def end(self) -> datetime | None:
-        """When the first certificate ends; None if their types do not tell."""
+        """The earliest expiry time, or None if the certificates could not be parsed."""
         return min([each.end for each in self.first.values()], default=None)
 
     @property
     def fault(self) -> str | None:
-        """Why others with the same CA would refuse this node, or None."""
+        """The reason why a party with the same CA would reject this node, or None."""
         return _fault(self.pem, self._files, self._host)
 
     def _new_fault(self, old: TlsPem, new: TlsPem) -> str | None:
-        """Return why others would refuse a new certificate, if they do not refuse the old one."""
-        # Clients may know the authority from elsewhere; then only the certificate itself counts.
+        """Return why the new certificate would be rejected where the old one is accepted."""
+        # Clients may trust a CA that is not in the CA file, so also check without the issuer.
         for is_known in (False, True):
             if _fault(old, self._files, self._host, is_known=is_known) is None:
                 return _fault(new, self._files, self._host, is_known=is_known)
         return None
 
     def shares_authority(self, other: "Certificates") -> bool:
-        """Return whether one certificate could be valid under both authorities."""
+        """Return whether the two configurations trust a common CA certificate."""
         mine = set(self.server.get_ca_certs(binary_form=True))
         return not mine.isdisjoint(other.server.get_ca_certs(binary_form=True))
 
@@ -182,7 +183,7 @@ class Certificates:
 
 
 def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
-    """Return why no client would get in by gRPC, or None."""
+    """Return the reason why no gRPC client could connect with these files, or None."""
     own = next(certificates_in(pem.cert), None)
     if own is not None and own.key not in FOR_GRPC:
         return (
@@ -201,7 +202,7 @@ def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
 def _first(
     path: str, found: Sequence[Certificate], counted: Sequence[Certificate]
 ) -> Mapping[str, Certificate]:
-    """Return the one of `counted` that ends first, by its place among all that were found."""
+    """Return the first certificate in `counted` to expire, keyed by its position in the file."""
     if not counted:
         return {}
     first = min(counted, key=lambda each: each.end)
@@ -216,7 +217,7 @@ def _listed(names: Sequence[str]) -> str:
 
 
 def _versions(files: TlsFiles) -> tuple[tuple[int, ...] | None, ...]:
-    """Return what changes when one of the files does, or who may read it."""
+    """Return file metadata that changes when a file's content or permissions change."""
     found: list[tuple[int, ...] | None] = []
     for path in (files.ca, files.cert, files.key):
         try:
@@ -230,9 +231,9 @@ def _versions(files: TlsFiles) -> tuple[tuple[int, ...] | None, ...]:
 
 def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
-    context.check_hostname = False  # the CA decides, see the module's docstring
+    context.check_hostname = False  # peers are authenticated by their CA, not by host name
     context.verify_mode = ssl.CERT_REQUIRED
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate CA will do, as for gRPC
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # accept an intermediate CA, like gRPC
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     trust(context, pem.ca)
     try:
@@ -246,18 +247,18 @@ def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
 
 def _accepting(pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
     context = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    context.num_tickets = 0  # no resumption with TLS 1.3: each connection shows its certificate
+    context.num_tickets = 0  # no TLS 1.3 resumption, so every connection presents its certificate
     return context
 
 
 def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = False) -> str | None:
-    """Shake hands with itself; return why the other side would refuse the certificate, or None.
+    """Run an in-memory handshake, and return why the certificate is rejected, or None.
 
-    `is_known`: it is trusted whoever signed it.
+    With `is_known`, the certificate is trusted regardless of its issuer.
     """
     client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
     server = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    if host is not None:  # clients compare names, and the node shows them no client's certificate
+    if host is not None:  # client listener: check the host name, and only the server's certificate
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)

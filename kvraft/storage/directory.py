@@ -1,4 +1,4 @@
-"""A node's data directory: whose it is, one process at a time, and its reserve of disk space."""
+"""A node's data directory: its identity file, its process lock and its disk space reserve."""
 
 import json
 from collections.abc import Sequence
@@ -26,27 +26,28 @@ from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
 
 BALLAST_BYTES = 16 << 20
-"""Given up after ENOSPC: enough to recover, take a snapshot's first steps and drop old segments."""
+"""Disk space that is freed after ENOSPC: enough to recover, start a snapshot and trim the log."""
 
 _IDENTITY = "identity"
 _IDENTITY_KIND = 0x49
 _CLUSTER = "cluster"
-"""A file of its own: version 0.2 ignores it, but would call a new field in another file damage."""
+"""A separate file, as kvraft 0.2 ignores unknown files but treats unknown fields as damage."""
 _CLUSTER_KIND = 0x4E
 _LOCK = "LOCK"
 _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
 _DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
-"""What is set aside. The identity goes first: without it, no version starts on the rest."""
+"""The files to quarantine. The identity file moves first, so that no version starts on the rest."""
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
-"""What a directory may hold and still be empty: leavings of a crash before its identity was
-durable (nothing was promised then), and what mkfs puts at the root of a volume."""
+"""Entries allowed in an empty directory: leftovers of a crash before the identity file became
+durable, and the directory that mkfs creates at the root of a volume.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class DirectoryIdentity:
-    """Who a data directory belongs to; ids are 63-bit, 0 means not known yet."""
+    """The node and cluster that own a data directory. IDs have 63 bits; 0 means not known yet."""
 
     node_name: str
     cluster_id: int
@@ -59,14 +60,13 @@ class DataDirectory:
     """An open, locked data directory."""
 
     def __init__(self, disk: Disk, path: str, lock: Closeable, identity: DirectoryIdentity) -> None:
-        """Use `open`."""
         self._disk = disk
         self._lock = lock
         self.path = path
         self.identity = identity
         self._identity = SmallFile(disk, path, _IDENTITY, _IDENTITY_KIND)
         self.facts = MetadataFiles(disk, path, identity.disk_id)
-        """What it must not forget besides."""
+        """The node metadata, commit index and term history files."""
         self._cluster = SmallFile(disk, path, _CLUSTER, _CLUSTER_KIND)
         self.small_files = (self._identity, self._cluster, *self.facts.files)
         self.wal_path = f"{path}/{_WAL}"
@@ -77,10 +77,10 @@ class DataDirectory:
     def open(
         cls, disk: Disk, path: str, node_name: str, *, rejoin: bool, new_disk_id: int
     ) -> "DataDirectory":
-        """Create or open, and lock.
+        """Open or create a data directory and lock it.
 
-        Raises AlreadyLocked, WrongDirectory (another node's, or not empty where it must be) or
-        DamagedFile. A new directory's identity is durable on return, before anything else is.
+        Raises AlreadyLocked, DamagedFile, or WrongDirectory if the directory holds foreign data. A
+        new directory's identity file is made durable before any other data is written.
         """
         disk.makedirs(path)
         lock = disk.lock(f"{path}/{_LOCK}")
@@ -94,35 +94,36 @@ class DataDirectory:
             raise
 
     def save_identity(self, identity: DirectoryIdentity) -> None:
-        """Replace the identity, atomically and durably (blocking)."""
+        """Replace the identity file atomically and durably (blocking)."""
         self._identity.replace(_encoded(identity))
         self.identity = identity
 
     @property
     def cluster_name(self) -> str:
-        """The name that the members of its cluster have agreed on; empty: none yet."""
+        """The cluster name that the members have agreed on; empty if there is none yet."""
         return (self._cluster.payload or b"").decode()
 
     def save_name(self, name: str) -> None:
-        """Save that name if it is new, atomically and durably (blocking)."""
+        """Save the cluster name atomically and durably, if it has changed (blocking)."""
         if name != self.cluster_name:
             self._cluster.replace(name.encode())
 
     def require_in_place(self) -> None:
-        """Raise WrongDirectory if the path leads to no data any more, or to other data."""
-        with suppress(DamagedFile, DiskFailed):  # there, but unreadable
+        """Raise WrongDirectory if the data directory has vanished or been swapped for another."""
+        with suppress(DamagedFile, DiskFailed):  # the identity file exists but is unreadable
             if identity_of(self._disk, self.path).disk_id != self.identity.disk_id:
                 raise WrongDirectory(f"{self.path}: other data was put there while the node ran")
 
     def ensure_ballast(self, size: int = BALLAST_BYTES) -> bool:
-        """Allocate the reserve if it is not there; False if there is no space for it.
+        """Allocate the reserve file if it is missing; return False if there is not enough space.
 
-        It leaves as much free: what a full disk was given back is not taken away again at once.
+        Twice its size must be free, so that space released on a full disk is not taken back at
+        once.
         """
         if self._disk.exists(self.ballast_path):
             if self._disk.size(self.ballast_path) == size:
                 return True
-            self._disk.remove(self.ballast_path)  # a crash cut its allocation short
+            self._disk.remove(self.ballast_path)  # a crash interrupted its allocation
         if self._disk.free_bytes(self.path) < 2 * size:
             return False
         try:
@@ -134,7 +135,7 @@ class DataDirectory:
         return True
 
     def release_after_enospc(self) -> bool:
-        """Give the reserve back to the file system; False if there was none."""
+        """Delete the reserve file to free disk space; return False if there was none."""
         if not self._disk.exists(self.ballast_path):
             return False
         self._disk.remove(self.ballast_path)
@@ -142,22 +143,21 @@ class DataDirectory:
         return True
 
     def close(self) -> None:
-        """Unlock."""
         self._lock.close()
 
 
 class DamagedDirectory:
-    """A locked data directory that may be damaged, and what it still says of itself."""
+    """A locked data directory that may be damaged, with the metadata that is still readable."""
 
     def __init__(self, disk: Disk, path: str) -> None:
-        """Raises WrongDirectory, AlreadyLocked. What cannot be read is 0, or empty."""
+        """Unreadable fields default to 0 or "". Raises WrongDirectory or AlreadyLocked."""
         self._disk = disk
         self.path = path
         self.wal_path = f"{path}/{_WAL}"
         self.snapshot_path = f"{path}/{_SNAPSHOTS}"
         self.cluster_id = self.disk_id = self.committed_index = 0
         self.stopped = ""
-        """Why its node must not run before an operator has decided."""
+        """The reason for a safety stop that an operator must clear; empty if there is none."""
         with suppress(DamagedFile):
             identity = identity_of(disk, path)
             self.cluster_id, self.disk_id = identity.cluster_id, identity.disk_id
@@ -169,18 +169,17 @@ class DamagedDirectory:
 
     @property
     def lacks_bytes(self) -> int:
-        """How much more free space its data would need a second time."""
+        """The additional free space needed for a second copy of the log and the snapshots."""
         disk = self._disk
         folders = [each for each in (self.wal_path, self.snapshot_path) if disk.exists(each)]
         size = sum(disk.size(f"{each}/{name}") for each in folders for name in disk.listdir(each))
         return max(size - disk.free_bytes(self.path), 0)
 
     def set_aside(self) -> str:
-        """Leave an empty directory, which rejoins; return where the data is now."""
+        """Quarantine the data, so that the node rejoins empty; return the quarantine folder."""
         return _set_aside(self._disk, self.path)
 
     def close(self) -> None:
-        """Unlock."""
         self._lock.close()
 
 
@@ -189,7 +188,7 @@ def _set_aside(disk: Disk, path: str) -> str:
 
 
 def identity_of(disk: Disk, path: str) -> DirectoryIdentity:
-    """Read whose directory this is without opening it; WrongDirectory where it is nobody's."""
+    """Read a directory's identity without locking it. Raises WrongDirectory if it has none."""
     if not disk.exists(f"{path}/{_IDENTITY}"):
         raise WrongDirectory(f"{path}: this is not the data directory of a node")
     return _read(disk, path)
@@ -207,7 +206,7 @@ def _opened(
             f"{path}: this directory belongs to {identity.node_name}, not to {node_name}",
             "check --name and --data-dir",
         )
-    # A process killed before its own directory fsync left a name that only the cache knows.
+    # A process killed before its directory fsync may have left entries that are not yet durable.
     disk.sync_dir(path)
     return identity
 
@@ -222,7 +221,7 @@ def _created(
     new_disk_id: int,
 ) -> DirectoryIdentity:
     if any(map(is_set_aside, names)):
-        rejoin = True  # whatever the settings say now: its former data has voted
+        rejoin = True  # regardless of the settings, because the quarantined data may include votes
         names = [name for name in names if not is_set_aside(name) and name != _BALLAST]
     _refuse_a_folder_beside(disk, path, names)
     strange = [name for name in names if name not in _HARMLESS]
@@ -240,11 +239,14 @@ def _created(
 
 
 def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None:
-    """A node that is told a folder too deep or too high would start empty, beside its data."""
+    """Reject a --data-dir that is one level above or below a node's data, as it would start
+    empty.
+    """
     parent = path.rstrip("/").rpartition("/")[0]
     for other in (parent, *(f"{path}/{name}" for name in names)):
         owner = None
-        with suppress(StorageError, ValueError):  # else it is somebody else's, as is lost+found
+        # unreadable folders such as lost+found are not ours
+        with suppress(StorageError, ValueError):
             if other and disk.exists(f"{other}/{_IDENTITY}"):
                 owner = _read(disk, other).node_name
         if owner is not None:

@@ -1,6 +1,7 @@
-"""The door to the disk: the few operations storage uses, and their real implementation.
+"""The `Disk` interface that all storage code uses, and its operating system implementation.
 
-The simulator has a twin of this door, so nothing else in the package may touch the file system.
+The simulator substitutes its own implementation, so no other storage code may access files
+directly.
 """
 
 import errno
@@ -16,19 +17,19 @@ from typing import Protocol
 from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageError, UnreadableFile
 
 TEMPORARY = ".tmp"
-"""Suffix of a file that is being written or removed: what a crash leaves of it means nothing, and
-whoever opens the directory removes it."""
+"""Suffix of a file that is being written or removed. Such files are deleted after a crash."""
 SHRINK_BYTES = 16 << 20
-"""A larger file is removed in steps of this: freeing 600 MB at once held up the fsyncs of other
-files for 60 to 80 ms on ext4, in steps for about 10 (measured)."""
+"""Larger files are truncated in steps of this size before removal. On ext4, freeing 600 MB at once
+delayed the fsyncs of other files by 60 to 80 ms, and in steps by about 10 ms.
+"""
 SHRINK_PAUSE_S = 0.005
-"""Between two steps, for the fsyncs that wait."""
+"""Pause between truncation steps, which lets waiting fsyncs proceed."""
 _DIRECT_BYTES = 4 << 10
-"""A multiple of the logical block size of all usual devices."""
+"""Alignment for O_DIRECT reads: a multiple of the logical block size of common devices."""
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
-"""What file systems answer that have no fsync, or none for directories."""
+"""Error codes from file systems that do not support fsync, or not on directories."""
 CANNOT_SYNC_DIRECTORIES = (
     "this file system cannot make new files durable, as is so for folders that are shared from "
     "Windows; use a local disk of Linux, or in a container a named volume"
@@ -36,71 +37,69 @@ CANNOT_SYNC_DIRECTORIES = (
 
 
 class Closeable(Protocol):
-    """Something held until it is closed."""
-
     def close(self) -> None:
-        """Let go; closing twice is harmless."""
+        """Release the resource. Closing twice is harmless."""
 
 
 class File(Closeable, Protocol):
-    """An append-only file; how it makes bytes durable (fdatasync, RWF_DSYNC) is its own affair."""
+    """An append-only file."""
 
     @property
     def size(self) -> int:
-        """Bytes written so far, those before it was opened included."""
+        """The file's current size in bytes."""
 
     def write(self, data: bytes) -> None:
-        """Append all of `data`; after an error an unknown part of it is in the file."""
+        """Append all of `data`. After an error, an unknown part of it may be in the file."""
 
     def sync(self) -> None:
-        """Make everything written durable (fdatasync); never to be tried again after an error."""
+        """Make all written data durable (fdatasync). Never retry this after an error."""
 
 
 class Reader(Protocol):
-    """The part of a disk that reads a file."""
+    """The read-only subset of `Disk`."""
 
     def size(self, path: str) -> int:
         """Size of a file in bytes."""
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        """Bytes from `offset`; the rest if `size` is -1; fewer than `size` only at the end."""
+        """Read `size` bytes (-1: all) from `offset`; only the end of the file shortens a read."""
 
 
 class Disk(Reader, Protocol):
-    """File system operations; every failure is a `StorageError`. Paths use `/`."""
+    """File system operations. Every failure raises `StorageError`, and paths use `/`."""
 
     def makedirs(self, path: str) -> None:
-        """Create missing directories and make the entries of `path`, new or not, durable."""
+        """Create any missing directories, and make the path durable even if it already existed."""
 
     def listdir(self, path: str) -> list[str]:
         """Names in a directory, sorted."""
 
     def exists(self, path: str) -> bool:
-        """Whether a file or directory is there."""
+        """Return whether a file or directory exists."""
 
     def read_uncached(self, path: str, offset: int, size: int) -> bytes:
-        """Like `read`, but from the device, where the file system can pass its cache by."""
+        """Like `read`, but bypass the page cache if the file system supports that."""
 
     def create(self, path: str) -> File:
-        """A new empty file; it must not exist. Durable only after `sync` and `sync_dir`."""
+        """Create a file that must not exist yet. It is durable only after `sync` and `sync_dir`."""
 
     def append(self, path: str) -> File:
-        """Open an existing file to write behind its end."""
+        """Open an existing file for appending."""
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
-        """Write bytes over what is there already, and make the file durable.
+        """Overwrite existing bytes of a file, and make the file durable.
 
-        Without `sync` they survive the end of the process, and a power loss some time later.
+        With `sync=False`, the bytes survive a process crash but not an immediate power loss.
         """
 
     def truncate(self, path: str, size: int) -> None:
-        """Cut a file, and make that durable."""
+        """Truncate a file durably."""
 
     def allocate(self, path: str, size: int) -> None:
-        """A new file whose `size` bytes are really allocated; it must not exist."""
+        """Create a new file and allocate `size` bytes of disk space for it."""
 
     def rename(self, src: str, dst: str) -> None:
-        """Rename a file or directory over what is there, atomically; durable after `sync_dir`."""
+        """Rename atomically, replacing `dst`. The rename is durable only after `sync_dir`."""
 
     def remove(self, path: str) -> None:
         """Remove a file; durable only after `sync_dir`."""
@@ -109,17 +108,18 @@ class Disk(Reader, Protocol):
         """Make the creations, renames and removals in a directory durable."""
 
     def free_bytes(self, path: str) -> int:
-        """Bytes an ordinary process may still use on the file system of `path`."""
+        """Return the bytes available to an unprivileged process on the file system of `path`."""
 
     def lock(self, path: str) -> Closeable:
-        """Hold an exclusive lock until closed or the process ends; raises `AlreadyLocked`."""
+        """Lock a file exclusively until it is closed or the process exits, or raise
+        AlreadyLocked.
+        """
 
 
 class OsDisk:
-    """The operating system's file system."""
+    """The `Disk` implementation that uses the operating system's file system."""
 
     def makedirs(self, path: str) -> None:
-        """See `Disk`."""
         missing: list[Path] = []
         existing = Path(path).absolute()
         with _explained("stat", str(existing)):
@@ -129,28 +129,29 @@ class OsDisk:
                     raise DiskFailed(str(existing), "mkdir", to)
                 missing.append(existing)
                 existing = existing.parent
-        # A process killed between mkdir and fsync left a directory that only the cache knows.
-        # Where the parent may not be opened, it is not ours either, and was not made by us.
+        # A process killed between mkdir and fsync may have left a directory that is not yet
+        # durable. If the parent is unreadable, kvraft did not create the directory, so the fsync is
+        # skipped.
         if os.access(existing.parent, os.R_OK):
             try:
                 self.sync_dir(str(existing.parent))
             except DiskFailed as error:
                 if missing or not _syncs_nothing(error.__cause__):
-                    raise  # a read-only parent of a volume has nothing to make durable
+                    # only a parent that cannot be synced at all, such as a read-only one, is
+                    # ignored
+                    raise
         for level in reversed(missing):
             with _explained("mkdir", str(level)):
-                level.mkdir(exist_ok=True)  # nodes that start together share parents
+                level.mkdir(exist_ok=True)  # nodes that start concurrently may share a parent
                 _give_to_owner(str(level))
             self.sync_dir(str(level.parent))
 
     def listdir(self, path: str) -> list[str]:
-        """See `Disk`."""
         with _explained("listing", path):
             return sorted(entry.name for entry in Path(path).iterdir())
 
     def exists(self, path: str) -> bool:
-        """See `Disk`."""
-        with _explained("stat", path):  # `Path.exists` may hide that the folder is not accessible
+        with _explained("stat", path):  # not `Path.exists`, which can hide permission errors
             try:
                 Path(path).stat()
             except (FileNotFoundError, NotADirectoryError):
@@ -158,12 +159,10 @@ class OsDisk:
             return True
 
     def size(self, path: str) -> int:
-        """See `Disk`."""
         with _explained("stat", path):
             return Path(path).stat().st_size
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        """See `Disk`."""
         with _reading(path, offset), Path(path).open("rb", buffering=0) as file:
             file.seek(offset)
             wanted = os.fstat(file.fileno()).st_size - offset if size < 0 else size
@@ -174,29 +173,25 @@ class OsDisk:
             return b"".join(pieces)
 
     def read_uncached(self, path: str, offset: int, size: int) -> bytes:
-        """See `Disk`."""
         with _reading(path, offset):
             try:
                 return _read_direct(path, offset, size)
             except OSError as error:
-                if error.errno != errno.EINVAL:  # which says that there is no O_DIRECT here
+                if error.errno != errno.EINVAL:  # EINVAL means that O_DIRECT is unsupported here
                     raise
         return self.read(path, offset, size)
 
     def create(self, path: str) -> "OsFile":
-        """See `Disk`."""
         with _explained("create", path):
             fd = os.open(path, _APPEND | os.O_CREAT | os.O_EXCL, 0o600)
             _give_to_owner(path)
             return OsFile(path, fd)
 
     def append(self, path: str) -> "OsFile":
-        """See `Disk`."""
         with _explained("open", path):
             return OsFile(path, os.open(path, _APPEND))
 
     def rewrite(self, path: str, offset: int, data: bytes, *, sync: bool = True) -> None:
-        """See `Disk`."""
         with _explained("rewrite", path), Path(path).open("r+b", buffering=0) as file:
             rest = memoryview(data)
             while rest:
@@ -206,27 +201,25 @@ class OsDisk:
                 os.fsync(file.fileno())
 
     def truncate(self, path: str, size: int) -> None:
-        """See `Disk`."""
         with _explained("truncate", path), Path(path).open("r+b", buffering=0) as file:
             os.ftruncate(file.fileno(), size)
             os.fsync(file.fileno())
 
     def allocate(self, path: str, size: int) -> None:
-        """See `Disk`."""
         with _explained("allocation", path), Path(path).open("xb", buffering=0) as file:
             _give_to_owner(path)
             os.posix_fallocate(file.fileno(), 0, size)
             os.fsync(file.fileno())
 
     def rename(self, src: str, dst: str) -> None:
-        """See `Disk`."""
         with _explained("rename", src):
             Path(src).rename(dst)
 
     def remove(self, path: str) -> None:
-        """See `Disk`. A large file shrinks first: see SHRINK_BYTES.
+        """Remove a file, shrinking a large file in steps first (see SHRINK_BYTES).
 
-        Under another name, durably: else a crash meanwhile would leave a damaged file of this one.
+        A large file is durably renamed first, so that a crash cannot leave it truncated under its
+        original name.
         """
         with _explained("removal", path):
             size = Path(path).stat().st_size
@@ -241,7 +234,6 @@ class OsDisk:
             Path(path).unlink()
 
     def sync_dir(self, path: str) -> None:
-        """See `Disk`."""
         with _explained("fsync", path):
             fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
@@ -254,12 +246,10 @@ class OsDisk:
                 os.close(fd)
 
     def free_bytes(self, path: str) -> int:
-        """See `Disk`."""
         with _explained("statvfs", path):
             return _free_bytes(path)
 
     def lock(self, path: str) -> "OsFile":
-        """See `Disk`."""
         with _explained("lock", path):
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             _give_to_owner(path)
@@ -269,7 +259,8 @@ class OsDisk:
                 owner = os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
                 os.close(fd)
                 raise AlreadyLocked(f"{path} is locked by another process (pid {owner})") from None
-            with suppress(OSError):  # the pid is for people, and a full disk must still open
+            # the PID is informational, and locking must work on a full disk
+            with suppress(OSError):
                 os.ftruncate(fd, 0)
                 os.pwrite(fd, b"%d\n" % os.getpid(), 0)
             return OsFile(path, fd)
@@ -288,11 +279,9 @@ class OsFile:
 
     @property
     def size(self) -> int:
-        """See `File`."""
         return self._size
 
     def write(self, data: bytes) -> None:
-        """See `File`."""
         rest = memoryview(data)
         with _explained("write", self._path):
             while rest:
@@ -301,19 +290,17 @@ class OsFile:
                 rest = rest[written:]
 
     def sync(self) -> None:
-        """See `File`."""
         with _explained("fdatasync", self._path):
             os.fdatasync(self._fd)
 
     def close(self) -> None:
-        """See `Closeable`."""
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             os.close(fd)
 
 
 def _read_direct(path: str, offset: int, size: int) -> bytes:
-    """Read with O_DIRECT, which takes whole blocks into memory that is aligned like them."""
+    """Read with O_DIRECT, which requires whole blocks and a block-aligned buffer."""
     skipped = offset % _DIRECT_BYTES
     blocks = -(-(skipped + size) // _DIRECT_BYTES)
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | getattr(os, "O_DIRECT", 0))
@@ -326,16 +313,16 @@ def _read_direct(path: str, offset: int, size: int) -> bytes:
 
 
 def _syncs_nothing(error: BaseException | None) -> bool:
-    """Whether an fsync failed because the file system has none: squashfs, or a read-only one."""
+    """Return whether fsync failed because the file system is read-only or does not support it."""
     return isinstance(error, OSError) and error.errno in (*_NO_FSYNC, errno.EROFS)
 
 
 def _give_to_owner(path: str) -> None:
-    """Give what root has made to the directory's owner: the node that runs there must read it."""
+    """When running as root, chown a new file to the directory's owner, so the node can read it."""
     if os.geteuid() == 0:
         owner = Path(path).parent.stat()
         if owner.st_uid:
-            with suppress(OSError):  # a file server may forbid it, and makes root somebody else
+            with suppress(OSError):  # a file server that squashes root may forbid chown
                 os.chown(path, owner.st_uid, owner.st_gid)
 
 
@@ -350,7 +337,7 @@ def _explained(operation: str, path: str) -> Iterator[None]:
 
 @contextmanager
 def _reading(path: str, offset: int) -> Iterator[None]:
-    """Like `_explained`, but an error of the medium is damage."""
+    """Like `_explained`, but report an I/O or checksum error of the device as file damage."""
     with _explained("read", path):
         try:
             yield

@@ -1,8 +1,8 @@
-"""What storage can fail with. It stops the node: none of it may be retried or ignored.
+"""Storage errors. They stop the node, and must never be retried or ignored.
 
-Only what a running node fails to read again it can replace, as its memory has all of that.
+The exception is damage found by the scrubber, which a running node repairs from memory.
 """
-# ruff: noqa: N818 - the names say what was found ("a damaged log"), as operators read them
+# ruff: noqa: N818 - the exceptions are named after the problem, such as DamagedLog
 
 _REJOIN = (
     "stop this node, keep the directory for inspection, and start the node on an empty directory "
@@ -10,11 +10,11 @@ _REJOIN = (
 )
 NEWER_ADVICE = "start the version of kvraft that wrote it"
 REJOIN_TAG = "[NEEDS_REJOIN]"
-"""Ends the last log line of a node that cannot start because of an error with `needs_rejoin`."""
+"""Suffix of the last log line of a node that cannot start because of a `needs_rejoin` error."""
 
 
 class AdvisedError(Exception):
-    """An error for operators: what was found (`fact`), and what to do about it (`advice`)."""
+    """An error for operators, with the problem (`fact`) and the remedy (`advice`) kept apart."""
 
     needs_rejoin = False
     """Whether the node's data is unusable, so that it must get the data from the other members."""
@@ -29,14 +29,14 @@ class AdvisedError(Exception):
 
 
 class StorageError(AdvisedError):
-    """Base of all storage failures. What was being written then is UNKNOWN until a restart."""
+    """Base class of storage errors. The outcome of a write in progress is unknown until restart."""
 
 
 class DamagedFile(StorageError):
-    """Bytes on disk that no crash of this node can explain; names the file and the offset."""
+    """File corruption that a crash cannot explain, with the file name and offset."""
 
     def __init__(self, file: str, offset: int, problem: str, advice: str = "") -> None:
-        """`advice`: what to do if rejoining is not the remedy."""
+        """Pass `advice` only if rejoining the cluster is not the remedy."""
         super().__init__(f"{file} is damaged at offset {offset}: {problem}", advice or _REJOIN)
         self.file = file
         self.offset = offset
@@ -44,22 +44,22 @@ class DamagedFile(StorageError):
 
 
 class DamagedLog(DamagedFile):
-    """A hole, a gap or a missing segment in the write-ahead log, other than a torn tail."""
+    """A damaged record or missing segment in the write-ahead log, other than a torn tail."""
 
 
 class DamagedSnapshot(DamagedFile):
-    """A snapshot or backup file (or CURRENT) that fails its checksums."""
+    """A snapshot or backup file fails its checksums, or does not match the CURRENT file."""
 
 
 class UnreadableFile(DamagedFile):
-    """The device cannot read a file, or the file system finds its own checksum wrong."""
+    """The device cannot read a file, or the file system reports a checksum error."""
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
         super().__init__(file, offset, f"it cannot be read from there on ({reason})")
 
 
 class WrongDirectory(StorageError):
-    """The data directory belongs to another node, or is not one that can be used this way."""
+    """The data directory belongs to another node, or cannot be used with the given options."""
 
 
 class MissingIdentity(WrongDirectory):
@@ -73,11 +73,11 @@ class AlreadyLocked(StorageError):
 
 
 NO_BYTES = 16 << 20
-"""With more free bytes than this, something else than space must be used up."""
+"""If ENOSPC occurs with more free bytes than this, inodes or a quota are the likely cause."""
 
 
 class DiskFull(StorageError):
-    """No space, quota or file size limit left; names the path and the free bytes."""
+    """A write failed because disk space, a quota or the file size limit is exhausted."""
 
     def __init__(self, path: str, free_bytes: int, operation: str) -> None:
         used_up = "it may be the number of files (df -i), a quota or ulimit -f; "
@@ -90,7 +90,7 @@ class DiskFull(StorageError):
 
 
 class DiskFailed(StorageError):
-    """The system refused an operation; after a failed fsync nothing on disk is certain."""
+    """A file operation failed. After a failed fsync, the file's content on disk is uncertain."""
 
     def __init__(self, path: str, operation: str, reason: str) -> None:
         super().__init__(f"{operation} of {path} failed: {reason}")
@@ -99,4 +99,4 @@ class DiskFailed(StorageError):
 
 
 class Removed(StorageError):
-    """The data directory is that of a node that was removed from its cluster."""
+    """The data directory belongs to a node that was removed from its cluster."""

@@ -1,6 +1,6 @@
-"""What a disk must not forget besides its log: its cluster's members, what was committed, a stop.
+"""Durable node state outside the log: node metadata, commit index and term history.
 
-Three files beside the identity. Version 0.1 ignores them, so a node can go back to it.
+These are three separate files. kvraft 0.1 ignores them, so a node can be downgraded to it.
 """
 
 import json
@@ -17,62 +17,62 @@ from kvraft.storage.small_file import SmallFile, require_content
 _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
-"""What version 0.2 reads. It refuses other fields, which are not written before it is gone."""
+"""The fields that kvraft 0.2 reads. It rejects others, so those are written only once set."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
-_COMMIT_RECORD: Final = Struct(
-    ">QQQQ"
-)  # disk id, index and term of the entry, term in which it was learned
+_COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, followed by a CommitRecord
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
 METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
 _SLOT_BYTES: Final = 512
-"""A sector: a crash while one mark is written leaves the other whole."""
+"""Each commit record has its own sector, so a torn write leaves the other record intact."""
 
 CommitRecord = tuple[int, int, int]
-"""A committed entry: its index, its term, and the term in which this was learned."""
+"""A committed entry's index and term, and the term in which the node learned of the commit."""
 Start = tuple[int, int, int]
-"""The first entry of a term: its index, its term, and a digest of the entry behind it."""
+"""The index and term of a term's first entry, and a digest of the entry that follows it."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeMetadata:
-    """What this disk may do."""
+    """The membership state that determines whether this node may run and vote."""
 
     members: Mapping[str, int] = field(default_factory=dict)
-    """The names of its cluster, each with the disk heard before this one's first vote (0: none).
-    Empty: it belongs to no cluster yet, and votes for nobody."""
+    """The cluster's members, each with the disk ID seen before this node's first vote (0 if none).
+    If empty, the node belongs to no cluster yet and does not vote.
+    """
     origin: int = 0
-    """Digest of the backup that this cluster begins with, where another member has it; else 0."""
+    """Fingerprint of the backup from which another member restored this cluster, or 0."""
     stopped: str = ""
-    """Why the node must not run before an operator has decided."""
+    """The reason for a safety stop that an operator must clear; empty if there is none."""
     disk_ids: Sequence[int] = ()
-    """The identities that the member table has known this disk by since its own id; the last one
-    counts."""
+    """The disk IDs that this disk has adopted through rotation; the last one is current."""
     next_disk_id: int = 0
-    """The identity that it takes once the table has it; 0: none."""
+    """The disk ID that this disk adopts once the member table records it, or 0."""
     successors: Sequence[tuple[int, int]] = ()
-    """Identities of the other disks, each with the one that it takes next: who shows only the first
-    runs on a copy."""
+    """Pairs of another member's disk ID and its next disk ID. A peer that presents only the older
+    ID is running on a stale copy of its disk.
+    """
     members_index: int = 0
-    """Log index of the member table that gave it its newest identity; `members` are those of that
-    table then. The log on this disk may not reach so far."""
+    """Log index of the member table that assigned the current disk ID; `members` then comes from
+    that table. The local log may not have reached this index.
+    """
     addresses: Mapping[str, str] = field(default_factory=dict)
-    """The members with their addresses, once the log has them. For a start that has not read the
-    log yet, or cannot; majorities are never counted by it."""
+    """Member addresses cached from the log, for use before the log is read or if it is damaged.
+    This cache is never used to count a quorum.
+    """
     given: Mapping[str, str] = field(default_factory=dict)
-    """The addresses in `--peers` and `--join` when the node last ran at its recorded one."""
+    """The `--peers` and `--join` addresses from the node's last run at its recorded address."""
     is_removed: bool = False
-    """Whether its node was removed from the cluster."""
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:
-    """Whether the node with this data directory had recorded the members it begins with."""
+    """Return whether the node has saved its initial members, which it does before it votes."""
     return disk.exists(f"{path}/{_METADATA}")
 
 
 def read_metadata(disk: Disk, path: str) -> NodeMetadata:
-    """The standing of a data directory; raises DamagedFile."""
+    """Read a data directory's node metadata. Raises DamagedFile."""
     return _parsed(SmallFile(disk, path, _METADATA, _METADATA_KIND))
 
 
@@ -85,7 +85,7 @@ def _parsed(file: SmallFile) -> NodeMetadata:
 
 
 class MetadataFiles:
-    """Reads and writes the standing, the mark and the term starts of one data directory."""
+    """Reads and writes a data directory's node metadata, commit index and term history files."""
 
     def __init__(self, disk: Disk, path: str, disk_id: int) -> None:
         self._metadata = SmallFile(disk, path, _METADATA, _METADATA_KIND)
@@ -101,24 +101,24 @@ class MetadataFiles:
         )
 
     def save(self, metadata: NodeMetadata) -> None:
-        """Replace the standing, atomically and durably (blocking)."""
+        """Replace the node metadata atomically and durably (blocking)."""
         fields = {name: value for name, value in asdict(metadata).items() if value or name in _OLD}
         self._metadata.replace((json.dumps(fields, sort_keys=True, indent=1) + "\n").encode())
         self.metadata = metadata
 
     def remember(self, committed: CommitRecord) -> None:
-        """Note an entry that is committed and on this disk."""
+        """Record an entry that is committed and stored on this disk."""
         self._commit_index.write(committed)
 
     def save_term_starts(self, starts: Sequence[Start]) -> None:
-        """Replace what is known of terms that began before the log does."""
+        """Save the first entries of past terms, which may precede the start of the log."""
         if list(starts) != self.term_starts:
             self.term_starts = [*starts]
             self._terms.replace(json.dumps(self.term_starts).encode())
 
 
 class CommitIndexFile:
-    """The file `committed`: two marks, written in turn. It belongs to the snapshot thread."""
+    """The file `committed`, with two slots that the snapshot thread writes alternately."""
 
     def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
         self._disk = disk
@@ -133,12 +133,13 @@ class CommitIndexFile:
             disk.sync_dir(directory)
         newest, self._slot = max(_commit_records(bytes(self._content), disk_id), default=(None, 0))
         self.newest: CommitRecord | None = newest
-        """What was noted last before the start."""
+        """The newest commit record found at startup."""
 
     def write(self, committed: CommitRecord) -> None:
-        """Write a mark over the older one.
+        """Overwrite the older slot with a new commit record.
 
-        Not synced: a mark that a power loss takes back protects less, and costs no commit an fsync.
+        The write is not synced. Losing it in a power failure only weakens damage detection, and
+        commits are spared an fsync.
         """
         record = framed(_COMMITTED_KIND, _COMMIT_RECORD.pack(self._disk_id, *committed))
         self._slot = 1 - self._slot
@@ -147,25 +148,25 @@ class CommitIndexFile:
         self._content[offset : offset + len(record)] = record
 
     def check(self) -> None:
-        """Raise a StorageError unless the disk has what was written."""
+        """Raise StorageError if the file on disk differs from the copy in memory."""
         require_content(self._disk, self._path, bytes(self._content))
 
     def restore(self) -> None:
-        """Write the file again, from memory."""
+        """Rewrite the file from memory."""
         write_new(self._disk, self._path + TEMPORARY, bytes(self._content))
         self._disk.rename(self._path + TEMPORARY, self._path)
         self._disk.sync_dir(self._directory)
 
 
 def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
-    """The newest entry that a data directory has noted as committed, or 0; only reads."""
+    """Return the highest commit index recorded in a data directory, or 0. Writes nothing."""
     file = f"{path}/{_COMMITTED}"
     records = _commit_records(disk.read(file), disk_id) if disk.exists(file) else ()
     return max((record[0] for record, _ in records), default=0)
 
 
 def _commit_records(content: bytes, disk_id: int | None) -> Iterator[tuple[CommitRecord, int]]:
-    """Yield each mark of this disk (None: of any) with its slot; one that a crash tore is none."""
+    """Yield each intact commit record with its slot, for one disk ID (None: any disk)."""
     for slot in (0, 1):
         frame = decode(memoryview(content), slot * _SLOT_BYTES, 0)
         if frame is not None and frame.kind == _COMMITTED_KIND:

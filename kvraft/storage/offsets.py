@@ -1,4 +1,4 @@
-"""Where the records of the log are, so that they can be read again while it is in use."""
+"""A sparse index of record offsets, used to read records back from the open write-ahead log."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -10,22 +10,22 @@ from kvraft.storage.record import Record, decode
 from kvraft.storage.segment import LAST_FREE_KIND, salt_of, segment_path
 
 STEP_BYTES = 64 << 10
-"""One record in about so many bytes is noted; the others are found behind it."""
+"""Spacing of the indexed records. Other records are found by scanning from an indexed one."""
 _SEQUENCE, _SEGMENT = itemgetter(0), itemgetter(1)
 
 
 class Offsets:
-    """Places of some records, in order. One thread notes, one reads, and one forgets."""
+    """The sparse index. Three different threads may add to it, read it and trim it."""
 
     def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
         self._disk = disk
         self._directory = directory
         self._salt = salt_of(disk_id)
-        # Sequence, first sequence of the segment, offset. Each change is one step for all threads.
+        # Items are (sequence, segment's first sequence, offset). Every list operation is atomic.
         self._noted: list[tuple[int, int, int]] = []
 
     def note(self, segment: int, starts: Iterable[tuple[int, int]]) -> None:
-        """Note what is needed of the records of a segment, given as (sequence, offset)."""
+        """Index some of a segment's records, which are given as (sequence, offset) pairs."""
         _, last_segment, last_offset = self._noted[-1] if self._noted else (0, 0, 0)
         for sequence, offset in starts:
             if segment != last_segment or offset >= last_offset + STEP_BYTES:
@@ -33,15 +33,15 @@ class Offsets:
                 last_segment, last_offset = segment, offset
 
     def forget(self, segment: int) -> None:
-        """Forget the oldest segment, whose file is gone."""
+        """Drop the index entries of the oldest segment, after its file was removed."""
         del self._noted[: bisect_right(self._noted, segment, key=_SEGMENT)]
 
     def read(self, sequence: int) -> list[Record]:
-        """Return a durable record and those that are noted with it; DamagedLog if it is not there.
+        """Return a durable record and those up to the next indexed offset, or raise DamagedLog.
 
-        (Also the last records are whole that are returned: what is being written fails its check.)
+        A record that is still being written fails its checksum, so it is never returned.
         """
-        noted = self._noted.copy()  # in one step, as others go on
+        noted = self._noted.copy()  # an atomic copy, because other threads modify the list
         position = bisect_right(noted, sequence, key=_SEQUENCE)
         _, segment, offset = noted[position - 1]
         behind = noted[position : position + 1]

@@ -1,9 +1,9 @@
-"""The frame of everything small that is written: log records, and files that are replaced whole.
+"""The checksummed frame format of log records and small metadata files.
 
     length u32 | crc32 u32 | sequence u64 | durable u64 | version u8 | kind u8 | payload
 
-`length` counts what follows the checksum; the checksum covers the length too, and starts from a
-`salt`, so that bytes of another directory, or a payload that imitates a frame, do not pass.
+`length` counts the bytes after the checksum. The checksum also covers the length and is seeded with
+a salt, so that data from another directory, or a payload that imitates a frame, fails it.
 """
 
 import struct
@@ -14,18 +14,17 @@ from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import NEWER_ADVICE, DamagedFile
 
 _FRAME = struct.Struct(">IIQQBB")
-_CHECKED = struct.Struct(">IQQBB")  # the same without the checksum
+_CHECKED = struct.Struct(">IQQBB")  # the frame header without its checksum
 _CLAIM = struct.Struct(">QQ")
 FRAME_BYTES = _FRAME.size
-_UNCOUNTED = 8  # length and checksum
+_UNCOUNTED = 8  # size of the length and checksum fields, which `length` does not count
 MAX_RECORD_BYTES = (16 << 20) - FRAME_BYTES
-"""Largest payload: well above the largest message between nodes, small enough for one buffer; so
-the first byte of a frame is zero, and a length beyond it is damage, never an allocation."""
+"""Maximum payload size, well above the largest peer message. A frame's first byte is therefore
+always zero, and a larger length is treated as corruption instead of being allocated.
+"""
 
 
 class Record(NamedTuple):
-    """One record of the log, as it was appended."""
-
     sequence: int
     kind: int
     version: int
@@ -33,7 +32,7 @@ class Record(NamedTuple):
 
 
 class Frame(NamedTuple):
-    """A frame whose checksum holds: its fields, and where its payload lies."""
+    """The header fields and payload position of a frame with a valid checksum."""
 
     sequence: int
     durable: int
@@ -44,7 +43,7 @@ class Frame(NamedTuple):
 
 
 def encode(record: Record, *, durable: int, salt: int) -> bytes:
-    """The frame of one record; `durable` is a sequence known to be on disk when this is written."""
+    """Encode a record's frame. `durable` is a sequence number already known to be on disk."""
     sequence, kind, version, payload = record
     length = FRAME_BYTES - _UNCOUNTED + len(payload)
     head = _CHECKED.pack(length, sequence, durable, version, kind)
@@ -53,19 +52,19 @@ def encode(record: Record, *, durable: int, salt: int) -> bytes:
 
 
 def claimed(data: memoryview, offset: int) -> tuple[int, int]:
-    """Sequence and durable sequence of what may be a frame, unchecked: cheap, to reject most."""
+    """Return a possible frame's sequence and durable fields, unverified, as a cheap filter."""
     sequence, durable = _CLAIM.unpack_from(data, offset + _UNCOUNTED)
     return sequence, durable
 
 
 def claimed_bytes(data: memoryview) -> int:
-    """Size of what may be a frame at the beginning, unchecked; at most that of the largest."""
+    """Return the unverified size of the first frame in `data`, capped at the maximum size."""
     length: int = _FRAME.unpack_from(data)[0]
     return min(_UNCOUNTED + length, FRAME_BYTES + MAX_RECORD_BYTES)
 
 
 def decode(data: memoryview, offset: int, salt: int) -> Frame | None:
-    """The frame at `offset`, or None if no whole, undamaged frame starts there."""
+    """Return the frame at `offset`, or None if no complete, intact frame starts there."""
     if offset + FRAME_BYTES > len(data):
         return None
     length, checksum, sequence, durable, version, kind = _FRAME.unpack_from(data, offset)
@@ -79,19 +78,19 @@ def decode(data: memoryview, offset: int, salt: int) -> Frame | None:
     return Frame(sequence, durable, version, kind, offset + FRAME_BYTES, end)
 
 
-# -- Files of one frame, replaced as a whole: CURRENT, the identity and the standing
+# -- Single-frame files that are replaced atomically, such as CURRENT and the identity file
 
 
 def framed(kind: int, payload: bytes) -> bytes:
-    """The content of such a file."""
+    """Return the content of a single-frame file."""
     return encode(Record(0, kind, 1, payload), durable=0, salt=0)
 
 
 def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
-    """Write a framed file and put it in the place of `name`, durably (blocking).
+    """Atomically and durably replace the file `name` with a single frame (blocking).
 
-    Content first, then the name: a rename that became durable before its content would show an
-    empty or torn file. The last fsync is what makes the replacement survive.
+    The content is synced before the rename, because a crash could otherwise leave an empty or torn
+    file. The final directory fsync makes the rename durable.
     """
     path = f"{directory}/{name}"
     write_new(disk, path + TEMPORARY, framed(kind, payload))
@@ -100,7 +99,7 @@ def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: b
 
 
 def write_new(disk: Disk, path: str, data: bytes) -> None:
-    """Write and fsync a temporary file, over a leftover of an earlier attempt."""
+    """Write and fsync a new file, replacing any leftover from an earlier attempt."""
     if disk.exists(path):
         disk.remove(path)
     file = disk.create(path)
@@ -112,7 +111,7 @@ def write_new(disk: Disk, path: str, data: bytes) -> None:
 
 
 def read_file(disk: Disk, path: str, *, kind: int) -> bytes:
-    """The payload of a file that `replace_file` wrote; raises DamagedFile."""
+    """Return the payload of a file written by `replace_file`. Raises DamagedFile."""
     data = disk.read(path)
     frame = decode(memoryview(data), 0, 0)
     if frame is None or frame.end != len(data) or frame.kind != kind:

@@ -1,23 +1,24 @@
-"""What is in the log's directory after a crash, and whether a crash can explain it.
+"""Recovers the write-ahead log after a crash, and tells a torn tail from corruption.
 
-A torn tail, or damage? Between two fsyncs the kernel writes pages in any order, so after a power
-loss the last segment may hold any subset of the sectors of its last, un-fsynced batch: a good
-record behind a hole is then no proof of damage. What decides is whether the record missing at the
-hole (sequence E) had ever been durable. Every frame therefore carries `durable`, the highest
-sequence known to be durable when it was written. After the first bad frame the rest is scanned:
+Between fsyncs, the kernel writes pages in any order. After a power loss, the last segment may hold
+any subset of the sectors of its last, unsynced batch, so a valid record after a gap does not prove
+corruption. What matters is whether the missing record, with sequence E, was ever durable. Every
+frame therefore carries `durable`, the highest sequence known to be on disk when the frame was
+written. After the first bad frame, recovery scans the rest of the segment:
 
-- some good frame says durable >= E: E was on disk and is gone. That is damage; a crash never takes
-  back what an fsync made durable. The node must stop.
-- none does: only one batch is ever in flight, so all behind the hole is of the batch that E is in
-  (a later batch would carry durable >= E). Its fsync never returned, nothing of it was
-  acknowledged, and the tail may go. So a mere power loss is never refused.
+- If a valid frame has durable >= E, record E was on disk and has been lost. A crash cannot undo an
+  fsync, so the log is corrupt and the node must stop.
+- Otherwise, all data after the gap belongs to E's batch, because only one batch is in flight at a
+  time. That batch's fsync never returned and none of it was acknowledged, so the tail is truncated.
+  A power loss alone therefore never prevents a restart.
 
-What this cannot tell is rot in the very last fsynced batch from a torn write of it; no log can
-without a second copy (Alagappan et al., Protocol-Aware Recovery, FAST '18, section 3.2). Marks
-(`WriteAheadLog.mark`), written when the log falls idle, narrow that to what follows the last mark.
+Corruption in the very last synced batch is indistinguishable from a torn write, in any log without
+a second copy (Alagappan et al., Protocol-Aware Recovery, FAST '18, section 3.2). The durability
+markers that `WriteAheadLog.mark` writes to an idle log limit this to the data after the last
+marker.
 
-Assumed: a sector (512 bytes) is written whole or not at all. A garbage sector that passes as a
-frame would need a salted CRC-32 to match; stale frames of this same log carry a lower `durable`.
+Recovery assumes that 512-byte sectors are written atomically. A garbage sector would have to match
+a salted CRC-32 to pass as a frame, and stale frames of the same log have a lower `durable`.
 """
 
 from collections import deque
@@ -32,7 +33,7 @@ from kvraft.storage.segment import Segment, read_segment, salt_of, segment_names
 
 @dataclass(slots=True)
 class Recovered:
-    """A log that is whole and durable up to `sequence`."""
+    """A recovered log, which is complete and durable up to `sequence`."""
 
     offsets: Offsets
     segments: deque[int] = field(default_factory=deque)
@@ -43,12 +44,12 @@ class Recovered:
 
 
 def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
-    """Read the log, cut a torn tail, and make what was read durable; raises DamagedLog."""
+    """Read the log, truncate a torn tail, and make the rest durable. Raises DamagedLog."""
     disk.makedirs(directory)
     log = Recovered(Offsets(disk, directory, disk_id))
     names = disk.listdir(directory)
     for name in names:
-        if name.endswith(TEMPORARY):  # a segment whose removal a crash cut short
+        if name.endswith(TEMPORARY):  # a crash interrupted the removal of this segment
             disk.remove(f"{directory}/{name}")
     firsts = segment_names(names)
     for first in firsts:
@@ -74,13 +75,13 @@ def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
         log.offsets.note(first, segment.starts)
         log.records.extend(segment.records)
         log.sequence, log.tail_bytes = segment.sequence, segment.end
-    # A process killed before its own directory fsync left names that only the cache knows.
+    # A process killed before its directory fsync may have left entries that are not yet durable.
     disk.sync_dir(directory)
     return log
 
 
 def _check_whole(segment: Segment, path: str, size: int) -> None:
-    """Refuse any blemish: a segment is fsynced whole before the next one is created."""
+    """Reject any defect in an older segment, which was fully synced before the next was created."""
     if segment.end != size or not segment.complete:
         raise DamagedLog(
             path,
@@ -90,16 +91,17 @@ def _check_whole(segment: Segment, path: str, size: int) -> None:
 
 
 def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> None:
-    """Refuse a hole where something was durable once (see the top of this module)."""
+    """Raise DamagedLog if the first bad record of the last segment was once durable."""
     missing = segment.sequence + 1
-    # A frame starts with a non-zero byte within its length, so none starts in trailing zeros;
-    # they may be many where a file system extended the file before the bytes were written.
+    # Skip trailing zeros, which cannot hold a frame because its length field is non-zero. There can
+    # be many if the file system extended the file before the data was written.
     limit = segment.end + len(bytes(data[segment.end :]).rstrip(b"\0"))
     highest = missing + len(data) // FRAME_BYTES
     for offset in range(segment.end, min(limit, len(data) - FRAME_BYTES + 1)):
         if data[offset]:
-            continue  # a length is below 2**24, so its first byte is zero
-        # Before the checksum, or values full of plausible lengths would make this quadratic.
+            continue  # frame lengths are below 2**24, so a frame starts with a zero byte
+        # Check the sequence numbers before the checksum, or crafted values would make this
+        # quadratic.
         sequence, durable = claimed(data, offset)
         if missing <= durable <= sequence <= highest and decode(data, offset, salt):
             raise DamagedLog(
@@ -111,7 +113,7 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
 
 
 def _forget(disk: Disk, directory: str, segment: Segment, *, only: bool) -> None:
-    """Remove a last segment whose creation a crash interrupted: nothing in it was durable."""
+    """Remove a last segment whose creation was interrupted by a crash; none of it was durable."""
     path = segment_path(directory, segment.first)
     if only and segment.first != 1:
         raise DamagedLog(
@@ -121,11 +123,11 @@ def _forget(disk: Disk, directory: str, segment: Segment, *, only: bool) -> None
 
 
 def _settle(disk: Disk, path: str, segment: Segment, data: bytes) -> None:
-    """Make durable what is not known to be, and cut what follows.
+    """Rewrite and sync the records that are not proven durable, and truncate the torn tail.
 
-    An fsync alone does not do: after one that failed, the kernel may hold the pages as clean and
-    report success for ever (Rebello et al., Can Applications Recover from fsync Failures?, ATC
-    '20). Writing the same bytes again makes them dirty; a crash meanwhile harms nothing.
+    An fsync alone is not enough: after a failed fsync, the kernel may mark the pages clean and
+    report success from then on (Rebello et al., Can Applications Recover from fsync Failures?, ATC
+    '20). Rewriting the same bytes makes the pages dirty again, and is safe to interrupt.
     """
     unsure = next((at for sequence, at in segment.starts if sequence > segment.durable), 0)
     disk.rewrite(path, unsure, data[unsure : segment.end])

@@ -1,4 +1,4 @@
-"""What is left of a damaged data directory: every record and snapshot that passes its check."""
+"""Reads every record and snapshot of a damaged data directory that still passes its checksum."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,7 +14,6 @@ _SECTOR_BYTES: Final = 512
 
 
 def whole_snapshots(disk: Disk, directory: str) -> Iterator[SnapshotFile]:
-    """Yield the snapshots that are undamaged."""
     for name in disk.listdir(directory) if disk.exists(directory) else ():
         if name.endswith(".snapshot"):
             with suppress(DamagedFile):
@@ -22,9 +21,9 @@ def whole_snapshots(disk: Disk, directory: str) -> Iterator[SnapshotFile]:
 
 
 def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
-    """Yield the undamaged records of a log in order; `disk_id` 0: only the segments know it.
+    """Yield a log's intact records in order. If `disk_id` is 0, take it from the segments.
 
-    A gap in their sequences is a hole. A mark has the sequence of the record before it.
+    Missing sequence numbers indicate damage. A marker repeats the preceding record's sequence.
     """
     for first in segment_names(disk.listdir(directory) if disk.exists(directory) else ()):
         data = memoryview(_readable(disk, segment_path(directory, first)))
@@ -36,7 +35,8 @@ def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
 def _records(data: memoryview, first: int, salt: int) -> Iterator[Record]:
     at, last, highest = 0, first - 1, first + len(data) // FRAME_BYTES
     while at + FRAME_BYTES <= len(data):
-        # The sequence first, or values full of plausible lengths would make this quadratic.
+        # Check the sequence number before the checksum, or crafted values would make this
+        # quadratic.
         is_plausible = last <= claimed(data, at)[0] <= highest
         frame = decode(data, at, salt if at else 0) if is_plausible else None
         if frame is None:
@@ -48,7 +48,7 @@ def _records(data: memoryview, first: int, salt: int) -> Iterator[Record]:
 
 
 def _readable(disk: Disk, path: str) -> bytes:
-    """Return a file with zeros in place of the sectors that cannot be read."""
+    """Return a file's content, with zeros in place of unreadable sectors."""
     with suppress(UnreadableFile):
         return disk.read(path)
     sectors = []

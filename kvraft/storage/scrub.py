@@ -1,4 +1,4 @@
-"""The scrubber: reads a running node's files from the disk itself, a little at a time."""
+"""The scrubber, which incrementally verifies a running node's files, bypassing the page cache."""
 
 from collections.abc import Iterator
 from enum import Enum
@@ -14,12 +14,11 @@ from kvraft.storage.snapshots import SnapshotStore
 from kvraft.storage.wal import WriteAheadLog
 
 STEP_BYTES = BLOCK_BYTES
-"""Bytes of the log that one step reads, unless a record is larger. The event loop waits while they
-are parsed: at most a millisecond."""
+"""Bytes of the log verified per step. Parsing them holds up the event loop for at most 1 ms."""
 
 
 class Part(Enum):
-    """What is damaged."""
+    """The kind of file that is damaged."""
 
     SMALL_FILE = "it is written again already"
     SNAPSHOT = "it needs a new snapshot"
@@ -27,32 +26,30 @@ class Part(Enum):
 
 
 class Damage(NamedTuple):
-    """What a step has found."""
-
     part: Part
     error: StorageError
     snapshot: SnapshotFile | None = None
 
 
 class Progress(Enum):
-    """The result of a step that has found nothing."""
+    """The result of a scrub step that found no damage."""
 
     GOES_ON = "the pass is not over"
     ALL_WHOLE = "the pass is over"
 
 
 class Restorable(Protocol):
-    """A file whose content is in memory too."""
+    """A file that can be rewritten from a copy in memory."""
 
     def check(self) -> None:
-        """Raise a StorageError unless the disk has that content."""
+        """Raise StorageError if the file on disk differs from the copy in memory."""
 
     def restore(self) -> None:
-        """Write it again."""
+        """Rewrite the file from memory."""
 
 
 class _Uncached:
-    """A `Reader` that passes the page cache by, in which a damaged file can still be whole."""
+    """A `Reader` that bypasses the page cache, which may hold an intact copy of a damaged file."""
 
     def __init__(self, disk: Disk) -> None:
         self.size = disk.size
@@ -63,7 +60,7 @@ class _Uncached:
 
 
 class Scrubber:
-    """Belongs to the snapshot thread, so no file is deleted during a step."""
+    """Verifies files on the snapshot thread, so that no file is deleted during a step."""
 
     def __init__(self, directory: DataDirectory, wal: WriteAheadLog, store: SnapshotStore) -> None:
         self._disk = store.disk
@@ -74,9 +71,9 @@ class Scrubber:
         self._steps = self._pass()
 
     def step(self, *, anew: bool) -> Damage | Progress:
-        """Check the next piece (blocking). A pass begins `anew`, after damage, or after the last.
+        """Verify the next piece of data (blocking). `anew` restarts the pass from its beginning.
 
-        WrongDirectory if files are amiss because the whole directory is gone.
+        A pass also restarts after damage. Raises WrongDirectory if the data directory has vanished.
         """
         if anew:
             self._steps = self._pass()
@@ -98,7 +95,7 @@ class Scrubber:
                 yield Damage(part, error, snapshot)
 
     def _restore_small_files(self) -> Iterator[str]:
-        """Write the damaged ones again, and yield what was wrong with each."""
+        """Rewrite the damaged metadata files, and yield a description of each defect."""
         files: list[Restorable] = [*self._directory.small_files, self._store.pointer]
         for file in files:
             try:
@@ -109,7 +106,7 @@ class Scrubber:
                 yield error.fact
 
     def _snapshot(self, snapshot: SnapshotFile | None) -> Iterator[None]:
-        """Check a snapshot for as long as it is the newest; a newer one is the next pass's."""
+        """Verify a snapshot, stopping early if a newer snapshot replaces it."""
         if snapshot is not None:
             for _ in verifying(_Uncached(self._disk), snapshot.path):
                 yield
@@ -117,8 +114,8 @@ class Scrubber:
                     return
 
     def _log(self) -> Iterator[None]:
-        """Check the records that are durable now."""
-        durable, firsts = self._wal.durable, self._wal.segments()  # in this order: both grow
+        """Verify the log records that are durable at the start of this call."""
+        durable, firsts = self._wal.durable, self._wal.segments()  # order matters, as both grow
         for first, following in zip(firsts, [*firsts[1:], None], strict=False):
             if following is None:
                 yield from self._segment(first, durable)
@@ -126,7 +123,7 @@ class Scrubber:
                 yield from self._segment(first, following - 1, is_closed=True)
 
     def _segment(self, first: int, last: int, *, is_closed: bool = False) -> Iterator[None]:
-        """Check records `first` to `last`, and that a closed segment ends with good frames."""
+        """Verify records `first` to `last`, and that a closed segment has no trailing garbage."""
         path, offset, sequence = segment_path(self._directory.wal_path, first), 0, first - 1
         while first in self._wal.segments():
             if sequence >= last and (not is_closed or offset == self._disk.size(path)):
@@ -142,7 +139,7 @@ class Scrubber:
             yield
 
     def _read(self, path: str, offset: int) -> memoryview:
-        """Return the next piece of a segment, with its first frame whole."""
+        """Read the next piece of a segment, including at least one complete frame."""
         data = memoryview(self._disk.read_uncached(path, offset, STEP_BYTES))
         if len(data) >= FRAME_BYTES and (size := claimed_bytes(data)) > STEP_BYTES:
             return memoryview(self._disk.read_uncached(path, offset, size))

@@ -1,7 +1,7 @@
-"""One segment file of the log: its name, its first record, and reading it back.
+"""The naming, header record and parsing of one segment file of the write-ahead log.
 
-The first record of a segment (kind `SEGMENT`) says how many preamble records follow it, so that a
-segment whose preamble was torn is recognised, and to which disk it belongs.
+A segment's first record (kind `SEGMENT`) holds the disk ID and the number of preamble records that
+follow, so that a torn preamble can be detected.
 """
 
 import re
@@ -14,7 +14,7 @@ from kvraft.storage.record import Record, decode
 
 SEGMENT = 255
 MARK = 254
-"""Kinds of the log itself: a segment's first record, and a note of what is durable."""
+"""Record kinds reserved by the log: the segment header, and the durability marker."""
 LAST_FREE_KIND = 253
 FORMAT = 1
 _SEGMENT_PAYLOAD = struct.Struct(">HQ")
@@ -22,27 +22,28 @@ _NAME = re.compile(r"(\d{20})\.log")
 
 
 def segment_path(directory: str, first: int) -> str:
-    """Segments are named by the sequence of their first record, so that names sort by it."""
+    """Return a segment's path. The name is its first sequence number, so names sort in log
+    order.
+    """
     return f"{directory}/{first:020d}.log"
 
 
 def segment_names(names: Sequence[str]) -> list[int]:
-    """The first sequences of all segments among the names of a directory, in order."""
+    """Return the sorted first sequence numbers of the segment files among `names`."""
     return sorted(int(match[1]) for name in names if (match := _NAME.fullmatch(name)))
 
 
 def salt_of(disk_id: int) -> int:
-    """Where checksums of this disk's records start (32 bits)."""
+    """Return the 32-bit checksum seed for the records of a disk."""
     return (disk_id ^ (disk_id >> 32)) & 0xFFFFFFFF
 
 
 def segment_payload(preamble_records: int, disk_id: int) -> bytes:
-    """Payload of a segment's first record."""
     return _SEGMENT_PAYLOAD.pack(preamble_records, disk_id)
 
 
 def owner_of(data: memoryview) -> int:
-    """The disk that a segment was written for; 0 if its first record is damaged."""
+    """Return the disk ID in a segment's header, or 0 if the header is damaged."""
     frame = decode(data, 0, 0)
     if frame is None or (frame.kind, frame.version) != (SEGMENT, FORMAT):
         return 0
@@ -52,29 +53,29 @@ def owner_of(data: memoryview) -> int:
 
 @dataclass(slots=True)
 class Segment:
-    """The undamaged beginning of a segment file."""
+    """The intact prefix of a segment file."""
 
     first: int
     sequence: int
-    """The number of the last good record; `first - 1` if there is none."""
+    """Sequence number of the last intact record, or `first - 1` if there is none."""
     end: int = 0
-    """Where the good records end."""
+    """File offset just after the last intact record."""
     durable: int = 0
-    """The highest sequence that a good record proves to have been durable."""
+    """The highest sequence number that an intact record proves to have been durable."""
     preamble: int | None = None
-    """Preamble records the segment must have; None if its first record is not whole."""
+    """Number of preamble records that the header announces; None if the header is damaged."""
     records: list[Record] = field(default_factory=list)
     starts: list[tuple[int, int]] = field(default_factory=list)
-    """(sequence, offset) of every good frame: it is on disk if that sequence was made durable."""
+    """(sequence, offset) of each intact frame; the frame is durable once that sequence is."""
 
     @property
     def complete(self) -> bool:
-        """Whether the first record and the whole preamble are there."""
+        """Whether the header and the whole preamble are intact."""
         return self.preamble is not None and len(self.records) >= self.preamble
 
 
 def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segment:
-    """Read records until one is not good; raises DamagedLog for another disk's or newer format."""
+    """Read records up to the first bad one. Raises DamagedLog for a foreign or newer segment."""
     segment = Segment(first, first - 1)
     _read_first(data, path, segment, disk_id)
     if segment.preamble is not None:
@@ -83,7 +84,7 @@ def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segme
 
 
 def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> None:
-    # Without the salt, so that another disk's segment is told from a damaged one.
+    # The header is unsalted, so that another disk's segment can be told from a damaged segment.
     frame = decode(data, 0, 0)
     if frame is None or frame.kind != SEGMENT or frame.sequence != segment.first:
         return
@@ -104,7 +105,7 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
 def _read_records(data: memoryview, segment: Segment, salt: int) -> None:
     while frame := decode(data, segment.end, salt):
         if frame.kind == MARK and frame.sequence == segment.sequence:
-            # It takes no sequence of its own; the fsync of the next record covers it.
+            # A marker has no sequence number of its own; the next record's fsync makes it durable.
             segment.starts.append((frame.sequence + 1, segment.end))
         elif frame.kind <= LAST_FREE_KIND and frame.sequence == segment.sequence + 1:
             payload = bytes(data[frame.start : frame.end])

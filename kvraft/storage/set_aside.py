@@ -1,7 +1,7 @@
-"""Empties a damaged data directory by moving its files into a folder `damaged-N` inside it.
+"""Quarantines the files of a damaged data directory by moving them into a subfolder `damaged-N`.
 
-Inside, because the directory itself is often a mount point. The files go into `damaged.tmp` first,
-so that the next start can finish what a crash has cut short.
+A subfolder is used because the data directory is often a mount point. The files move to
+`damaged.tmp` first, so that the next start can finish a move that a crash interrupted.
 """
 
 import re
@@ -16,17 +16,16 @@ _FOLDER: Final = re.compile(r"damaged-\d+")
 
 
 def is_set_aside(name: str) -> bool:
-    """Whether this entry of a data directory holds data that was set aside."""
+    """Return whether a directory entry is a quarantine folder."""
     return _FOLDER.fullmatch(name) is not None
 
 
 def folders_set_aside(disk: Disk, path: str) -> list[str]:
-    """The paths of all data that was set aside in a data directory."""
     return [f"{path}/{name}" for name in disk.listdir(path) if is_set_aside(name)]
 
 
 def set_aside(disk: Disk, path: str, names: Iterable[str]) -> str:
-    """Move those of `names` that are there, in this order; return the folder that has them."""
+    """Move the existing files among `names`, in order, to a new quarantine folder; return it."""
     filling = f"{path}/{_FILLING}"
     disk.makedirs(filling)
     present = disk.listdir(path)
@@ -42,5 +41,5 @@ def set_aside(disk: Disk, path: str, names: Iterable[str]) -> str:
 
 
 def was_cut_short(disk: Disk, path: str) -> bool:
-    """Whether `set_aside` must be called again."""
+    """Return whether a crash interrupted `set_aside`, which must then be called again."""
     return disk.exists(f"{path}/{_FILLING}")

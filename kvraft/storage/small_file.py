@@ -1,4 +1,4 @@
-"""A file of one frame that is replaced as a whole, and whose content the process keeps."""
+"""A single-frame file that is replaced atomically and cached in memory."""
 
 import threading
 
@@ -8,10 +8,10 @@ from kvraft.storage.record import framed, read_file, replace_file
 
 
 class SmallFile:
-    """Every method blocks. The scrubber calls `check` and `restore` on another thread."""
+    """A cached metadata file. Methods block, and the scrubber calls them from another thread."""
 
     def __init__(self, disk: Disk, directory: str, name: str, kind: int) -> None:
-        """Read the file if it is there; raises DamagedFile."""
+        """Read the file if it exists. Raises DamagedFile."""
         self._disk = disk
         self._directory = directory
         self._name = name
@@ -19,7 +19,7 @@ class SmallFile:
         self._lock = threading.RLock()
         self.path = f"{directory}/{name}"
         self.payload = read_file(disk, self.path, kind=kind) if disk.exists(self.path) else None
-        """What it holds; None: there is no such file."""
+        """The file's content, or None if the file does not exist."""
 
     def replace(self, payload: bytes) -> None:
         """Replace the file, atomically and durably."""
@@ -28,19 +28,19 @@ class SmallFile:
             self.payload = payload
 
     def check(self) -> None:
-        """Raise a StorageError unless the disk has what was written."""
+        """Raise StorageError if the file on disk differs from the copy in memory."""
         with self._lock:
             if self.payload is not None:
                 require_content(self._disk, self.path, framed(self._kind, self.payload))
 
     def restore(self) -> None:
-        """Write the file again, from memory."""
+        """Rewrite the file from memory."""
         with self._lock:
             if self.payload is not None:
                 self.replace(self.payload)
 
 
 def require_content(disk: Disk, path: str, content: bytes) -> None:
-    """Raise a StorageError unless the disk itself has these bytes in a file, and no more."""
+    """Raise StorageError unless the file, read without the page cache, equals `content`."""
     if disk.read_uncached(path, 0, len(content) + 1) != content:
         raise DamagedFile(path, 0, "it is not what this node wrote")

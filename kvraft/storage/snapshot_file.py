@@ -1,11 +1,11 @@
-"""The format of a snapshot, which is that of a backup too: one self-contained file.
+"""The self-contained file format of snapshots and backups.
 
     header  magic, version u8, index u64, term u64, length of meta u32, meta, crc32
-    block   length u32, crc32 (started from the block's number) u32, bytes
-            every block but the last holds exactly BLOCK_BYTES, so that its place is arithmetic
-    footer  length 0 u32, bytes of state u64, blake2b-256 digest, crc32
+    block   length u32, crc32 (seeded with the block's number) u32, bytes
+    footer  length 0 u32, size of the state u64, BLAKE2b-256 digest, crc32
 
-The digest is over version, index, term, meta and state, and so the same on every node.
+Every block except the last holds exactly BLOCK_BYTES, so block offsets can be computed. The digest
+covers the version, index, term, meta and state, and is the same on every node.
 """
 
 import hashlib
@@ -19,9 +19,9 @@ from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
 BLOCK_BYTES = 64 << 10
-"""Small enough to check and send piecemeal, large enough that its frame costs nothing."""
+"""Small enough to verify and send incrementally, and large enough to make framing negligible."""
 META_BYTES = 64 << 10
-"""The caller's own description: names and ids, not state."""
+"""Maximum size of the caller's metadata in the snapshot header."""
 _VERSION = 1
 _MAGIC = b"KVRS"
 _HEADER = struct.Struct(">4sBQQI")
@@ -33,7 +33,7 @@ _FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
 
 @dataclass(frozen=True, slots=True)
 class SnapshotFile:
-    """A finished snapshot on disk. It stays readable while it is current or pinned."""
+    """A complete snapshot on disk, which stays readable while it is current or pinned."""
 
     disk: Reader = field(repr=False, compare=False)
     path: str
@@ -42,11 +42,10 @@ class SnapshotFile:
     meta: bytes
     state_bytes: int
     digest: bytes
-    """blake2b-256 of all but the framing."""
+    """BLAKE2b-256 digest of the header fields and the state."""
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file."""
         blocks = -(-self.state_bytes // BLOCK_BYTES)
         return self._state_start + blocks * _BLOCK.size + self.state_bytes + _FOOTER_BYTES
 
@@ -55,7 +54,7 @@ class SnapshotFile:
         return _HEADER.size + len(self.meta) + _CHECKSUM.size
 
     def read(self, offset: int, size: int) -> bytes:
-        """Bytes of the state's encoding, fewer only at its end; checks what it reads."""
+        """Read part of the encoded state, verifying the checksum of each block that is read."""
         end = min(offset + size, self.state_bytes)
         if offset >= end:
             return b""
@@ -71,12 +70,12 @@ class SnapshotFile:
         return b"".join(pieces)[skipped : skipped + end - offset]
 
     def blocks(self) -> Iterator[bytes]:
-        """The whole encoding of the state, a block at a time."""
+        """Yield the encoded state, one block at a time."""
         for offset in range(0, self.state_bytes, BLOCK_BYTES):
             yield self.read(offset, BLOCK_BYTES)
 
     def read_file(self, offset: int, size: int) -> bytes:
-        """Bytes of the file itself, to make a backup of it."""
+        """Read raw bytes of the file, for a backup."""
         return self.disk.read(self.path, offset, size)
 
     def _block(self, raw: memoryview, start: int, number: int, at: int) -> memoryview:
@@ -90,7 +89,7 @@ class SnapshotFile:
 
 
 class SnapshotEncoder:
-    """Turns pieces of state into the bytes of a snapshot file."""
+    """Frames pieces of an encoded state as a snapshot file."""
 
     def __init__(self, index: int, term: int, meta: bytes) -> None:
         if len(meta) > META_BYTES:
@@ -103,21 +102,19 @@ class SnapshotEncoder:
 
     @property
     def name(self) -> str:
-        """A file name that two different snapshots never share; only after `finish`."""
+        """A file name that is unique to the snapshot's content; valid only after `finish`."""
         return f"{self._index:020d}-{self._term:020d}-{self.digest.hex()[:16]}.snapshot"
 
     @property
     def digest(self) -> bytes:
-        """Digest of what was fed."""
         return self._hash.digest()
 
     def header(self) -> bytes:
-        """The first bytes of the file."""
         head = _HEADER.pack(_MAGIC, _VERSION, self._index, self._term, len(self._meta))
         return _checksummed(head + self._meta)
 
     def feed(self, data: bytes) -> bytes:
-        """Take a piece of state; the blocks that are full now."""
+        """Add a piece of the state, and return the framed blocks that it completes."""
         self._hash.update(data)
         self._state_bytes += len(data)
         self._pending += data
@@ -128,13 +125,13 @@ class SnapshotEncoder:
         return b"".join(framed)
 
     def finish(self) -> bytes:
-        """The last block and the footer."""
+        """Return the last block and the footer."""
         last = self._frame(bytes(self._pending)) if self._pending else ()
         footer = _checksummed(_FOOTER.pack(0, self._state_bytes, self.digest))
         return b"".join((*last, footer))
 
     def described(self, disk: Reader, path: str) -> SnapshotFile:
-        """The finished file at `path`."""
+        """Return the `SnapshotFile` for the finished file at `path`."""
         return SnapshotFile(
             disk, path, self._index, self._term, self._meta, self._state_bytes, self.digest
         )
@@ -146,12 +143,12 @@ class SnapshotEncoder:
 
 
 def verify_backup(disk: Reader, path: str) -> SnapshotFile:
-    """Read a snapshot or backup file whole; raises DamagedSnapshot naming the bad offset."""
+    """Verify a whole snapshot or backup file. Raises DamagedSnapshot with the bad offset."""
     return deque(verifying(disk, path), maxlen=1)[0]
 
 
 def verifying(disk: Reader, path: str) -> Iterator[SnapshotFile]:
-    """Verify a file in steps: yield its description after its ends, and after each block."""
+    """Verify a file incrementally, yielding after the header and footer and after each block."""
     found = _described(disk, path)
     yield found
     digest = _hash_of(found.index, found.term, found.meta)
@@ -183,7 +180,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
     end = _HEADER.size + meta_bytes
     as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
-    if version != _VERSION and not _has_checksum(as_ours):  # else only that byte is damaged
+    if version != _VERSION and not _has_checksum(as_ours):  # not a damaged version byte
         raise DamagedSnapshot(
             path,
             4,

@@ -1,7 +1,7 @@
-"""Snapshots of the state: written whole or not at all, and checked before they are believed.
+"""The snapshot directory. Snapshots are written atomically and verified before use.
 
-The order of `commit` is what makes a crash harmless: content durable, then its name, then CURRENT,
-and only then the files that CURRENT named before may go.
+`commit` is crash-safe because of its order: it syncs the content, renames the file, updates
+CURRENT, and only then removes older snapshots.
 """
 
 import json
@@ -17,15 +17,15 @@ _CURRENT = "CURRENT"
 _CURRENT_KIND = 0x43
 _SNAPSHOT = ".snapshot"
 SYNC_BYTES = 4 << 20
-"""A snapshot is synced this often as it grows: an fsync of hundreds of MiB at its end would hold up
-the log's own fsyncs (0.1 to 0.2 s on ext4, measured)."""
+"""A snapshot is synced after every this many bytes. A single final fsync of hundreds of MiB would
+delay the log's fsyncs by 0.1 to 0.2 s (measured on ext4).
+"""
 
 
 class SnapshotWriter:
-    """A snapshot being written; every method blocks, and belongs to the snapshot thread."""
+    """A snapshot being written. All methods block and must run on the snapshot thread."""
 
     def __init__(self, store: "SnapshotStore", path: str, encoder: SnapshotEncoder) -> None:
-        """Use `SnapshotStore.create`."""
         self._store = store
         self._path = path
         self._encoder = encoder
@@ -34,7 +34,7 @@ class SnapshotWriter:
         self._unsynced = 0
 
     def write(self, data: bytes) -> None:
-        """Add a piece of the state's encoding, of any size."""
+        """Append a piece of the encoded state, of any size."""
         if framed := self._encoder.feed(data):
             self._file.write(framed)
             self._unsynced += len(framed)
@@ -43,7 +43,7 @@ class SnapshotWriter:
             self._unsynced = 0
 
     def commit(self, expected_digest: bytes | None = None) -> SnapshotFile:
-        """Make it the current snapshot, durably; DamagedSnapshot if its digest is another."""
+        """Durably make this snapshot current. Raises DamagedSnapshot on a digest mismatch."""
         digest = self._encoder.digest
         if expected_digest is not None and digest != expected_digest:
             self.abort()
@@ -59,62 +59,60 @@ class SnapshotWriter:
         return self._store.install(self._path, self._encoder)
 
     def abort(self) -> None:
-        """Forget it."""
         self._file.close()
         self._store.disk.remove(self._path)
 
 
 class SnapshotStore:
-    """The directory of snapshots. One is current; older ones stay while they are pinned."""
+    """The snapshot directory: one current snapshot, plus older snapshots that are pinned."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        """Use `open`."""
         self.disk = disk
         self.directory = directory
         self.current: SnapshotFile | None = None
         self.pointer = SmallFile(disk, directory, _CURRENT, _CURRENT_KIND)
-        """The file CURRENT."""
+        """The CURRENT file, which names the current snapshot."""
         self._started = 0
         self._pins: dict[str, int] = {}
-        self._lock = threading.Lock()  # of current and pins: the loop reads, a thread commits
+        self._lock = threading.Lock()  # protects `current` and `_pins` across threads
 
     @classmethod
     def open(cls, disk: Disk, directory: str) -> "SnapshotStore":
-        """Create or open; reads the current snapshot whole, and raises DamagedFile."""
+        """Open or create the directory, and verify the current snapshot. Raises DamagedFile."""
         disk.makedirs(directory)
         store = cls(disk, directory)
         names = disk.listdir(directory)
         if _CURRENT in names:
             store.current = store._read_current(names)
-        # A process killed before its own directory fsync left names that only the cache knows.
-        # They must last before what CURRENT named earlier goes, and before the log is trimmed.
+        # A process killed before its directory fsync may have left entries that are not yet
+        # durable. Sync them before older snapshots are removed and the log is trimmed.
         disk.sync_dir(directory)
         store._remove_strays(names)
         return store
 
     def create(self, index: int, term: int, meta: bytes) -> SnapshotWriter:
-        """Start a snapshot (blocking); `meta` is the caller's, at most 64 KiB (ValueError)."""
+        """Start writing a snapshot (blocking). Raises ValueError if `meta` exceeds 64 KiB."""
         encoder = SnapshotEncoder(index, term, meta)
         self._started += 1
         return SnapshotWriter(self, f"{self.directory}/{self._started}{TEMPORARY}", encoder)
 
     def pin(self) -> SnapshotFile | None:
-        """The current snapshot, kept on disk until `unpin`, even when a newer one is committed."""
+        """Return the current snapshot, and keep its file until `unpin` even if it is superseded."""
         with self._lock:
             if self.current is not None:
                 self._pins[self.current.path] = self._pins.get(self.current.path, 0) + 1
             return self.current
 
     def unpin(self, snapshot: SnapshotFile) -> None:
-        """Give a pinned snapshot up; the next commit removes it if it is not current."""
+        """Release a pin. The next commit removes the snapshot if it is no longer current."""
         with self._lock:
             self._pins[snapshot.path] -= 1
             if not self._pins[snapshot.path]:
                 del self._pins[snapshot.path]
 
     def install(self, written: str, encoder: SnapshotEncoder) -> SnapshotFile:
-        """The second half of `SnapshotWriter.commit`: name it, point CURRENT at it, tidy up."""
-        # The name holds the digest: what CURRENT names is replaced only by an equal file.
+        """Rename a written snapshot, point CURRENT at it, and remove older unpinned snapshots."""
+        # The name includes the digest, so the rename can overwrite only an identical snapshot.
         path = f"{self.directory}/{encoder.name}"
         self.disk.rename(written, path)
         self.disk.sync_dir(self.directory)
@@ -141,10 +139,10 @@ class SnapshotStore:
         return snapshot
 
     def _remove_strays(self, names: Sequence[str]) -> None:
-        """Remove what crashes left behind.
+        """Remove temporary files and superseded snapshots left by a crash.
 
-        Without a CURRENT, whole snapshots stay: a crash before the very first CURRENT explains
-        them, but so does a lost CURRENT, and then they are precious.
+        If CURRENT is missing, complete snapshots are kept: CURRENT may have been lost, and they may
+        then be the only copy of the data.
         """
         for name in names:
             path = f"{self.directory}/{name}"

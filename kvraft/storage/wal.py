@@ -1,8 +1,8 @@
-"""The write-ahead log: what a node promised, in the order in which it promised it.
+"""The write-ahead log, which stores a node's log entries and votes in order.
 
-`append` and `take` belong to one thread (the loop); `write` and `mark` to whoever has the disk,
-one at a time; `drop_before` to any one thread. At most one batch is between `take` and the end of
-`write`: recovery needs that.
+Only the event loop's thread calls `append` and `take`. `write` and `mark` may run on any thread,
+one call at a time, and `drop_before` on any single thread. Recovery requires that at most one batch
+is in flight between `take` and the end of `write`.
 """
 
 from collections import deque
@@ -27,24 +27,24 @@ from kvraft.storage.segment import (
 )
 
 SEGMENT_BYTES = 64 << 20
-"""A new segment starts beyond this: few files, and still little to read again after a snapshot."""
+"""Segment size limit: a compromise between few files and little replay after a snapshot."""
 
 
 @dataclass(slots=True)
 class _Chunk:
-    """Records for one segment."""
+    """The records of a batch that go to one segment."""
 
     opens_segment: bool
     records: list[Record] = field(default_factory=list)
 
 
 class Batch(NamedTuple):
-    """What one `write` makes durable."""
+    """The records that one `write` call makes durable."""
 
     first: int
     last: int
     bytes: int
-    """The size of its frames."""
+    """Total size of the batch's frames."""
     chunks: tuple[_Chunk, ...]
 
 
@@ -56,38 +56,38 @@ class WriteAheadLog:
     """Segments of checksummed records, made durable a batch at a time."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int, disk_id: int) -> None:
-        """Use `open`."""
         found = recover(disk, directory, disk_id)
         self.recovered: Iterator[Record] = _drained(found.records)
-        """What was in the log, oldest first; it can be read once."""
+        """The records found at startup, oldest first. The iterator can be consumed only once."""
         self.sequence = found.sequence
-        """The number of the last appended record."""
+        """Sequence number of the last appended record."""
         self.preamble: Callable[[], Sequence[tuple[int, int, bytes]]] = _no_preamble
-        """Gives (kind, version, payload) of the first records of every new segment: absolute
-        statements of all that older segments said and that still matters, true just before the
-        record now being appended (the loop thread asks, from `append`)."""
+        """Callback that returns the first records of each new segment, as (kind, version, payload).
+        They restate all state from older segments that is still needed, as of just before the
+        record being appended. `append` calls it on the event loop's thread.
+        """
         self.fsyncs = 0
         self.bytes_written = 0
         self.bytes_appended = 0
-        """The size of all frames since the start, those included that are not written yet."""
-        # The loop thread's.
+        """Total size of the frames appended since startup, including those not yet written."""
+        # State owned by the event loop's thread.
         self._planned_bytes = found.tail_bytes
         self._plans_segment = bool(found.segments)
         self._segment_bytes = segment_bytes
         self._chunks: list[_Chunk] = []
         self._bytes_taken = 0
         self._taken = found.sequence
-        # The writer thread's.
+        # State owned by the writer thread.
         self._disk = disk
         self._directory = directory
         self._disk_id = disk_id
         self._salt = salt_of(disk_id)
         self._segments = found.segments
         self._offsets = found.offsets
-        self._begun_at = -found.tail_bytes  # `bytes_written` at the beginning of the segment
-        self._note_at = 0  # `bytes_written` from which on an offset is noted
+        self._begun_at = -found.tail_bytes  # `bytes_written` at the start of the current segment
+        self._note_at = 0  # `bytes_written` at which the next offset is indexed
         self._file: File | None = None
-        self._new_segment: int | None = None  # created, its name not durable yet
+        self._new_segment: int | None = None  # a segment whose directory entry is not yet durable
         self._written = self._durable = self._marked = found.sequence
         self._failed = False
 
@@ -95,16 +95,16 @@ class WriteAheadLog:
     def open(
         cls, disk: Disk, directory: str, *, segment_bytes: int = SEGMENT_BYTES, disk_id: int = 0
     ) -> "WriteAheadLog":
-        """Create or recover the log; raises DamagedLog. What is recovered is durable."""
+        """Create or recover the log; all recovered records are durable. Raises DamagedLog."""
         return cls(disk, directory, segment_bytes, disk_id)
 
     @property
     def durable(self) -> int:
-        """Everything up to this sequence survives a power loss."""
+        """The sequence number up to which all records survive a power loss."""
         return self._durable
 
     def append(self, kind: int, version: int, payload: bytes) -> int:
-        """Buffer a record (no I/O) and return its sequence; ValueError if it cannot be one."""
+        """Buffer a record without I/O and return its sequence number. Raises ValueError."""
         if not 0 <= kind <= LAST_FREE_KIND:
             raise ValueError(f"kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
         if len(payload) > MAX_RECORD_BYTES:
@@ -117,9 +117,9 @@ class WriteAheadLog:
         return self._buffer(kind, version, payload)
 
     def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
-        """Buffer the beginning of a segment; return its first sequence.
+        """Start a new segment in the buffer, and return its first sequence number.
 
-        `records` extend its preamble (at most 65,535 in all): a crash leaves all of them, or none.
+        `records` extend the preamble (at most 65,535 in total), which survives a crash atomically.
         """
         preamble, first = [*self.preamble(), *records], self.sequence + 1
         self._chunks.append(_Chunk(opens_segment=True))
@@ -130,7 +130,7 @@ class WriteAheadLog:
         return first
 
     def take(self) -> Batch | None:
-        """Detach what is buffered, to be written; None if there is nothing."""
+        """Remove and return the buffered records as a batch, or None if the buffer is empty."""
         if not self._chunks:
             return None
         size, self._bytes_taken = self.bytes_appended - self._bytes_taken, self.bytes_appended
@@ -140,14 +140,14 @@ class WriteAheadLog:
         return batch
 
     def write(self, batch: Batch) -> int:
-        """Write and fsync a batch (blocking); returns the sequence that is durable now.
+        """Write and fsync a batch (blocking), and return the new durable sequence number.
 
-        A StorageError leaves the batch UNKNOWN; every later call is refused, nothing is retried.
+        After a StorageError, the batch's outcome is unknown and every later write is rejected.
         """
         if self._failed:
             raise DiskFailed(self._directory, "write", "an earlier write to this log failed")
         assert batch.first == self._written + 1, "batches must be written in the order taken"
-        self._failed = True  # until this has gone well
+        self._failed = True  # reset below only if the whole write succeeds
         for chunk in batch.chunks:
             if chunk.opens_segment:
                 self._start_segment(chunk.records[0].sequence)
@@ -157,7 +157,7 @@ class WriteAheadLog:
         return self._durable
 
     def mark(self) -> None:
-        """Note (without fsync) what is durable, so that rot in it is told from a torn tail."""
+        """Append an unsynced durability marker, so recovery can tell bit rot from a torn tail."""
         if self._failed or self._file is None or self._marked == self._durable:
             return
         self._failed = True
@@ -167,25 +167,25 @@ class WriteAheadLog:
         self._failed = False
 
     def read(self, sequence: int) -> list[Record]:
-        """Return a durable record, and some of those behind it (blocking, but seldom for long: what
-        was written lately is in the system's memory).
+        """Read a durable record and some that follow it. Blocks, but usually hits the page
+        cache.
         """
         return self._offsets.read(sequence)
 
     def segments(self) -> list[int]:
-        """The first sequence of every durable segment, oldest first."""
+        """Return the first sequence number of every durable segment, oldest first."""
         return list(self._segments)
 
     def drop_before(self, sequence: int) -> int:
-        """Remove segments whose records are all below `sequence` (blocking); how many it were.
+        """Remove the segments that lie entirely below `sequence` (blocking); return their number.
 
-        The newest segment stays. Each removal is durable before the next, since a crash must not
-        leave an older segment behind a gap.
+        The newest segment is always kept. Each removal is synced before the next, so that a crash
+        cannot leave a gap between segments.
         """
         dropped = 0
         while len(self._segments) > 1 and self._segments[1] <= sequence:
             path = segment_path(self._directory, self._segments[0])
-            if self._disk.exists(path):  # else its loss is what is being repaired
+            if self._disk.exists(path):  # missing if the segment's loss is being repaired
                 self._disk.remove(path)
             self._disk.sync_dir(self._directory)
             self._offsets.forget(self._segments.popleft())
@@ -193,7 +193,7 @@ class WriteAheadLog:
         return dropped
 
     def close(self) -> None:
-        """Close the file; what was not written is lost, and was never acknowledged."""
+        """Close the log. Buffered records are dropped; they were never acknowledged."""
         if self._file is not None:
             self.mark()
             self._file.close()
@@ -212,7 +212,8 @@ class WriteAheadLog:
 
     def _start_segment(self, first: int) -> None:
         if self._file is not None:
-            # Whole and durable before the next exists: a torn tail is legal in the last one only.
+            # Sync a segment before creating the next, as only the last segment may have a torn
+            # tail.
             self._sync()
             self._file.close()
         self._file = self._disk.create(segment_path(self._directory, first))
@@ -231,7 +232,7 @@ class WriteAheadLog:
         self._written = records[-1].sequence
 
     def _note(self, records: list[Record], frames: list[bytes]) -> None:
-        """Note where records are that were just written."""
+        """Add the records that were just written to the offset index."""
         segment = self._segments[-1] if self._new_segment is None else self._new_segment
         sizes = [len(frame) for frame in frames]
         begin = self.bytes_written - self._begun_at - sum(sizes)
@@ -259,6 +260,6 @@ class WriteAheadLog:
 
 
 def _drained(records: deque[Record]) -> Iterator[Record]:
-    """Give records away one by one, so that their memory goes as they are used."""
+    """Yield records while removing them from the deque, so that their memory is freed early."""
     while records:
         yield records.popleft()

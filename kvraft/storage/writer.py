@@ -1,4 +1,4 @@
-"""Writes the log on a thread; on a fast disk, small batches on the event loop."""
+"""Writes the log on a background thread, or small batches on the event loop if the disk is fast."""
 
 import threading
 import time
@@ -10,29 +10,31 @@ from kvraft.storage.errors import DiskFailed, StorageError
 from kvraft.storage.wal import Batch, WriteAheadLog
 
 IDLE_MARK_S = 0.05
-"""A log idle for this long gets a mark: soon enough to matter, too late to disturb a busy log."""
+"""Idle time after which a durability marker is written. A busy log never gets a marker."""
 QUICK_MS = 1.0
-"""Where writes take less, the loop waits itself: the way to a thread and back is two wake-ups of a
-process, and costs more (measured: a fifth of the time of a put, 3 processes on 2 cores)."""
+"""If the mean write is faster than this, the event loop writes directly. Handing off to a thread
+takes two wake-ups, measured at a fifth of a put's latency with 3 processes on 2 cores.
+"""
 UNKNOWN_MS = 10.0
-"""What a write takes until the first are done: the thread waits."""
+"""Initial estimate of the write latency, high enough that the first writes use the thread."""
 MEAN_WRITES = 16
-"""What writes take is their mean, fading over so many."""
+"""Window, in writes, of the exponential moving average of the write latency."""
 HICCUP_MS = 3.0
 STALL_MS = 50.0
-"""A write counts for at most a hiccup in that mean, for all a stall: a hiccup is as often the busy
-machine's as the disk's, and the thread, which takes longer there, would keep the mean high."""
+"""A write counts for at most HICCUP_MS in the mean latency, unless it reaches STALL_MS. Short
+delays often come from a busy CPU, and would otherwise keep writes on the slower thread.
+"""
 QUICK_BYTES = 16 << 10
-"""Largest batch that is written on the event loop itself."""
+"""Largest batch that is written directly on the event loop."""
 
 _T = TypeVar("_T")
 
 
 class LogWriter:
-    """Group commit: one batch in flight, the next gathers meanwhile; a second thread for the rest.
+    """Group commit: one batch is written while the next accumulates. A second thread runs tasks.
 
-    All methods and callbacks belong to the loop's thread, to which `call_soon_threadsafe` leads.
-    The first failure is reported to `on_error` once; after it nothing is written or reported.
+    All methods and callbacks run on the event loop's thread. The first failure is reported to
+    `on_error`; after that, nothing more is written or reported.
     """
 
     def __init__(
@@ -56,7 +58,7 @@ class LogWriter:
         self.slowest_ms = 0.0
         self._recent_ms = 0.0
         self._on_written = on_written
-        """Called after each batch with the seconds that it took."""
+        """Called after each batch with the write's duration in seconds."""
         self._batches: SimpleQueue[Batch | Literal["mark"] | None] = SimpleQueue()
         self._tasks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._threads = (
@@ -68,27 +70,26 @@ class LogWriter:
 
     @property
     def fsyncs(self) -> int:
-        """Fsyncs of the log so far, directory fsyncs included."""
+        """Number of fsyncs of the log so far, including directory fsyncs."""
         return self._wal.fsyncs
 
     @property
     def bytes(self) -> int:
-        """Bytes written to the log so far."""
         return self._wal.bytes_written
 
     def busy_ms(self) -> float:
-        """For how long the batch in flight has been in flight; 0 if there is none."""
+        """Return the age of the batch in flight, or 0 if there is none."""
         return 0.0 if self._started_at is None else (time.monotonic() - self._started_at) * 1000
 
     def take_slowest_ms(self) -> float:
-        """How long the slowest batch took, the one in flight so far included, since last asked."""
+        """Return the longest write time since the last call, including the batch in flight."""
         recent, self._recent_ms = self._recent_ms, 0.0
         return max(recent, self.busy_ms())
 
     def kick(self) -> None:
-        """Write what is buffered, at once if the disk is idle, else after the batch in flight.
+        """Write the buffered records now, or after the batch in flight completes.
 
-        Where the disk is quick it is done, and reported, when this returns.
+        On a fast disk, the write may complete and call `on_durable` before this method returns.
         """
         if self._started_at is not None or self._stopped:
             return
@@ -102,7 +103,7 @@ class LogWriter:
             self._batches.put(batch)
 
     def mark_if_idle(self) -> None:
-        """Mark a log that has been idle for a while; to be called now and then."""
+        """Write a durability marker if the log has been idle. Call this periodically."""
         if self._started_at is None and not (self._marked or self._stopped):
             now = time.monotonic()
             if now - self._ended_at >= IDLE_MARK_S:
@@ -110,15 +111,16 @@ class LogWriter:
                 self._batches.put("mark")
 
     def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
-        """Run `fn` on the second thread, in order of submission, then `done(result)` on the loop.
+        """Queue `fn` on the task thread, and then call `done(result)` on the event loop.
 
-        An exception of `fn` goes to `on_error`: a node that cannot write its snapshot stops.
+        An exception from `fn` goes to `on_error`, because a node that cannot write a snapshot must
+        stop.
         """
 
         def task() -> None:
             try:
                 result = fn()
-            except Exception as error:  # noqa: BLE001 - a thread must not end in silence
+            except Exception as error:  # noqa: BLE001 - a thread must not die silently
                 self._report(error)
             else:
                 self._tell(self._finish, done, result)
@@ -127,7 +129,7 @@ class LogWriter:
             self._tasks.put(task)
 
     def close(self) -> None:
-        """Wait for the batch and the tasks in progress, and end the threads; calls nothing back."""
+        """Wait for pending writes and tasks, and stop the threads. No more callbacks are made."""
         self._stopped = True
         self._batches.put(None)
         self._tasks.put(None)
@@ -142,12 +144,12 @@ class LogWriter:
                     self._tell(self._log_marked)
                 else:
                     self._tell(self._batch_written, *self._write(batch))
-            except Exception as error:  # noqa: BLE001 - a thread must not end in silence
+            except Exception as error:  # noqa: BLE001 - a thread must not die silently
                 self._report(error)
                 return
 
     def _write(self, batch: Batch) -> tuple[int, float]:
-        """Return what is durable now, and the milliseconds that it took."""
+        """Write a batch; return the durable sequence number and the duration in milliseconds."""
         began = time.monotonic()
         durable = self._wal.write(batch)
         return durable, (time.monotonic() - began) * 1000
@@ -160,18 +162,18 @@ class LogWriter:
         try:
             self._call_soon_threadsafe(callback, *arguments)
         except RuntimeError:
-            # The loop was closed: nobody is left to be told.
+            # The event loop has been closed, so no callback can be delivered.
             self._stopped = True
 
     def _report(self, error: Exception) -> None:
         self._tell(self._fail, error)
 
-    # On the loop's thread:
+    # The following methods run on the event loop's thread.
 
     def _write_here(self, batch: Batch) -> None:
         try:
             written = self._write(batch)
-        except Exception as error:  # noqa: BLE001 - it goes where those of the thread go
+        except Exception as error:  # noqa: BLE001 - reported like a failure on the thread
             self._fail(error)
         else:
             self._batch_written(*written)
@@ -185,8 +187,8 @@ class LogWriter:
         self._recent_ms = max(self._recent_ms, took_ms)
         self.slowest_ms = max(self.slowest_ms, took_ms)
         self._on_written(took_ms / 1000)
-        self.kick()  # first, so that the disk does not idle while the loop acts on this one
-        if not self._stopped:  # by now: what the loop wrote itself may have failed
+        self.kick()  # start the next write first, so that the disk is busy during the callback
+        if not self._stopped:  # `kick` may have written synchronously and failed
             self._on_durable(durable)
 
     def _log_marked(self) -> None:
