@@ -85,6 +85,20 @@ RETRY_AFTER_MS: Final[Mapping[Reason, int]] = {
 """Pause before trying again if the node names none. A queue empties in a moment, and a leader
 without disk space hands leadership over within seconds."""
 
+_RAISE_LIMIT: Final = "or raise the limit with `kvraft limits`"
+EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
+    Reason.ABANDONED: ("an outcome query has cancelled this write", "use a new request ID"),
+    Reason.DEADLOCK: ("waiting would cause a deadlock", "acquire locks in a fixed order"),
+    Reason.KEY_REUSED: ("a different request had the same ID", "use one ID for each request"),
+    Reason.LEASE_FULL: ("the lease cannot take another key", "use another lease"),
+    Reason.SESSION_EXPIRED: ("the session or its stored result no longer exists", ""),
+    Reason.TOO_MANY_LEASES: ("too many leases", f"use fewer leases and TTLs, {_RAISE_LIMIT}"),
+    Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
+    Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
+}
+"""A summary and advice for errors of the state machine. Its own messages are stored and hashed, so
+they cannot be reworded; clients get them in parentheses after the summary."""
+
 
 class CallError(Exception):
     """The error that ends a call, with the content of its ErrorInfo."""
@@ -93,8 +107,9 @@ class CallError(Exception):
         self,
         reason: Reason,
         outcome: Outcome,
-        message: str,
+        fact: str,
         *,
+        advice: str = "",
         leader: str | None = None,
         retry_after_ms: int | None = None,
         limit: int | None = None,
@@ -102,24 +117,27 @@ class CallError(Exception):
         more: Mapping[str, str] | None = None,
     ) -> None:
         """`more`: further metadata of the ErrorInfo."""
-        super().__init__(message)
+        super().__init__(fact)
         self.reason = reason
         self.outcome = outcome
-        self.message = message[:MESSAGE_CHARACTERS]
+        self.fact, self.advice = fact, advice
         self.leader = leader
         self.retry_after_ms = retry_after_ms
         self.limit = limit
         self.actual = actual
         self.more = more or {}
 
-    def at(self, place: str) -> "CallError":
-        """Return the same error for a place inside the request."""
+    @property
+    def message(self) -> str:
+        """The text that frontends send. A long fact is truncated, so that the advice remains."""
+        advice = f"; {self.advice}" if self.advice else ""
+        return self.fact[: MESSAGE_CHARACTERS - len(advice)] + advice
+
+    def at(self, path: str) -> "CallError":
+        """Return the same error with the path of the offending request field in front."""
+        fact, limit, actual = f"{path}: {self.fact}", self.limit, self.actual
         return CallError(
-            self.reason,
-            self.outcome,
-            f"{place}: {self.message}",
-            limit=self.limit,
-            actual=self.actual,
+            self.reason, self.outcome, fact, advice=self.advice, limit=limit, actual=actual
         )
 
 
@@ -129,6 +147,7 @@ def denied_error(denied: Denied) -> CallError:
         denied.reason,
         denied.outcome,
         denied.message,
+        advice=denied.advice,
         leader=denied.leader,
         retry_after_ms=denied.retry_after_ms,
     )
@@ -143,10 +162,14 @@ def refused_error(refused: Refused, *, replayed: bool = False) -> CallError:
     is_unknown = refused.reason is Reason.SESSION_EXPIRED
     outcome = Outcome.UNKNOWN if is_unknown else Outcome.NOT_APPLIED
     more = {"replayed": "true"} if replayed else None
-    error = CallError(refused.reason, outcome, refused.message, more=more)
-    if isinstance(refused, Malformed):
-        error.limit, error.actual = refused.limit, refused.actual
-    return error
+    summary, advice = EXPLANATIONS.get(refused.reason, ("", ""))
+    fact = f"{summary} ({refused.message})" if summary else refused.message
+    limit, actual = (
+        (refused.limit, refused.actual) if isinstance(refused, Malformed) else (None, None)
+    )
+    return CallError(
+        refused.reason, outcome, fact, advice=advice, limit=limit, actual=actual, more=more
+    )
 
 
 def invalid(message: str) -> CallError:

@@ -1,7 +1,7 @@
 """SessionService: sessions, and the final outcomes of mutations."""
 
 from kvraft.api.calls import Calls, CommandCall, answering
-from kvraft.api.errors import invalid
+from kvraft.api.errors import invalid, refused_error
 from kvraft.api.keys import (
     fill_cas,
     fill_delete,
@@ -113,6 +113,7 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
         case GuardResult():
             response.guard.SetInParent()
         case Refused():
-            response.refused.reason, response.refused.message = result.reason, result.message
+            response.refused.reason = result.reason
+            response.refused.message = refused_error(result).message
         case _:
             raise AssertionError(f"no mutation is answered by {result!r}")

@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterator, Mapping
 from math import inf
 
 from kvraft.consensus.interface import Consensus
-from kvraft.core.commands import Command, LeaseGrant, Outcome, Reason
+from kvraft.core.commands import Command, LeaseGrant, Reason
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits
-from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
+from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done, denied_by
 from kvraft.replica.traits import takes_space
 
 # -- Room for the log that is kept for a laggard
@@ -127,8 +127,7 @@ class Throttle:
             len(self.deadlines) >= HELD_CALLS or (self._paid_at - now) * self._rate > HELD_BYTES
         )
         if is_full or self._paid_at - now > wait_s:
-            text, retry_ms = str(self._why), self._limits.retry_ms
-            done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms))
+            done(denied_by(self._why, Reason.OVERLOAD, self._limits.retry_ms))
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)

@@ -123,7 +123,7 @@ def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
 
 def _encode_denied(request_id: int, denied: Denied) -> bytes:
     reason = f"{denied.reason}/{denied.outcome}".encode()
-    text = denied.message.encode()[:4096]
+    text = str(denied).encode()[:4096]  # the wire format has no field for advice
     leader = (denied.leader or "").encode()
     retry = -1 if denied.retry_after_ms is None else denied.retry_after_ms
     head = _DENIED_HEAD.pack(

@@ -277,8 +277,9 @@ class LockHub:
     def replaced(self) -> None:
         """Continue after the state was replaced: what happened in between is not known."""
         self._pending.clear()
-        text = "this node has installed a snapshot; ask again with the same key"
-        self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text))
+        text = "this node has installed a snapshot"
+        advice = "repeat the request with the same key"
+        self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
 
     def tick(self, now: float, *, is_led: bool) -> None:
         """Do one turn; `is_led`: this node knows a leader."""

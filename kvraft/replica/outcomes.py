@@ -7,6 +7,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from kvraft.core.commands import Outcome, Reason
 from kvraft.core.layouts import value
 from kvraft.core.results import Result
+from kvraft.problems import Problem
 
 # -- Answers: a result of the state machine, or the reason why there is none
 #
@@ -34,6 +35,16 @@ class Denied:
     """Name of the leader, if known; the service adds its address."""
     retry_after_ms: int | None = None
     """Pause before trying again. 0: waiting does not help; None: the usual pause for the reason."""
+    advice: str = ""
+    """The remedy, if there is one; `message` states only the failure."""
+
+    def __str__(self) -> str:
+        return f"{self.message}; {self.advice}" if self.advice else self.message
+
+
+def denied_by(problem: Problem, reason: Reason, retry_after_ms: int | None = None) -> Denied:
+    """Return the error for a command that is rejected because of one of the node's warnings."""
+    return Denied(reason, Outcome.NOT_APPLIED, problem.fact, None, retry_after_ms, problem.advice)
 
 
 Done = Callable[[Answer | Denied], None]

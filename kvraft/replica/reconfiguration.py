@@ -88,11 +88,9 @@ class Reconfiguration:
         if len(before ^ after) > 1:
             return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "voters change one at a time")
         if not status.peers and not self._consensus.addresses()[status.name]:
-            text = (
-                f"no other node can reach {status.name}: start it with --peer-listen and an "
-                "address of its machine first"
-            )
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
+            text = f"no other node can reach {status.name}"
+            advice = "start it with --peer-listen and an address of its machine first"
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text, advice=advice)
         lacking = None if before == after else self._lacking(after, status)
         if lacking is not None:
             return Denied(Reason.MEMBER_SILENT, Outcome.NOT_APPLIED, lacking)

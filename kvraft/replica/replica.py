@@ -343,11 +343,9 @@ class Replica:
             return
         said = self.consensus.known_peers().get(self._leader or "")
         if said is not None and said.command_version == FIRST_VERSION:
-            text = (
-                f"{said.name} leads, and runs an older kvraft, which cannot hold an upgrade: hand "
-                "leadership to an upgraded node first (`kvraft transfer`)"
-            )
-            done(Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text))
+            text = f"the leader {said.name} runs an older kvraft, which cannot hold an upgrade"
+            advice = "transfer leadership to an upgraded node first (`kvraft transfer`)"
+            done(Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice))
             return
         done(self.handover.refused(NotHandedOver(f"{self.name} does not lead")))
 

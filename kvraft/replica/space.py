@@ -13,7 +13,7 @@ from kvraft.core.limits import Amounts, ApplyLimits, RequestLimits
 from kvraft.core.machine import StateMachine
 from kvraft.problems import Code, Problem
 from kvraft.replica.limits import ReplicaLimits, log_tail_bytes
-from kvraft.replica.outcomes import Denied
+from kvraft.replica.outcomes import Denied, denied_by
 from kvraft.replica.traits import takes_space
 
 # -- Admission by space
@@ -49,8 +49,8 @@ class Admission:
         if (full is None and self._has_disk) or not takes_space(command):
             return None
         if full is None:
-            return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, str(self._lack_of_disk))
-        return Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, str(full), retry_after_ms=0)
+            return denied_by(self._lack_of_disk, Reason.NO_SPACE)
+        return denied_by(full, Reason.NO_SPACE, retry_after_ms=0)
 
     def full(self, machine: StateMachine) -> Problem | None:
         """Return why no member can hold more, or None."""

@@ -74,8 +74,10 @@ class Upgrades:
             done(too_late)
             return
         if self._hold is not None and self._hold != held:
-            text = "somebody has asked for the opposite since; see `kvraft upgrade`"
-            self._settle(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text))
+            text = "somebody has asked for the opposite since"
+            self._settle(
+                Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`")
+            )
         self._hold = held
         caller: Caller[Denied | None] = Caller(deadline, done)
         self._holders.append(caller)
@@ -84,14 +86,18 @@ class Upgrades:
 
     def stop(self) -> None:
         """Answer the waiting callers, because this node steps down."""
-        text = "this node does not lead any more; see `kvraft status`"
-        self._settle(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text))
+        text = "this node does not lead any more"
+        self._settle(
+            Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
+        )
 
     def expire(self, now: float) -> None:
         """Answer the callers whose deadline has passed."""
         for caller in self.deadlines.take_due(now):
-            text = "the deadline passed before it was stored; see `kvraft status`"
-            caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
+            text = "the deadline passed before it was stored"
+            caller.finish(
+                Denied(Reason.DEADLINE, Outcome.UNKNOWN, text, advice="see `kvraft status`")
+            )
 
     def _settle(self, outcome: Denied | None) -> None:
         """Answer all who wait; from now on, the table says whether it is held."""

@@ -156,11 +156,9 @@ def require_id(cluster_id: int, given: str | None) -> None:
     """Refuse what was meant for another cluster, whose numbers mean nothing here."""
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
-        text = (
-            f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}; read everything again: "
-            "revisions, tokens and leases of another cluster mean nothing here"
-        )
-        raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text)
+        text = f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}"
+        advice = "read everything again: revisions, tokens and leases are valid in one cluster only"
+        raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text, advice=advice)
 
 
 # -- JSON of our own: what is not UTF-8 is in base64, and 64-bit ids are strings
@@ -292,8 +290,8 @@ async def _last_response(method: Method, request: Message, context: RequestConte
         async with asyncio.timeout(context.timeout):
             await method.handler(given, context, see)
     except TimeoutError:
-        text = "no answer in time; ask again with the same request"
-        raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text) from None
+        text, advice = "the request timed out", "send the same request again"
+        raise CallError(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice) from None
     return last
 
 

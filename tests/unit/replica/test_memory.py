@@ -42,7 +42,8 @@ def test_the_smallest_member_decides_and_is_named(rig):
     denied = rig.submit(Put(b"k", b"v"))[0]
 
     assert (denied.reason, denied.outcome) == (Reason.NO_SPACE, Outcome.NOT_APPLIED)
-    assert "n2 may use 100 MiB; delete something, or give n2 more" in denied.message
+    assert "n2 may use 100 MiB" in denied.message
+    assert denied.advice == "delete something, or give n2 more"
 
     tell(rig, n2=400)
     assert put(rig, 1, 1) is None

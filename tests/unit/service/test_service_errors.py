@@ -84,7 +84,26 @@ async def test_a_refusal_of_the_state_machine(wire: Wire, reason, code) -> None:
     failed = await failing(wire.kv.Put(put()))
     assert (failed.code, failed.info.reason) == (code, reason.value)
     assert failed.metadata["outcome"] == "NOT_APPLIED"
-    assert failed.message == "because of it"
+    assert "because of it" in failed.message
+
+
+@pytest.mark.parametrize(
+    ("reason", "message"),
+    [
+        (Reason.LEASE_FULL, "the lease cannot take another key (stored text); use another lease"),
+        (Reason.LEASE_EXISTS, "stored text"),
+    ],
+)
+async def test_a_stored_error_is_explained_by_its_reason(wire: Wire, reason, message) -> None:
+    wire.node.script = [Answer(Refused(reason, "stored text"), 1, 1)]
+    assert (await failing(wire.kv.Put(put()))).message == message
+
+
+async def test_truncating_a_long_error_keeps_its_advice(wire: Wire) -> None:
+    wire.node.script = [Denied(Reason.NO_SPACE, NOT_APPLIED, "x" * 3_000, advice="delete keys")]
+    failed = await failing(wire.kv.Put(put()))
+    assert failed.message.endswith("xx; delete keys")
+    assert len(failed.message) == 1_000
 
 
 async def test_the_outcome_is_unknown_in_an_ended_session(wire: Wire) -> None:
