@@ -1,4 +1,4 @@
-"""Backups: the file of a snapshot, streamed to a client."""
+"""Backups: streams a snapshot file to a client."""
 
 import asyncio
 import time
@@ -17,8 +17,6 @@ from kvraft.v1 import cluster_pb2
 
 
 class Backups:
-    """The backups that a node is sending."""
-
     def __init__(self, calls: Calls, node: Node) -> None:
         self._calls, self._node = calls, node
         self.last_sent_s = 0.0
@@ -28,7 +26,7 @@ class Backups:
     async def send(
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
-        """Take a snapshot now and stream its file; CallError if that fails."""
+        """Take a snapshot now and stream its file; raise CallError on failure."""
         self._open += 1
         try:
             await self._stream(request, context, send)
@@ -38,7 +36,7 @@ class Backups:
     async def _stream(
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
-        """Stream the file; unlike other calls, only the client's deadline bounds this one."""
+        """Stream the snapshot file. The server's maximum deadline does not apply to backups."""
         calls, node = self._calls, self._node
         limit = calls.limits.backups
         if self._open > limit:
@@ -46,7 +44,7 @@ class Backups:
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         options = ReadOptions(is_serializable(request.consistency))
         cut_off_ms = await self._cut_off_ms() if options.serializable else None
-        await calls.gateway.view(context, lambda _: None, options)  # a follower may be behind
+        await calls.gateway.view(context, lambda _: None, options)  # a follower may be lagging
         left = context.remaining(node.now())
         allowed = calls.limits.backup_ms / 1000 if left is None else left
         await granted(partial(node.take_snapshot, node.now() + allowed))
@@ -55,7 +53,7 @@ class Backups:
             async for response in backup.parts():
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
-            if cut_off_ms is None:  # otherwise it is no backup of the cluster
+            if cut_off_ms is None:  # a node without a quorum may have sent stale data
                 self.last_sent_s = time.time()
         except TimeoutError:
             text = f"the client has read nothing for {calls.limits.backup_stall_ms} ms"
@@ -64,7 +62,7 @@ class Backups:
             backup.close()
 
     async def _cut_off_ms(self) -> int | None:
-        """Return how long ago this node reached a majority; None: it does, and has all there is."""
+        """Return the time since this node last reached a quorum, or None if it is up to date."""
         node = self._node
         barrier = partial(node.read_barrier, node.now() + READ_S)
         if node.quorum_reachable() and await future_of(barrier) is None:
@@ -73,7 +71,7 @@ class Backups:
 
 
 class _Backup:
-    """Reads the file part by part on a worker thread, and closes it after the last read."""
+    """Reads a snapshot file in chunks on a worker thread, and closes it after the last read."""
 
     def __init__(self, reader: BackupReader, part_bytes: int, cut_off_ms: int | None) -> None:
         self._reader = reader
@@ -82,7 +80,7 @@ class _Backup:
         self._reading: asyncio.Future[bytes] | None = None
 
     async def parts(self) -> AsyncIterator[cluster_pb2.SnapshotResponse]:
-        """Yield the whole file; the first response describes it."""
+        """Yield the file in chunks. The first response also has its index, revision and size."""
         reader, offset = self._reader, 0
         response = cluster_pb2.SnapshotResponse(
             index=reader.index,
@@ -107,7 +105,7 @@ class _Backup:
             raise _unreadable(str(error)) from error
 
     def close(self) -> None:
-        """Close the file, after the part that a cancelled call may still be reading."""
+        """Close the file once the worker thread has finished any read in progress."""
         if self._reading is None or self._reading.done():
             self._reader.close()
         else:

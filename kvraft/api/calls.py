@@ -1,4 +1,4 @@
-"""What all handlers share: the kinds of calls, waiting for the node, and writing its answers."""
+"""Code shared by all request handlers: the kinds of calls, and waiting for the node's result."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -21,26 +21,26 @@ from kvraft.v1 import kv_pb2
 
 R = TypeVar("R", bound=Result)
 
-# -- Calls in two parts: what the node is asked for, and how the answer is written
+# -- Calls: the work for the node, and the function that writes the response
 #
-# So a call of its own, which waits, and one in a pipeline, which does not, share the same code.
+# Unary handlers, which await the result, and pipelines, which use callbacks, share these calls.
 
 
 Into = TypeVar("Into")
 
 
 class CommandCall(NamedTuple, Generic[Into]):
-    """A call that runs a command; `write` raises CallError if that was not applied."""
+    """A call that submits a command. `write` raises CallError if the command was not applied."""
 
     command: Command
     write: Callable[[Into, Answer | Denied], None]
 
 
 class AcquireCall(NamedTuple, Generic[Into]):
-    """A call for locks, which gets an answer whenever its place changes.
+    """A call that acquires locks. It gets a response whenever its lock request changes state.
 
-    `write` writes the newest state, and returns whether it is final; CallError if the acquisition
-    has ended in an error.
+    `write` writes the current state into a response and returns whether that state is final. It
+    raises CallError if the lock request has failed.
     """
 
     command: Acquire
@@ -48,17 +48,17 @@ class AcquireCall(NamedTuple, Generic[Into]):
 
 
 class ReadCall(NamedTuple, Generic[Into]):
-    """A call that reads a state which satisfies its options."""
+    """A call that reads the state machine, with the consistency given by `options`."""
 
     write: Callable[[Into, StateMachine], None]
     options: ReadOptions = LINEARIZABLE
 
 
 class SlicedRead(NamedTuple, Generic[Into]):
-    """A call that reads at a fixed revision, in several turns of the loop.
+    """A call that reads at a past revision, spread over several event loop iterations.
 
-    `write` continues where it was, with a state that satisfies the options, and returns whether the
-    answer is complete.
+    Each call of `write` adds the next part to the response, and returns whether the response is
+    complete.
     """
 
     write: Callable[[Into, StateMachine], bool]
@@ -74,11 +74,11 @@ UnaryCall = CommandCall[Into] | ReadCall[Into] | SlicedRead[Into]
 T = TypeVar("T")
 Given = TypeVar("Given")
 Send = Callable[[T], Awaitable[None]]
-"""Sends one response of a stream; waits while the client does not read."""
+"""Sends one response on a stream; blocks while the client is not reading."""
 
 
 def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
-    """Call `start` with a callback, and return the future of that callback's argument."""
+    """Call `start` with a callback, and return a future for the value passed to the callback."""
     future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
     def done(outcome: T) -> None:
@@ -90,7 +90,7 @@ def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future
 
 
 async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
-    """Wait for the callback of `start`, and return its argument; CallError if that is a denial."""
+    """Call `start` with a callback and await the value; raise CallError if it is a `Denied`."""
     outcome = await future_of(start)
     if isinstance(outcome, Denied):
         raise denied_error(outcome)
@@ -98,7 +98,7 @@ async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
 
 
 class Calls:
-    """Runs calls through the gateway for handlers that wait for their answer."""
+    """The gateway, the limits and the helper methods that all request handlers use."""
 
     def __init__(self, gateway: Gateway, requests: RequestLimits, limits: ServiceLimits) -> None:
         self.gateway = gateway
@@ -172,7 +172,7 @@ class OpenStreams:
 def answering(
     begin: Callable[[Any, Given], UnaryCall[Into]], response_type: type[Into]
 ) -> Callable[[Any, Given, RequestContext], Awaitable[Into]]:
-    """Return a unary handler, from the service's method that begins the call."""
+    """Make a unary handler from a service method that turns a request into a `UnaryCall`."""
 
     async def handle(service: Any, request: Given, context: RequestContext) -> Into:
         calls: Calls = service.calls
@@ -182,7 +182,7 @@ def answering(
             return response
         write = partial(work.write, response)
         while await calls.gateway.view(context, write, work.options) is False:  # noqa: ASYNC110
-            await asyncio.sleep(0)  # let other tasks run between two slices
+            await asyncio.sleep(0)  # let other tasks run between the parts of a long read
         return response
 
     return handle

@@ -1,4 +1,4 @@
-"""ClusterService: status and operation of a node."""
+"""ClusterService: node status and administrative operations."""
 
 import heapq
 from collections.abc import Callable, Iterator, Mapping
@@ -46,13 +46,11 @@ def _warning(problem: Problem) -> cluster_pb2.NodeWarning:
 
 
 def invariant_command(given: cluster_pb2.Invariant) -> SetInvariant:
-    """Return the command."""
     low, high = (getattr(given, name) if given.HasField(name) else None for name in ("min", "max"))
     return SetInvariant(given.key, given.is_prefix, low, high, given.immutable)
 
 
 def guard_command(given: cluster_pb2.Guard) -> GuardPrefix:
-    """Return the command."""
     if given.WhichOneof("by") == "lock":
         return GuardPrefix(given.prefix, given.lock)
     return GuardPrefix(given.prefix, per_key=given.per_key)
@@ -62,13 +60,13 @@ def guard_command(given: cluster_pb2.Guard) -> GuardPrefix:
 
 
 HOLDERS_SHOWN = 16
-"""Holders shown of each lock in a report."""
+"""Maximum number of holders listed for each lock in a contention report."""
 
 
 def fill_contention(
     response: cluster_pb2.ContentionResponse, seen: Contention, machine: StateMachine, limit: int
 ) -> None:
-    """Write the `limit` keys and locks with the most contention, as this node knows it."""
+    """Write the `limit` most contended keys and locks, from this node's statistics."""
     for key, row in heapq.nlargest(limit, seen.keys, key=lambda item: item[1].weight):
         response.keys.add(key=key, attempts=row.attempts, conflicts=row.weight, error=row.error)
     overheld = seen.overheld(machine.cluster_time_ms)
@@ -127,25 +125,23 @@ ROLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
-    """What is shown of the machine: free disk space and the end of the certificates."""
+    """Host figures for status and metrics: free disk space and certificate expiry."""
 
     free_disk_bytes: Callable[[], int | None] = lambda: None
     certificate_ends: Callable[[], Mapping[str, datetime]] = dict
-    """Returns when each one ends, by its use: for clients or for peers."""
+    """Returns the expiry time of the client and peer certificates."""
 
     def certificate_end_s(self) -> int | None:
-        """Return when the first one ends."""
+        """Return the Unix time at which the first certificate expires."""
         return min((int(end.timestamp()) for end in self.certificate_ends().values()), default=None)
 
 
 class ClusterService:
-    """The handlers of `kvraft.v1.ClusterService`."""
-
     def __init__(self, calls: Calls, node: Node, host_status: HostStatus) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
         self._node = node
-        """For status and operation; stored data is read and written through the gateway."""
+        """Used only for status and administration. Data is accessed through the gateway."""
 
     def _with_header(self, response: Response) -> Response:
         self._gateway.fill_header(response.header, self._node.machine.revision)
@@ -154,7 +150,7 @@ class ClusterService:
     async def Status(
         self, request: cluster_pb2.StatusRequest, context: RequestContext
     ) -> cluster_pb2.StatusResponse:
-        """Return this node's status; needs no quorum."""
+        """Return this node's status. Works without a quorum."""
         del request, context
         node = self._node
         status = node.status()
@@ -202,7 +198,7 @@ class ClusterService:
     async def Members(
         self, request: cluster_pb2.MembersRequest, context: RequestContext
     ) -> cluster_pb2.MembersResponse:
-        """Return the member table as this node has it, if asked after a read barrier."""
+        """Return this node's member list, after a read barrier if `linearizable` is set."""
         if request.linearizable:
             return await self._gateway.view(context, self._members)
         return self._members(self._node.machine)
@@ -227,7 +223,7 @@ class ClusterService:
     async def AddMembers(
         self, request: cluster_pb2.AddMembersRequest, context: RequestContext
     ) -> cluster_pb2.AddMembersResponse:
-        """Add learners."""
+        """Add the new members as learners."""
         addresses = peer_addresses(request.peer_addresses, self._node.endpoints())
         await reconfigure(self.calls, lambda present: with_learners(present, addresses), context)
         return self._with_header(cluster_pb2.AddMembersResponse())
@@ -235,7 +231,6 @@ class ClusterService:
     async def RemoveMember(
         self, request: cluster_pb2.RemoveMemberRequest, context: RequestContext
     ) -> cluster_pb2.RemoveMemberResponse:
-        """Remove a voter or a learner."""
         change = partial(without, name=request.name, allow_single=request.allow_single)
         await reconfigure(self.calls, change, context)
         return self._with_header(cluster_pb2.RemoveMemberResponse())
@@ -243,7 +238,6 @@ class ClusterService:
     async def TransferLeadership(
         self, request: cluster_pb2.TransferLeadershipRequest, context: RequestContext
     ) -> cluster_pb2.TransferLeadershipResponse:
-        """Hand leadership over."""
         node = self._node
         to = request.to if request.HasField("to") else None
         members = node.machine.members
@@ -259,7 +253,7 @@ class ClusterService:
     async def Begin(
         self, request: cluster_pb2.BeginRequest, context: RequestContext
     ) -> cluster_pb2.BeginResponse:
-        """Begin a cluster without the members that are missing."""
+        """Bootstrap the cluster without waiting for the missing members."""
         del context
         refusal = self._node.begin(request.without)
         if refusal is not None:
@@ -269,7 +263,6 @@ class ClusterService:
     async def Limits(
         self, request: cluster_pb2.LimitsRequest, context: RequestContext
     ) -> cluster_pb2.LimitsResponse:
-        """Return the limits of the store (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.LimitsResponse:
@@ -287,12 +280,11 @@ class ClusterService:
     async def SetLimits(
         self, request: cluster_pb2.SetLimitsRequest, context: RequestContext
     ) -> cluster_pb2.SetLimitsResponse:
-        """Change some of the limits, for all nodes at once."""
         limits = tuple(Limit(*each) for each in sorted(request.limits.items()))
         answer = await self.calls.submit(context, SetLimits(limits))
         response = cluster_pb2.SetLimitsResponse()
         result = self.calls.result_of(response.header, answer, LimitsResult)
-        # The leader's answer has only the limits of all versions.
+        # A forwarded result omits limits that newer versions added; take them from the request.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         response.limits.extend(self._shown(replace(result.limits, **newer)))
         return response
@@ -300,7 +292,7 @@ class ClusterService:
     async def HoldUpgrade(
         self, request: cluster_pb2.HoldUpgradeRequest, context: RequestContext
     ) -> cluster_pb2.HoldUpgradeResponse:
-        """Keep the cluster from using a newer version, or let it."""
+        """Prevent or allow the cluster's switch to a newer version."""
         deadline = context.deadline(self.calls.limits)
         await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
         return self._with_header(cluster_pb2.HoldUpgradeResponse())
@@ -308,7 +300,7 @@ class ClusterService:
     async def StateHash(
         self, request: cluster_pb2.StateHashRequest, context: RequestContext
     ) -> cluster_pb2.StateHashResponse:
-        """Hash the whole state at one index on every node that answers."""
+        """Hash the state machine at the same log index on every reachable node."""
         del request
         deadline = context.deadline(self.calls.limits)
         hashes: list[StateHash] = await granted(partial(self._node.state_hash, deadline))
@@ -324,7 +316,6 @@ class ClusterService:
     async def SetInvariant(
         self, request: cluster_pb2.SetInvariantRequest, context: RequestContext
     ) -> cluster_pb2.SetInvariantResponse:
-        """Set a condition for all later values of a key, or of all keys under a prefix."""
         limits = self.calls.requests
         command = identified(invariant_command(request.invariant), request, limits)
         answer = await self.calls.submit(context, command)
@@ -335,7 +326,6 @@ class ClusterService:
     async def ListInvariants(
         self, request: cluster_pb2.ListInvariantsRequest, context: RequestContext
     ) -> cluster_pb2.ListInvariantsResponse:
-        """Return all invariants (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListInvariantsResponse:
@@ -355,8 +345,8 @@ class ClusterService:
     async def GuardPrefix(
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
     ) -> cluster_pb2.GuardPrefixResponse:
-        """Refuse mutations under a prefix without the fence of a lock's exclusive holder."""
-        if not request.HasField("guard"):  # an empty one removes the guard of all keys
+        """Require the fencing token of a lock's exclusive holder for writes under a prefix."""
+        if not request.HasField("guard"):  # an empty message would remove the guard on all keys
             raise invalid("guard: must be set, got none")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)
@@ -368,7 +358,6 @@ class ClusterService:
     async def ListGuards(
         self, request: cluster_pb2.ListGuardsRequest, context: RequestContext
     ) -> cluster_pb2.ListGuardsResponse:
-        """Return all guards (linearizable)."""
         del request
 
         def view(machine: StateMachine) -> cluster_pb2.ListGuardsResponse:
@@ -383,7 +372,7 @@ class ClusterService:
     async def Contention(
         self, request: cluster_pb2.ContentionRequest, context: RequestContext
     ) -> cluster_pb2.ContentionResponse:
-        """Return which keys and locks callers compete for, as this node saw it; needs no quorum."""
+        """Return the most contended keys and locks. Works without a quorum."""
         del context
         node, limits = self._node, self.calls.limits
         limit = page_limit(request.limit or limits.contended_shown, limits.contended)
@@ -393,5 +382,5 @@ class ClusterService:
 
 
 def hex_id(disk_id: int) -> str:
-    """Return a disk id as it is shown: 16 hexadecimal digits."""
+    """Format a disk ID as 16 hexadecimal digits."""
     return f"{disk_id:016x}"

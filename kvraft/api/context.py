@@ -1,4 +1,4 @@
-"""The request context: what a frontend knows about a request apart from its message."""
+"""The request context: caller, expected cluster and deadline of a request."""
 
 from typing import NamedTuple
 
@@ -8,21 +8,21 @@ from kvraft.core.commands import Outcome, Reason
 
 
 class RequestContext(NamedTuple):
-    """Caller, cluster and deadline of one request. Frontends get it from `Gateway.context`."""
+    """Frontends create the context of each request with `Gateway.context`."""
 
     caller: str
-    """The client's address, as its frontend writes it."""
+    """The client's network address, in the format of the frontend."""
     cluster: str | None
-    """The name of the cluster that the client expects, which is this node's; None: any."""
+    """The cluster name sent by the client, already verified; None if the client sent no name."""
     received_at: float
-    """When the request arrived, by the node's clock."""
+    """Arrival time of the request, on the node's monotonic clock."""
     timeout: float | None
-    """Seconds from then until the client's deadline; None: it has none."""
+    """Seconds from the request's arrival to the client's deadline; None without a deadline."""
 
     def deadline(self, limits: ServiceLimits) -> float:
-        """Return the time by which the node must answer, so that the answer arrives in time.
+        """Return the time by which the node must respond, shortly before the client's deadline.
 
-        Raises a CallError (NOT_APPLIED) if the request arrived after the client's deadline.
+        Raises CallError (NOT_APPLIED) if the request arrived after the client's deadline.
         """
         allowed = limits.deadline_ms / 1000
         if self.timeout is not None:
@@ -35,5 +35,5 @@ class RequestContext(NamedTuple):
         return self.received_at + allowed - early
 
     def remaining(self, now: float) -> float | None:
-        """Return the seconds from `now` until the client's deadline; None: it has none."""
+        """Return the seconds from `now` to the client's deadline, or None without a deadline."""
         return None if self.timeout is None else self.timeout - (now - self.received_at)

@@ -1,7 +1,7 @@
-"""Errors of calls: a status code, and exactly one ErrorInfo that tells the outcome.
+"""API errors: each has a status code, and an ErrorInfo with the reason and the outcome.
 
-The table below is the one in docs/guarantees.md. A refusal of the state machine is NOT_APPLIED; for
-a lost call, the outcome is the one that the node reports.
+A command that the state machine rejects has the outcome NOT_APPLIED. For a command without a
+result, such as after a timeout, the replica determines the outcome.
 """
 
 from collections.abc import Mapping
@@ -75,15 +75,17 @@ STATUS: Final[Mapping[Reason, StatusCode]] = {
     Reason.CORRUPT: StatusCode.DATA_LOSS,
 }
 MESSAGE_CHARACTERS: Final = 1_000
-"""Longest message of an error, in characters. It is sent twice in the trailer, which gRPC limits to
-8 KiB."""
+"""Maximum length of an error message. The gRPC trailer contains the message twice, and is limited
+to 8 KiB.
+"""
 RETRY_AFTER_MS: Final[Mapping[Reason, int]] = {
     Reason.OVERLOAD: 100,
     Reason.MEMBER_SILENT: 100,
     Reason.NO_SPACE: 1_000,
 }
-"""Pause before trying again if the node names none. A queue empties in a moment, and a leader
-without disk space hands leadership over within seconds."""
+"""Default retry delays. An overloaded queue drains quickly, and a leader with a full disk transfers
+leadership within seconds.
+"""
 
 _RAISE_LIMIT: Final = "or raise the limit with `kvraft limits`"
 EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
@@ -96,12 +98,13 @@ EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
     Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
 }
-"""A summary and advice for errors of the state machine. Its own messages are stored and hashed, so
-they cannot be reworded; clients get them in parentheses after the summary."""
+"""Summary and advice for some errors of the state machine. The state machine's messages are stored
+and hashed, so they cannot be reworded; clients get them in parentheses after the summary.
+"""
 
 
 class CallError(Exception):
-    """The error that ends a call, with the content of its ErrorInfo."""
+    """The error with which a call fails, including the fields of its ErrorInfo."""
 
     def __init__(
         self,
@@ -116,7 +119,7 @@ class CallError(Exception):
         actual: int | None = None,
         more: Mapping[str, str] | None = None,
     ) -> None:
-        """`more`: further metadata of the ErrorInfo."""
+        """`more` holds additional metadata for the ErrorInfo."""
         super().__init__(fact)
         self.reason = reason
         self.outcome = outcome
@@ -142,7 +145,7 @@ class CallError(Exception):
 
 
 def denied_error(denied: Denied) -> CallError:
-    """Return the error for a call that the node did not answer."""
+    """Return the error for a request that the replica rejected or could not complete."""
     return CallError(
         denied.reason,
         denied.outcome,
@@ -154,10 +157,10 @@ def denied_error(denied: Denied) -> CallError:
 
 
 def refused_error(refused: Refused, *, replayed: bool = False) -> CallError:
-    """Return the error for a command that changed nothing.
+    """Return the error for a command that the state machine rejected.
 
-    `replayed`: it was refused before, and the refusal is repeated. If the session has ended, its
-    earlier mutations are unknown: this one may have been applied.
+    `replayed` means that a retry received the stored rejection of the first attempt. If the session
+    has expired, the outcome is UNKNOWN, because an earlier attempt may have been applied.
     """
     is_unknown = refused.reason is Reason.SESSION_EXPIRED
     outcome = Outcome.UNKNOWN if is_unknown else Outcome.NOT_APPLIED
@@ -173,21 +176,21 @@ def refused_error(refused: Refused, *, replayed: bool = False) -> CallError:
 
 
 def invalid(message: str) -> CallError:
-    """Return the error for a request that says nothing that could be a command or a read."""
+    """Return the error for a malformed request."""
     return CallError(Reason.INVALID, Outcome.NOT_APPLIED, message)
 
 
 def require(refused: Refused | None) -> None:
-    """Raise the error of a refusal, if there is one."""
+    """Raise CallError if a validation function has returned a rejection."""
     if refused is not None:
         raise refused_error(refused)
 
 
 def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, dict[str, str]]:
-    """Return the reason and the metadata that a client gets, in any protocol."""
+    """Return the reason and the metadata of an error, for any frontend."""
     reason = error.reason
     if reason is Reason.DEADLINE and error.outcome is Outcome.UNKNOWN:
-        # The deadline passed after proposing, which the status code still tells.
+        # The command was proposed before the deadline. The status code stays DEADLINE_EXCEEDED.
         reason = Reason.UNKNOWN_RESULT
     metadata = {"outcome": error.outcome.value, **error.more}
     if error.leader is not None:
@@ -208,7 +211,7 @@ def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, 
 
 
 def status_of(error: CallError, endpoints: Mapping[str, str]) -> error_pb2.ErrorStatus:
-    """Return an error as a message, for a pipeline's reply or a gRPC trailer."""
+    """Return an error as a protobuf message, for a pipeline reply or a gRPC trailer."""
     reason, metadata = details_of(error, endpoints)
     info = error_pb2.ErrorInfo(reason=reason.value, domain=DOMAIN, metadata=metadata)
     packed = AnyMessage(type_url=ERROR_INFO_URL, value=info.SerializeToString())

@@ -1,7 +1,7 @@
-"""The interface between requests and the node: submit, read, watch and acquire.
+"""The interface between request handlers and the node: submit, read, watch and acquire.
 
-All four take the request context, and raise a CallError if the request cannot start. The node
-answers by callback, exactly once, so a pipeline needs no task for each of its calls.
+Each operation takes the request context, and raises CallError if the request cannot start. The node
+delivers each result through a callback, exactly once, so pipelines need no task per call.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
 GetState = Callable[[], StateMachine]
-"""Returns the state for a read, valid during this loop iteration; CallError if the read failed."""
+"""Returns the state machine, valid for this loop iteration; raises CallError if the read failed."""
 
 
 class Gateway:
-    """The only path from a request to the data of a node."""
+    """Request handlers read and write the node's data only through this class."""
 
     def __init__(self, node: Node, limits: ServiceLimits) -> None:
         self._node = node
@@ -37,12 +37,12 @@ class Gateway:
         self.now = node.now
         self.endpoints = node.endpoints
         self._confirmed_at = -inf
-        """When the newest confirmed read barrier began: all that was committed then is applied."""
+        """Start time of the last successful read barrier; all earlier commits are applied."""
 
     def context(self, caller: str, cluster: str | None, timeout: float | None) -> RequestContext:
-        """Return the context of a request that arrives now; CallError if it names another cluster.
+        """Create the context of a new request; raise CallError if it names another cluster.
 
-        Every request can name its cluster, because each may travel on a different connection.
+        The cluster name is checked per request, because a client may reconnect between requests.
         """
         if cluster is not None and cluster != (name := self._node.cluster_name):
             own = f"the cluster {name}" if name else "a cluster without a name (see --cluster)"
@@ -51,7 +51,7 @@ class Gateway:
         return RequestContext(caller, cluster, self.now(), timeout)
 
     def submit(self, context: RequestContext, command: Command, done: Done) -> None:
-        """Order and apply a command; `done` gets its answer."""
+        """Replicate and apply a command, then call `done` with the result."""
         self._node.submit(command, context.deadline(self._limits), done)
 
     def read(
@@ -61,9 +61,9 @@ class Gateway:
         done: Callable[[GetState], None],
         reads: int = 1,
     ) -> None:
-        """Call `done` once the state can be read as `options` ask, on behalf of `reads` reads.
+        """Call `done` once the state satisfies `options`; `reads` reads share this callback.
 
-        Serializable reads need no quorum, and neither do reads at a past revision.
+        Serializable reads and reads at a past revision need no quorum.
         """
         deadline = context.deadline(self._limits)
         if self._is_local(options):
@@ -85,7 +85,7 @@ class Gateway:
         view: Callable[[StateMachine], T],
         options: ReadOptions = LINEARIZABLE,
     ) -> T:
-        """Wait for a `read`, and return `view(state)` as of the loop iteration that allows it."""
+        """Await `read`, and return `view(state)`, evaluated as soon as the read is allowed."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def ready(get_state: GetState) -> None:
@@ -93,7 +93,7 @@ class Gateway:
                 return
             try:
                 future.set_result(view(get_state()))
-            except Exception as error:  # noqa: BLE001 - it must end this call, not the node
+            except Exception as error:  # noqa: BLE001 - fail this call, not the node
                 future.set_exception(error)
 
         self.read(context, options, ready)
@@ -108,7 +108,7 @@ class Gateway:
         progress_ms: int,
         notify: Callable[[], None],
     ) -> Watcher:
-        """Open a watch from revision `start` (None: from now), which the caller must close."""
+        """Open a watch from revision `start`, or from now if None. The caller must close it."""
         opened: list[Watcher] = []
 
         def open_watch(_state: object = None) -> None:
@@ -125,7 +125,7 @@ class Gateway:
             return opened[0]
         try:
             await self.view(context, open_watch)
-        except BaseException:  # a call can be cancelled after its watch was opened
+        except BaseException:  # the call may be cancelled after the watch was opened
             for watcher in opened:
                 watcher.close()
             raise
@@ -134,13 +134,13 @@ class Gateway:
     def acquire(
         self, context: RequestContext, command: Acquire, notify: Callable[[], None]
     ) -> Waiter:
-        """Request locks; `notify` is called when the waiter has news. The caller must close it."""
+        """Request locks. The returned waiter calls `notify` on changes, and must be closed."""
         waiter = self._node.locks.acquire(command, context.deadline(self._limits), notify)
         if isinstance(waiter, Denied):
             raise denied_error(waiter)
         return waiter
 
-    # -- What responses and errors say about the node
+    # -- Node data for response headers and errors
 
     @property
     def cluster_id(self) -> int:
@@ -154,16 +154,15 @@ class Gateway:
 
     @property
     def apply_limits(self) -> ApplyLimits:
-        """The limits that the cluster has agreed on."""
+        """The cluster's replicated limits."""
         return self._node.machine.limits
 
     @property
     def overload(self) -> Denied | None:
-        """The refusal that all new work gets now; None unless the node is overloaded."""
+        """The error for all new commands while the node is overloaded; otherwise None."""
         return self._node.overloaded
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
-        """Fill the header with the answering node and the store's revision."""
         node = self._node
         header.cluster_id = node.machine.cluster_id
         header.node = node.name
@@ -173,13 +172,13 @@ class Gateway:
     def fill_read_header(
         self, header: kv_pb2.ResponseHeader, machine: StateMachine, options: ReadOptions
     ) -> None:
-        """Fill the header; for a serializable read also with the age of the state."""
+        """Fill the response header. A serializable read also reports the age of the state."""
         self.fill_header(header, machine.revision)
         if options.serializable and options.revision is None and self._confirmed_at > -inf:
             header.age_ms = ceil(self._age_ms())
 
     def watch_error(self, end: WatchEnd) -> CallError:
-        """Return the error that ends a watch, with the revision from which to resume."""
+        """Return the error that closes a watch, with the revision from which to resume."""
         more = {"resume_revision": str(end.resume_revision)}
         if end.oldest_revision is not None:
             more["oldest_revision"] = str(end.oldest_revision)
@@ -189,20 +188,20 @@ class Gateway:
     # -- Reads
 
     def _age_ms(self) -> float:
-        """Return the greatest age that this node's state can have; infinite if it is unknown."""
+        """Return an upper bound on the staleness of this node's state; infinite if unknown."""
         return (self.now() - self._confirmed_at) * 1000
 
     def _is_local(self, options: ReadOptions) -> bool:
-        """Return whether this node's own state satisfies a read without a barrier."""
+        """Return whether the local state can serve a read without a read barrier."""
         if self._node.machine.revision < max(options.min_revision, options.revision or 0):
-            return False  # this node may lag; the barrier shows whether the revision exists
+            return False  # this node may lag; a read barrier shows whether the revision exists
         if options.revision is not None:
             return True
         is_fresh = options.max_age_ms is None or self._age_ms() <= options.max_age_ms
         return options.serializable and is_fresh
 
     def _state(self, options: ReadOptions, denied: Denied | None) -> StateMachine:
-        """Return the state after a barrier; CallError if it does not satisfy the read."""
+        """Return the state machine; raise CallError if it cannot serve the requested read."""
         if denied is not None:
             raise denied_error(denied)
         machine = self._node.machine
@@ -228,7 +227,7 @@ class Gateway:
         return machine
 
     def _require_member(self) -> None:
-        """Refuse to read the empty state of a new disk, which is no state of the cluster."""
+        """Reject reads until the node has joined a cluster, as its state is still empty."""
         if not self._node.machine.cluster_id:
             text = f"{self._node.name} has not joined its cluster yet"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)

@@ -10,11 +10,11 @@ from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Denied
 
 READ_S = 1.0
-"""Timeout of the read that tells whether a node has caught up, and its interval for watches."""
+"""Timeout of the health check's read barrier, and its interval while health is watched."""
 
 
 class Health:
-    """Answers the probes and health watches of all frontends."""
+    """Serves the readiness probes and health watches of all frontends."""
 
     def __init__(self, node: Node, limits: ServiceLimits) -> None:
         self._node, self._limits = node, limits
@@ -23,13 +23,13 @@ class Health:
         self._reading: asyncio.Future[None] | None = None
         self._read_at = 0.0
         self._is_behind = True
-        """Whether the last read failed, or contact was lost since."""
+        """Whether the last read barrier failed, or the node has lost its quorum since then."""
         self._changed = asyncio.Event()
         self.is_stopped = False
         self._timer: asyncio.TimerHandle | None = None
 
     async def watch(self, report: Callable[[], Awaitable[None]], *, probe: bool) -> None:
-        """Call `report` now and after each change; `probe`: wait for a read before the first."""
+        """Call `report` now and on each change of health. With `probe`, check health first."""
         limit = self._limits.watches
         if self._watches >= limit:
             text = f"{limit} health watches are open"
@@ -41,8 +41,7 @@ class Health:
             if self._timer is None:
                 self._poll()
             while True:
-                # Read before the write, so that a change during the write is sent in the next
-                # round.
+                # Take the event before reporting, so that no change during the report is missed.
                 changed, is_last = self._changed, self.is_stopped
                 await report()
                 if is_last:
@@ -52,10 +51,10 @@ class Health:
             self._watches -= 1
 
     async def check(self) -> str | None:
-        """Return why requests that need a quorum cannot succeed now; None: they can.
+        """Return why requests that need a quorum would fail now, or None if the node is ready.
 
-        Only a read tells: while a node copies the others' state it hears its leader, but answers
-        nothing, and whoever restarts one node after the other must wait for it.
+        The check runs a read barrier, because a node that is catching up has a leader but cannot
+        serve requests yet. A rolling restart must wait for such a node.
         """
         if self._known_problem() is None:
             await asyncio.wait((self._read(),))
@@ -64,7 +63,7 @@ class Health:
         return self._known_problem() or (behind if self._is_behind else None)
 
     def _read(self) -> asyncio.Future[None]:
-        """Begin a read, or return the one that is under way."""
+        """Start a read barrier, or return the future of the barrier in progress."""
         if self._reading is None or self._reading.done():
             node, reading = self._node, asyncio.get_running_loop().create_future()
             self._reading, self._read_at = reading, node.now()
@@ -77,21 +76,21 @@ class Health:
         return self._reading
 
     def refresh(self) -> None:
-        """Check the node now, not only periodically, and tell the watchers of a change."""
+        """Recompute the node's health, and notify the health watches if it has changed."""
         if self._known_problem() is not None:
-            self._is_behind = True  # it may have to catch up again
+            self._is_behind = True  # the node may have to catch up again
         serving = not self.is_stopped and not self._is_behind
         if serving != self.is_serving:
             self.is_serving = serving
             self._notify()
 
     def stop(self) -> None:
-        """Report NOT_SERVING and end the watches, as the node is stopping."""
+        """Report NOT_SERVING and close the health watches, because the node is shutting down."""
         self.is_stopped, self.is_serving = True, False
         self._notify()
 
     def _known_problem(self) -> str | None:
-        """Return what keeps the node from serving, as far as is known without a read."""
+        """Return why the node cannot serve, as far as can be told without a read barrier."""
         node = self._node
         seen = node.status().consensus
         if node.name in seen.learners:
@@ -111,7 +110,7 @@ class Health:
         self._changed = asyncio.Event()
 
     def _poll(self) -> None:
-        """Check the node's health periodically: contact with a majority ends without an event."""
+        """Check the node's health periodically, because losing the quorum triggers no event."""
         is_due = self._is_behind or self._node.now() >= self._read_at + READ_S
         if self._known_problem() is None and is_due:
             self._read()

@@ -72,7 +72,7 @@ _Txn = kv_pb2.TxnRequest | kv_pb2.OperationTxn
 
 
 class Span(NamedTuple):
-    """start <= key < end; no upper bound where `end` is None."""
+    """The key range start <= key < end. If `end` is None, the range has no upper bound."""
 
     start: bytes
     end: bytes | None
@@ -82,7 +82,7 @@ def span_of(
     request: kv_pb2.ListRequest | kv_pb2.OperationList | _Delete | watch_pb2.WatchRequest,
     limits: RequestLimits,
 ) -> Span:
-    """Return the prefix or range of a request; CallError where it is malformed or missing."""
+    """Return a request's prefix or key range; raise CallError if it is invalid or missing."""
     match request.WhichOneof("target"):
         case "prefix":
             require(too_large("prefix", len(request.prefix), limits.key_bytes))
@@ -97,7 +97,7 @@ def span_of(
 
 
 def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
-    """Return the part of the range behind `after`, from which a page is taken."""
+    """Return the part of the requested key range that follows the key `after`."""
     span = span_of(request, limits)
     if not request.HasField("after"):
         return span
@@ -106,10 +106,10 @@ def page_span(request: kv_pb2.ListRequest, limits: RequestLimits) -> Span:
 
 
 def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions:
-    """Return the options of a read; CallError for a contradiction."""
+    """Return the options of a read request; raise CallError if an option is invalid."""
     has = request.HasField
     if not (request.consistency or request.min_revision or has("revision") or has("max_age_ms")):
-        return LINEARIZABLE  # the hot path
+        return LINEARIZABLE  # fast path for the default options
     return ReadOptions(
         is_serializable(request.consistency),
         least("min_revision", request.min_revision, 0),
@@ -118,7 +118,7 @@ def read_options(request: kv_pb2.GetRequest | kv_pb2.ListRequest) -> ReadOptions
     )
 
 
-# -- Requests as commands: the core validates them
+# -- Converting requests to commands, which `core.validation` checks
 
 
 PLAIN: Final = {
@@ -129,13 +129,12 @@ PLAIN: Final = {
     "append": ActionKind.APPEND,
     "set_if_absent": ActionKind.SET_IF_ABSENT,
 }
-"""Actions whose operand is the field itself."""
+"""Update actions whose protobuf field holds the operand directly."""
 
 
 def _lease(
     request: _Put | _Update | kv_pb2.CompareAndSetRequest,
 ) -> tuple[int | None, int | None]:
-    """Return (lease_id, ttl_ms) of a write."""
     has = request.HasField
     return (
         request.lease_id if has("lease_id") else None,
@@ -144,13 +143,11 @@ def _lease(
 
 
 def put_command(request: _Put) -> Put:
-    """Return the command."""
     key, value = request.key, request.value
     return Put(key, value, *_lease(request), request.keep_lease, request.return_previous)
 
 
 def cas_command(request: kv_pb2.CompareAndSetRequest) -> CompareAndSet:
-    """Return the command."""
     given = request.expect
     has = given.HasField
     expect = Expect(
@@ -164,7 +161,6 @@ def cas_command(request: kv_pb2.CompareAndSetRequest) -> CompareAndSet:
 
 
 def delete_command(request: _Delete, limits: RequestLimits) -> Delete | DeleteRange:
-    """Return the command; CallError for a request without a target."""
     target = request.WhichOneof("target")
     if target == "key":
         return Delete(request.key, request.return_previous)
@@ -174,7 +170,6 @@ def delete_command(request: _Delete, limits: RequestLimits) -> Delete | DeleteRa
 
 
 def update_command(request: _Update, limits: RequestLimits) -> Update:
-    """Return the command; CallError for an action that says nothing."""
     if request.actions or not request.detach:
         require(not_within("actions", len(request.actions), limits.actions))
     actions = tuple(map(_action, request.actions, count()))
@@ -206,17 +201,17 @@ def _action(given: kv_pb2.Action, index: int) -> Action:
             raise none_set(f"actions[{index}]: ", kv_pb2.Action.DESCRIPTOR.fields)
 
 
-# -- Transactions, whose operations are counted before they are converted
+# -- Converting transactions
 
 
 def txn_command(request: kv_pb2.TxnRequest, limits: RequestLimits) -> Txn:
-    """Return the command; CallError for an operation that says nothing, or far too many."""
+    """Convert a request into a transaction; raise CallError if it is malformed or too large."""
     require(too_large("request", request.ByteSize(), limits.request_bytes))
     return _Reader(limits).txn(request, "")
 
 
 class _Reader:
-    """Reads one transaction, and counts the operations of all its branches."""
+    """Converts one transaction request, and limits the operations of all its branches together."""
 
     def __init__(self, limits: RequestLimits) -> None:
         self._limits = limits
@@ -266,11 +261,11 @@ class _Reader:
                 raise none_set("", kv_pb2.Operation.DESCRIPTOR.fields)
 
 
-# -- Results in responses
+# -- Writing results into responses
 
 
 def fill_entry(entry: kv_pb2.Entry, found: KeyValue, *, with_value: bool = True) -> None:
-    """Write one key's entry; without `with_value`, mark the value as left out."""
+    """Write a key's entry. If `with_value` is false, mark the value as omitted."""
     entry.key = found.key
     if with_value and not found.value_omitted:
         entry.value = found.value
@@ -284,7 +279,7 @@ def fill_entry(entry: kv_pb2.Entry, found: KeyValue, *, with_value: bool = True)
 
 
 def fill_unmet(into: kv_pb2.Unmet, unmet: Unmet) -> None:
-    """Write why a condition was false, and the current entries of its keys."""
+    """Write the clause that made a condition false, and the current entries of its keys."""
     into.clause = unmet.clause
     into.mismatched.extend(unmet.mismatched)
     for found in unmet.entries:
@@ -295,14 +290,12 @@ def fill_unmet(into: kv_pb2.Unmet, unmet: Unmet) -> None:
 def fill_delete(
     response: kv_pb2.DeleteResponse | kv_pb2.DeleteResult, result: DeleteResult
 ) -> None:
-    """Write how many entries were deleted and, if requested, which."""
     response.deleted = result.deleted
     if result.previous is not None:
         fill_entry(response.previous, result.previous)
 
 
 def fill_cas(response: kv_pb2.CompareAndSetResponse, result: CasResult) -> None:
-    """Write whether it succeeded, and the current entry."""
     response.succeeded = result.succeeded
     if result.entry is not None:
         fill_entry(response.entry, result.entry)
@@ -320,7 +313,6 @@ def fill_written(response: _Written, result: PutResult | UpdateResult, reply_byt
 def fill_txn(
     response: kv_pb2.TxnResponse | kv_pb2.TxnResult, result: TxnResult, reply_bytes: int
 ) -> None:
-    """Write the result of a transaction."""
     response.succeeded = result.unmet is None
     if result.unmet is not None:
         fill_unmet(response.unmet, result.unmet)
@@ -331,7 +323,7 @@ def fill_txn(
 def _fill_operation(
     into: kv_pb2.OperationResult, result: OperationResult, reply_bytes: int
 ) -> None:
-    """Write the result of one operation, even an empty one: results correspond by position."""
+    """Write one operation's result, even if it is empty: clients match results by position."""
     match result:
         case GetResult():
             into.get.SetInParent()
@@ -354,12 +346,10 @@ def _fill_operation(
             fill_txn(into.txn, result, reply_bytes)
 
 
-# -- The service: what begins each call, for unary ones and for pipelines
+# -- The service, used by both unary calls and pipelines
 
 
 class KeyValueService:
-    """The handlers of `kvraft.v1.KVService`."""
-
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
@@ -371,7 +361,6 @@ class KeyValueService:
         self._write_cas = self._writer(CasResult, fill_cas)
 
     def get(self, request: kv_pb2.GetRequest) -> UnaryCall[kv_pb2.GetResponse]:
-        """Read one key."""
         key, options = request.key, read_options(request)
         require(name_refusal("key", key, self._limits.key_bytes))
 
@@ -395,7 +384,6 @@ class KeyValueService:
         return SlicedRead(go_on, options)
 
     def list(self, request: kv_pb2.ListRequest) -> UnaryCall[kv_pb2.ListResponse]:
-        """Read one page of a prefix or a range."""
         limits = self._limits
         span, options = page_span(request, limits), read_options(request)
         limit = page_limit(request.limit, limits.page_entries)
@@ -422,29 +410,27 @@ class KeyValueService:
         return SlicedRead(go_on, options)
 
     def put(self, request: kv_pb2.PutRequest) -> CommandCall[kv_pb2.PutResponse]:
-        """Write one key."""
         command = put_command(request)
         return CommandCall(conditional(command, request, self._limits), self._write_put)
 
     def delete(self, request: kv_pb2.DeleteRequest) -> CommandCall[kv_pb2.DeleteResponse]:
-        """Delete a key, a prefix or a range."""
         command = delete_command(request, self._limits)
         return CommandCall(conditional(command, request, self._limits), self._write_delete)
 
     def compare_and_set(
         self, request: kv_pb2.CompareAndSetRequest
     ) -> CommandCall[kv_pb2.CompareAndSetResponse]:
-        """Write one key if its entry is as expected; that it is not is an answer, no error."""
+        """Write a key if it matches the expectation. A mismatch is a result, not an error."""
         command = cas_command(request)
         return CommandCall(conditional(command, request, self._limits), self._write_cas)
 
     def update(self, request: kv_pb2.UpdateRequest) -> CommandCall[kv_pb2.UpdateResponse]:
-        """Apply actions to one key, in order, in one step."""
+        """Apply a list of actions to one key, in order and atomically."""
         command = update_command(request, self._limits)
         return CommandCall(conditional(command, request, self._limits), self._write_update)
 
     def txn(self, request: kv_pb2.TxnRequest) -> CommandCall[kv_pb2.TxnResponse]:
-        """Evaluate a condition, then read and write several keys at one revision, or nothing."""
+        """Evaluate a condition, then run the operations of one branch atomically."""
         command = txn_command(request, self._limits)
         return CommandCall(identified(command, request, self._limits), self._write_txn)
 

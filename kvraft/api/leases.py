@@ -1,4 +1,4 @@
-"""LeaseService: grants, renewals, ends and lists of leases."""
+"""LeaseService: grant, renew, revoke and list leases."""
 
 import asyncio
 from bisect import bisect_right
@@ -36,7 +36,7 @@ Begin = Callable[[lease_pb2.KeepAliveRequest], CommandCall[lease_pb2.KeepAliveRe
 
 
 class KeepAliveStream:
-    """Reads at most `keepalives_in_flight` requests ahead of the answers."""
+    """Serves one KeepAlive stream, with at most `keepalives_in_flight` unanswered requests."""
 
     def __init__(
         self, calls: Calls, begin: Begin, context: RequestContext, send: Send[Any]
@@ -45,12 +45,12 @@ class KeepAliveStream:
         self._begin = begin
         self._context, self._send = context, send
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
-        # Bounded by the slots, except for at most three items that tell how it ended.
+        # The semaphore bounds this queue, apart from at most three end-of-stream markers.
         self._asked: asyncio.Queue[_Asked | CallError | None] = asyncio.Queue()
         self._reader: asyncio.Task[None] | None = None
 
     async def run(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
-        """Answer until the client ends the stream; CallError if no answer can be given."""
+        """Serve until the client closes the stream; raise CallError if a keepalive fails."""
         self._reader = reader = asyncio.create_task(self._read(requests))
         try:
             while (item := await self._asked.get()) is not None:
@@ -60,12 +60,12 @@ class KeepAliveStream:
                 item.work.write(response, await item.answer)
                 await self._send(response)
                 self._slots.release()
-            await reader  # raises if a request could not be parsed
+            await reader  # propagates any exception of the reader task
         finally:
-            reader.cancel()  # if it has ended, its exception counts as retrieved
+            reader.cancel()  # also marks a finished task's exception as retrieved
 
     def stop(self, reason: CallError) -> None:
-        """Stop reading; end with `reason` once all that was read is answered."""
+        """Stop reading requests. Answer the pending ones, then fail the stream with `reason`."""
         if self._reader is not None:
             self._reader.cancel()
         self._asked.put_nowait(reason)
@@ -83,7 +83,7 @@ class KeepAliveStream:
             self._asked.put_nowait(None)
 
     def _ask(self, request: lease_pb2.KeepAliveRequest) -> _Asked:
-        """Submit one request, with a deadline of its own: the stream may last for ever."""
+        """Submit one keepalive with its own deadline, because the stream may have none."""
         calls, stream = self._calls, self._context
         work, left = self._begin(request), stream.remaining(calls.gateway.now())
         if left is not None and left > calls.limits.deadline_ms / 1000:
@@ -96,15 +96,12 @@ class KeepAliveStream:
 
 
 class LeaseService:
-    """The handlers of `kvraft.v1.LeaseService`."""
-
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
         self.streams = OpenStreams()
 
     def grant(self, request: lease_pb2.GrantRequest) -> CommandCall[lease_pb2.GrantResponse]:
-        """Grant a lease."""
         lease_id = request.lease_id if request.HasField("lease_id") else None
         command = LeaseGrant(request.ttl_ms, lease_id)
         return CommandCall(identified(command, request, self._limits), self._write_grant)
@@ -112,7 +109,7 @@ class LeaseService:
     def keep_alive(
         self, request: lease_pb2.KeepAliveRequest
     ) -> CommandCall[lease_pb2.KeepAliveResponse]:
-        """Renew a lease; that it no longer exists is an answer, no error."""
+        """Renew a lease. If the lease no longer exists, the response has no TTL."""
         lease_id = request.lease_id
 
         def write(response: lease_pb2.KeepAliveResponse, answer: Answer | Denied) -> None:
@@ -125,12 +122,11 @@ class LeaseService:
         return CommandCall(LeaseKeepAlive(lease_id), write)
 
     def revoke(self, request: lease_pb2.RevokeRequest) -> CommandCall[lease_pb2.RevokeResponse]:
-        """End a lease and delete its keys."""
         command = LeaseRevoke(request.lease_id)
         return CommandCall(identified(command, request, self._limits), self._write_revoke)
 
     def describe(self, request: lease_pb2.DescribeRequest) -> ReadCall[lease_pb2.DescribeResponse]:
-        """Return one lease with its keys, as many as fit into a reply."""
+        """Return a lease with as many of its keys as fit into the response."""
         lease_id = request.lease_id
         require(lease_id_refusal(lease_id, self._limits))
 
@@ -152,7 +148,6 @@ class LeaseService:
     def list(
         self, request: lease_pb2.LeaseServiceListRequest
     ) -> ReadCall[lease_pb2.LeaseServiceListResponse]:
-        """List leases by id, a page at a time."""
         after = least("after", request.after, 0)
         limit = page_limit(request.limit, self.calls.limits.lease_page)
 
@@ -187,7 +182,7 @@ class LeaseService:
         context: RequestContext,
         send: Send[Any],
     ) -> None:
-        """Answer each request in order, until the client ends the stream or the quorum is lost."""
+        """Answer keepalives in order, until the client closes the stream or a keepalive fails."""
         await self.streams.run(
             KeepAliveStream(self.calls, self.keep_alive, context, send), requests
         )

@@ -1,4 +1,4 @@
-"""LockService: locks, their holders and queues."""
+"""LockService: acquire, release and inspect locks."""
 
 import asyncio
 from typing import Any, Final
@@ -35,7 +35,7 @@ from kvraft.replica.locks import Waiter
 from kvraft.replica.outcomes import Answer, Denied
 from kvraft.v1 import lock_pb2
 
-# -- Requests as commands, and results in responses
+# -- Converting requests and results
 
 
 MODES: Final = {
@@ -57,7 +57,7 @@ ENDINGS: Final = {
 
 
 def acquire_command(request: lock_pb2.AcquireRequest, limits: RequestLimits) -> Acquire:
-    """Return the command, its names in order; CallError for an unknown mode."""
+    """Convert a request into an Acquire command with sorted lock names, or raise CallError."""
     require_understood(request.must_understand)
     require(not_within("names", len(request.names), limits.acquired_locks))
     mode = MODES.get(request.mode)
@@ -78,7 +78,6 @@ def acquire_command(request: lock_pb2.AcquireRequest, limits: RequestLimits) -> 
 
 
 def release_command(request: lock_pb2.ReleaseRequest) -> Release:
-    """Return the command."""
     by = request.WhichOneof("acquisition")
     return Release(
         request.key if by == "key" else None,
@@ -90,7 +89,7 @@ def release_command(request: lock_pb2.ReleaseRequest) -> Release:
 def fill_acquisition(
     response: lock_pb2.AcquireResponse, result: AcquireResult, attach_ms: int
 ) -> None:
-    """Write the state of an acquisition; `attach_ms` is the cluster's."""
+    """Write the state of a lock request. `attach_ms` is the cluster's limit of that name."""
     match result.standing:
         case LockRequestState.QUEUED:
             queued = response.queued
@@ -109,7 +108,7 @@ def fill_acquisition(
 
 
 def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int) -> None:
-    """Write one lock; `now_ms` is cluster time."""
+    """Write a lock with its holders and waiters. `now_ms` is the cluster time."""
     into.name, into.capacity = lock.name, lock.capacity
     into.holder_count, into.waiter_count = lock.holder_count, lock.waiter_count
     for places, described in ((into.holders, lock.holders), (into.waiters, lock.waiters)):
@@ -118,7 +117,6 @@ def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int
 
 
 def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
-    """Write one place."""
     into.place, into.owner, into.lease_id = place.place, place.owner, place.lease_id
     into.mode = SHOWN_MODES[place.mode]
     into.token = place.token
@@ -129,29 +127,26 @@ def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int)
 
 
 class LockService:
-    """The handlers of `kvraft.v1.LockService`."""
-
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._limits = calls.requests
 
     def acquire(self, request: lock_pb2.AcquireRequest) -> AcquireCall[lock_pb2.AcquireResponse]:
-        """Queue for locks, until they are granted or the acquisition has ended."""
         return AcquireCall(acquire_command(request, self._limits), self._write_state)
 
     def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:
-        """Confirm that the caller knows of its grant."""
+        """Record that the client has received the grant of its lock request."""
         return CommandCall(Confirm(request.key), self._write_confirm)
 
     def release(self, request: lock_pb2.ReleaseRequest) -> CommandCall[lock_pb2.ReleaseResponse]:
-        """Release locks that are held, or leave their queues."""
+        """Release the locks of a lock request, or cancel the request if it is still queued."""
         command = identified(release_command(request), request, self._limits)
         return CommandCall(command, self._write_release)
 
     def check_fence(
         self, request: lock_pb2.CheckFenceRequest
     ) -> ReadCall[lock_pb2.CheckFenceResponse]:
-        """Return whether a token is that of a current holder."""
+        """Return whether a fencing token belongs to a current holder of the lock."""
         fence = Fence(request.fence.lock, request.fence.token)
         require(fence_refusal("fence", fence, self._limits))
 
@@ -164,7 +159,6 @@ class LockService:
     def describe(
         self, request: lock_pb2.LockServiceDescribeRequest
     ) -> ReadCall[lock_pb2.LockServiceDescribeResponse]:
-        """Return one lock with its first holders and waiters."""
         name = request.name
         require(name_refusal("name", name, self._limits.lock_name_bytes))
 
@@ -179,7 +173,6 @@ class LockService:
     def list(
         self, request: lock_pb2.LockServiceListRequest
     ) -> ReadCall[lock_pb2.LockServiceListResponse]:
-        """List the locks in use by name, a page at a time."""
         prefix, after = request.prefix, request.after if request.HasField("after") else None
         most = self._limits.key_bytes
         require(
@@ -197,7 +190,7 @@ class LockService:
 
     def _write_state(self, response: lock_pb2.AcquireResponse, waiter: Waiter) -> bool:
         if waiter.ended is not None:
-            self.calls.result_of(response.header, waiter.ended, AcquireResult)  # always raises
+            self.calls.result_of(response.header, waiter.ended, AcquireResult)  # raises CallError
         standing = waiter.take()
         assert standing is not None, "it is written when there is news"
         gateway = self._gateway
@@ -205,7 +198,7 @@ class LockService:
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
         is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
-            waiter.finish()  # before sending: even if that fails, the answer may arrive
+            waiter.finish()  # before sending: the client may get the response even if sending fails
         return is_last
 
     def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
@@ -224,7 +217,7 @@ class LockService:
     async def Acquire(
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
     ) -> None:
-        """Queue for the locks, and report the request's state until it is granted or has ended."""
+        """Stream the state of a lock request until the request is granted or ends."""
         work, news = self.acquire(request), asyncio.Event()
         waiter = self._gateway.acquire(context, work.command, news.set)
         try:

@@ -1,4 +1,4 @@
-"""Calls that add and remove members; they work at any node."""
+"""Adding and removing members. Any node accepts these calls, not only the leader."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -16,18 +16,18 @@ from kvraft.replica.outcomes import Denied
 from kvraft.v1 import kv_pb2
 
 RETRY_FOR_S: Final = 2.0
-"""Time for which a change is tried again while the leader cannot take it."""
+"""Time for which a membership change is retried after transient errors."""
 RETRY_INTERVAL_S: Final = 0.05
 TRANSIENT: Final = frozenset(
     {Reason.OVERLOAD, Reason.NOT_LEADER, Reason.MEMBER_SILENT, Reason.UPGRADE_PENDING}
 )
-"""Refusals that may be over in a moment: another change, a hand-over, a member that lags."""
+"""Errors that usually clear quickly: a concurrent change, a leader change, a lagging member."""
 
 
 def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> dict[str, str]:
-    """Return the addresses of new members as they are recorded; CallError if one cannot be.
+    """Validate and normalize the peer addresses of new members; raise CallError if one is invalid.
 
-    `endpoints`: the members' addresses for clients.
+    `endpoints` are the client addresses of the current members.
     """
     if not given:
         raise invalid("peer_addresses: at least one name with its address")
@@ -52,7 +52,7 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
 async def reconfigure(
     calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
-    """Replace the present members by what `change` makes of them; CallError if that fails."""
+    """Apply `change` to the current configuration and submit the result, or raise CallError."""
     gateway = calls.gateway
     last_at = min(
         gateway.now() + RETRY_FOR_S, context.deadline(calls.limits) - 2 * RETRY_INTERVAL_S

@@ -1,10 +1,10 @@
-"""KVService.Pipeline: many calls on one stream, without a task or a message for each.
+"""KVService.Pipeline: many calls on one gRPC stream, without a task or a message per call.
 
-Calls begin in the order in which they are read, but reads of the state begin together, after the
-others of their message. All that is answered in one turn of the loop is sent in one message.
-Replies are written only when they can be sent, so a client that does not read them fills its window
-and is then disconnected. An Acquire is followed until it is granted or has ended, and counts
-towards the window until its first reply.
+Calls start in the order of arrival, except that the reads of a message start together, after its
+other calls. Replies that become ready in the same event loop iteration are sent in one message. A
+reply is built only when it can be sent, so a client that stops reading fills its window of
+unanswered calls and is then disconnected. An Acquire call gets replies until its lock request is
+granted or ends, but counts towards the window only until its first reply.
 """
 
 import asyncio
@@ -52,15 +52,14 @@ from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
-"""Calls that an overloaded node refuses by their name alone, without building the command: if a
-refusal cost half a write, no time would be left for writes."""
+"""Calls that an overloaded node rejects by name, without building the command. If a rejection cost
+half as much as a write, rejections would leave no time for writes.
+"""
 _Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
-"""Read calls that can share a barrier: those with the same options and deadline."""
+"""Reads grouped by options and deadline. Each group shares one read barrier."""
 
 
 class Pipelines(OpenStreams):
-    """All pipeline streams of one node."""
-
     def __init__(self, calls: Calls, traffic: Traffic, services: Sequence[object]) -> None:
         super().__init__()
         self.calls, self.traffic = calls, traffic
@@ -78,13 +77,12 @@ class Pipelines(OpenStreams):
         context: RequestContext,
         send: Send[Any],
     ) -> None:
-        """Serve one stream until it ends."""
         await self.run(PipelineStream(self, context, send), requests)
 
 
 @dataclass(slots=True, eq=False)
 class _Call:
-    """One call, until it is answered."""
+    """A pipelined call that has not had its last reply."""
 
     call_id: int
     size: int
@@ -99,10 +97,10 @@ class _Call:
     """Tracks the lock request of an Acquire call."""
 
     def finish(self, outcome: Answer | Denied | GetState | CallError | None) -> None:
-        """Note the node's answer, or that there is something to write."""
+        """Record the call's outcome, and queue the call for a reply."""
         self.outcome = outcome
         stream = self._stream
-        if not stream.finished:  # otherwise it is set already
+        if not stream.finished:  # otherwise the event is already set
             stream.news.set()
         stream.finished.append(self)
 
@@ -113,46 +111,46 @@ def _finish(group: list[_Call], outcome: GetState | CallError) -> None:
 
 
 class PipelineStream:
-    """One stream; reads a limited number of calls ahead of the replies."""
+    """Serves one pipeline stream, with a bounded number of unanswered calls."""
 
     def __init__(self, shared: Pipelines, context: RequestContext, send: Send[Any]) -> None:
         self._gateway, self._limits = shared.calls.gateway, shared.calls.limits
         self._begin, self._slicing, self._traffic = shared.begin, shared.slicing, shared.traffic
         self._context, self._send = context, send
         self._open: set[int] = set()
-        """Ids of the calls that have no reply yet."""
+        """IDs of the calls that have no reply yet."""
         self._open_bytes = 0
         self._followed: dict[int, Waiter] = {}
-        """The calls that get several replies, by id."""
+        """The Acquire calls, which can get several replies, by call ID."""
         self.finished: deque[_Call] = deque()
         """Calls that have an outcome but no reply yet."""
         self._refused: list[int] = []
-        """Ids of the calls that were refused before they began."""
+        """IDs of the calls that were rejected because of overload, before they started."""
         self._refusal: Denied | None = None
-        """Why they were refused."""
+        """The overload error for the calls in `_refused`."""
         self._refusal_message = b""
-        """That reason, encoded once for all of them."""
+        """The overload error as an encoded reply, shared by all rejected calls."""
         self.news = asyncio.Event()
-        """Set when there is something to write, or the reader has ended."""
+        """Set when a reply is ready or the reader task has finished."""
         self._room = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
         self._end: CallError | None = None
         self._loop = asyncio.get_running_loop()
         self._writer: asyncio.Task[Any] | None = None
-        """The task that writes the replies, while it waits for the client to take one."""
+        """The task that is blocked sending a reply, or None."""
         self._waits_since = 0.0
         self._stall_timer: asyncio.TimerHandle | None = None
-        """Ends that wait. It outlives the wait, as a timer for each reply costs more than these."""
+        """Detects a blocked send. The timer is reused, as a timer per reply costs too much."""
         self._is_stalled = False
 
     async def run(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
-        """Serve until the client ends the stream and all calls are answered.
+        """Serve until the client closes the stream and all calls are answered.
 
-        A CallError ends the stream too, and is raised once all calls that began are answered: for
-        the others it says NOT_APPLIED.
+        A CallError also closes the stream. It is raised after all started calls have been answered,
+        so its outcome NOT_APPLIED is true for the remaining calls.
         """
         self._reader = reader = asyncio.create_task(self._read(requests))
-        # Also if the task is cancelled before it starts.
+        # The callback also runs if the task is cancelled before it starts.
         reader.add_done_callback(lambda _: self.news.set())
         try:
             while self._has_work(reader):
@@ -164,12 +162,12 @@ class PipelineStream:
                         await asyncio.sleep(0)
                     continue
                 if reader.done() and not reader.cancelled():
-                    reader.result()  # raises if there is a bug; open calls are then not waited for
+                    reader.result()  # raises after a bug in the reader, without awaiting open calls
                 self.news.clear()
                 await self.news.wait()
             if self._end is not None:
                 raise self._end
-            await reader  # raises an exception of gRPC, if there was one
+            await reader  # propagates any gRPC exception
         finally:
             reader.cancel()
             if self._stall_timer is not None:
@@ -180,16 +178,16 @@ class PipelineStream:
                 waiter.close()
 
     def _has_work(self, reader: asyncio.Task[None]) -> bool:
-        """Return whether there is anything to write or to wait for.
+        """Return whether the stream has replies to send or to wait for.
 
-        After an error, only begun calls are waited for, not locks that may be granted.
+        After an error, the stream waits for started calls, but not for queued lock requests.
         """
         if self.finished or self._refused or self._open or not reader.done():
             return True
         return bool(self._followed) and self._end is None
 
     def stop(self, reason: CallError) -> None:
-        """Stop reading; end with `reason` once all that was read is answered."""
+        """Stop reading requests. Answer the started calls, then fail the stream with `reason`."""
         self._end = self._end or reason
         if self._reader is not None:
             self._reader.cancel()
@@ -211,7 +209,7 @@ class PipelineStream:
             self._end = self._end or error
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
-        """Begin the calls of one message in order; large ones over several turns of the loop."""
+        """Start the calls of one message in order, yielding to the event loop if that is slow."""
         limits, clock = self._limits, self._gateway.now
         refused, overload = self._refused, self._gateway.overload
         piped = self._traffic.piped
@@ -247,7 +245,7 @@ class PipelineStream:
                     call.finish(error)
                 waiter = call.waiter
                 if call.outcome is not None or (waiter is not None and waiter.ended is not None):
-                    # The call ended at once: check again whether new work is refused.
+                    # The call finished at once, so the node may have become overloaded.
                     overload = self._gateway.overload
         finally:
             self._begin_reads(reads)
@@ -274,7 +272,7 @@ class PipelineStream:
             reads.setdefault((work.options, context), []).append(call)
 
     def _begin_reads(self, reads: _Reads) -> None:
-        """Begin reads together that have the same options, so that they share a barrier."""
+        """Start each group of reads with one shared read barrier."""
         for (options, context), group in reads.items():
             try:
                 self._gateway.read(context, options, partial(_finish, group), len(group))
@@ -282,18 +280,18 @@ class PipelineStream:
                 _finish(group, error)
 
     def _replies(self) -> kv_pb2.PipelineResponse:
-        """Write the finished calls, as many as fit into one message."""
+        """Build one message with as many replies to finished calls as fit."""
         response = kv_pb2.PipelineResponse()
         left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
         while self.finished and left > 0:
             call = self.finished.popleft()
             if call.waiter is not None and not call.waiter.has_news:
-                continue  # its news was sent with an earlier reply
+                continue  # an earlier reply already reported the current state
             reply = call.partial or response.replies.add(id=call.call_id)
             end = OK
             try:
                 if not self._fill(reply, call):
-                    # Continue it in a later turn, after the others.
+                    # Continue this read in a later loop iteration, after the other calls.
                     call.partial = response.replies.pop() if call.partial is None else reply
                     self.finished.append(call)
                     break
@@ -316,7 +314,7 @@ class PipelineStream:
         return response
 
     def _count(self, call: _Call, reply: kv_pb2.PipelineReply, end: str, now: float) -> None:
-        """Count a call with its last reply, and time it with the first: a lock may take long."""
+        """Record a call's latency at its first reply, and its outcome at its last reply."""
         method = self._traffic.piped[call.kind]
         if call.waiter is None or not reply.more:
             method.ends[end] += 1
@@ -338,17 +336,17 @@ class PipelineStream:
         self._refusal, self._refusal_message = refusal, one.SerializeToString()
 
     def _write_refused(self, response: kv_pb2.PipelineResponse, left: int) -> None:
-        """Write the replies of refused calls, up to `left` bytes."""
+        """Write the replies to calls that were rejected for overload, up to `left` bytes."""
         refused, message = self._refused, self._refusal_message
         count = min(len(refused), 1 + left // len(message))
         begin = len(response.replies)
-        response.MergeFromString(message * count)  # twice as fast as one copy for each
+        response.MergeFromString(message * count)  # twice as fast as copying each reply
         for call_id, reply in zip(refused, response.replies[begin:], strict=False):
             reply.id = call_id
         del refused[:count]
 
     def _fill(self, reply: kv_pb2.PipelineReply, call: _Call) -> bool:
-        """Write a call's result; return False if the rest follows in a later turn."""
+        """Write a call's result; return False if the rest follows in a later loop iteration."""
         work, outcome = call.work, call.outcome
         if isinstance(outcome, CallError) or work is None:
             assert isinstance(outcome, CallError), "a call without work has an error"
@@ -363,7 +361,7 @@ class PipelineStream:
             work.write(into, outcome)
             return True
         assert callable(outcome), "a read gets access to the state"
-        # The barrier was confirmed in an earlier turn; the state can only be newer now.
+        # The read barrier passed in an earlier loop iteration; the state can only be newer now.
         return work.write(into, outcome()) is not False
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
@@ -383,7 +381,7 @@ class PipelineStream:
             self._writer = None
 
     def _check_stall(self) -> None:
-        """Cancel the writer if its client has taken nothing for too long."""
+        """Cancel the blocked send if the client has read nothing for `pipeline_stall_ms`."""
         self._stall_timer = None
         if self._writer is None:
             return

@@ -1,4 +1,4 @@
-"""What requests have in common: conditions, request IDs, fences, and read options."""
+"""Parts common to many requests: conditions, request IDs, fencing tokens and read options."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -13,21 +13,20 @@ from kvraft.core.limits import RequestLimits
 from kvraft.core.validation import at, below, not_within, too_many
 from kvraft.v1 import kv_pb2
 
-# -- Requests that protobuf cannot read
+# -- Requests that protobuf cannot decode
 #
-# They are refused with an ErrorInfo, like other malformed requests. gRPC itself would answer
-# UNKNOWN and log an exception, and no client could know that nothing happened. Protobuf reads
-# messages at most 100 deep, so a condition that is nested deeper ends here.
+# An undecodable request is rejected with an ErrorInfo, like any other malformed request. gRPC
+# itself would return UNKNOWN and log an exception, and the client could not tell that nothing was
+# applied. Protobuf also fails to decode conditions that are nested over 100 levels deep.
 
 
 class Unreadable:
-    """Takes the place of a request that cannot be read, until a handler refuses it."""
+    """Placeholder for a request that protobuf could not decode. The handler rejects it."""
 
     def __init__(self, data: bytes) -> None:
         self._size = len(data)
 
     def error(self) -> CallError:
-        """Return the error that refuses the request."""
         text = f"request: its {self._size} bytes cannot be read: damaged, or nested too deep"
         return invalid(text)
 
@@ -36,28 +35,28 @@ class Unreadable:
 
 
 class ReadOptions(NamedTuple):
-    """Which state a read accepts; by default it is linearizable, at the newest revision."""
+    """Consistency and revision of a read. The default is linearizable, at the newest revision."""
 
     serializable: bool = False
     min_revision: int = 0
     revision: int | None = None
     """Read the state as it was at this revision."""
     max_age_ms: int | None = None
-    """Greatest age of the state, in a serializable read."""
+    """Maximum staleness that a serializable read accepts."""
 
 
 LINEARIZABLE = ReadOptions()
 
 
 def is_serializable(consistency: int) -> bool:
-    """Return whether a read may be answered from this node's own state."""
+    """Return whether a read may be served from the local state without a quorum."""
     if consistency not in kv_pb2.Consistency.values():
         raise no_choice("consistency", kv_pb2.Consistency.DESCRIPTOR, consistency)
     return consistency == kv_pb2.CONSISTENCY_SERIALIZABLE
 
 
 def no_choice(field: str, choices: EnumDescriptor, given: int) -> CallError:
-    """Return the error for a number that is no choice of an enum; it has the API's names."""
+    """Return the error for an unknown enum value. The message lists the valid names."""
     names = ", ".join(each.name for each in choices.values if each.number)
     return invalid(f"{field}: one of {names}, got {given}")
 
@@ -68,13 +67,13 @@ def none_set(where: str, fields: Iterable[Any]) -> CallError:
 
 
 def least(field: str, number: int, lowest: int) -> int:
-    """Return a number of a read; CallError where it is below the lowest one."""
+    """Return `number`; raise CallError if it is below `lowest`."""
     require(below(lowest, field, number))
     return number
 
 
 def page_limit(asked: int, most: int) -> int:
-    """Return how many entries a page may hold; 0 asks for the server's own limit."""
+    """Return the page size for a list request. A requested size of 0 means the maximum."""
     if asked < 0:
         raise invalid(f"limit: 0 (the server's page limit) or more, got {asked}")
     return min(asked or most, most)
@@ -82,9 +81,9 @@ def page_limit(asked: int, most: int) -> int:
 
 # -- Conditions
 #
-# What a condition may hold is validated with its command. Here its clauses and operands are counted
-# too, so that no long work is done for one that will be refused. Protobuf reads at most 100 levels,
-# so recursion is safe.
+# Conditions are validated later, with their command. Clauses and operands are also counted during
+# conversion, so that an oversized condition is rejected early. Recursion is safe, because protobuf
+# limits nesting to 100 levels.
 
 
 TARGETS: Final = {each.value: each for each in Target}
@@ -92,12 +91,12 @@ OPERATORS: Final = {each.value: each for each in Operator}
 
 
 def condition_of(given: kv_pb2.Condition, limits: RequestLimits) -> Condition:
-    """Return a condition; CallError for one that is malformed or much too large."""
+    """Convert a condition; raise CallError if it is malformed or too large."""
     return ConditionReader(limits).read(given, "condition")
 
 
 class ConditionReader:
-    """Reads the conditions of one command, whose clauses share one limit."""
+    """Converts the conditions of one command, and limits their total number of clauses."""
 
     def __init__(self, limits: RequestLimits) -> None:
         self._most = limits.clauses
@@ -105,7 +104,7 @@ class ConditionReader:
         self._field = ""
 
     def read(self, given: kv_pb2.Condition, field: str) -> Condition:
-        """Return the condition in `field`."""
+        """Convert a condition. `field` names the request field in error messages."""
         self._field = field
         return self._read(given)
 
@@ -145,11 +144,11 @@ def _operand(given: kv_pb2.Literal, place: str) -> Operand:
     return value
 
 
-# -- What all mutations have: a condition, fences and an identity
+# -- Common fields of mutations: condition, fencing tokens and request ID
 
 
 class Identified(Protocol):
-    """A mutation's request."""
+    """The fields that the requests of all mutations have."""
 
     @property
     def identity(self) -> kv_pb2.Identity: ...
@@ -169,7 +168,7 @@ class Conditional(Identified, Protocol):
 
 
 def identity_of(given: kv_pb2.Identity) -> RequestId:
-    """Return an identity; CallError if there is none."""
+    """Convert a request ID; raise CallError if the message is empty."""
     match given.WhichOneof("kind"):
         case "session":
             session = given.session
@@ -186,10 +185,7 @@ def identified(
     limits: RequestLimits,
     condition: Condition | None = None,
 ) -> Mutation | Request:
-    """Return the mutation with the fences and the identity of its request, if it has any.
-
-    Without them it stays a plain command.
-    """
+    """Wrap a mutation with the request's fencing tokens and request ID, if there are any."""
     if request.must_understand:
         require_understood(request.must_understand)
     identity = identity_of(request.identity) if request.HasField("identity") else None
@@ -205,7 +201,7 @@ def identified(
 def conditional(
     mutation: Mutation, request: Conditional, limits: RequestLimits
 ) -> Mutation | Request:
-    """Return the mutation with the condition, fences and identity of its request, if it has any."""
+    """Wrap a mutation with the request's condition, fencing tokens and request ID, if any."""
     condition = None
     if request.HasField("condition"):
         condition = condition_of(request.condition, limits)
@@ -213,13 +209,13 @@ def conditional(
 
 
 UNDERSTOOD = frozenset({"detach"})
-"""Features that a client names because an older server would ignore their fields: protobuf skips
-unknown ones.
+"""Features that a client lists in `must_understand`. An older server then rejects the request,
+instead of silently ignoring the protobuf fields that it does not know.
 """
 
 
 def require_understood(features: Sequence[str]) -> None:
-    """Raise a CallError if a request needs a feature that this version lacks."""
+    """Raise CallError if a request needs a feature that this version lacks."""
     unknown = [feature for feature in features if feature not in UNDERSTOOD]
     if unknown:
         named = ", ".join(feature[:64] for feature in unknown[:4])

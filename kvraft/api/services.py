@@ -1,8 +1,8 @@
-"""The API of a node as its frontends see it: a table of methods, the gateway, and monitoring.
+"""The node's API as the frontends use it: the table of methods, the gateway, and monitoring.
 
-A handler takes its request (a stream of requests as an async iterator) and the request context. It
-returns its response, or sends a stream of them through a third argument. It fails with a CallError,
-which each frontend translates for its protocol.
+A handler takes a request (or an async iterator of requests) and the request context. It returns a
+response, or streams responses through its third argument. A handler fails by raising CallError,
+which each frontend translates into its own protocol.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -52,11 +52,11 @@ class Method:
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
         response = GetMessageClass(descriptor.output_type)
-        is_encoded = response is watch_pb2.WatchResponse  # watches share their encoded events
+        is_encoded = response is watch_pb2.WatchResponse  # watches send encoded bytes
         self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
 
     def decode(self, data: bytes) -> Any:
-        """Return a request for the handler, which refuses it if it is malformed."""
+        """Decode a request, or return an `Unreadable` for the handler to reject."""
         try:
             return self.request.FromString(data)
         except DecodeError:
@@ -64,7 +64,7 @@ class Method:
 
 
 class Figures(NamedTuple):
-    """What monitoring may know about a node; no keys and no values."""
+    """The node's data for metrics and probes. It contains no stored keys or values."""
 
     status: NodeStatus
     leader: str | None
@@ -82,7 +82,7 @@ class Figures(NamedTuple):
 
 
 class Services:
-    """The services of one node, which all of its frontends share."""
+    """The services of one node, shared by all of its frontends."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class Services:
         self.gateway, self.traffic = Gateway(node, limits), Traffic(node)
         self.health = Health(node, limits)
         self.unary_calls = 0
-        """Number of unary calls under way whose request has arrived."""
+        """Number of unary calls in progress whose request has arrived."""
         calls = Calls(self.gateway, requests or RequestLimits(), limits)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
@@ -117,7 +117,7 @@ class Services:
         """All methods, by their gRPC path."""
 
     def _method(self, descriptor: MethodDescriptor, handler: Handler) -> Method:
-        """Return a method whose handler is preceded by the checks that its kind needs."""
+        """Wrap a handler with request validation and, if unary, with metrics and a call limit."""
 
         async def unary(request: Any, context: RequestContext) -> Any:
             self.unary_calls += 1
@@ -139,12 +139,11 @@ class Services:
         return Method(descriptor, stream if descriptor.server_streaming else unary)
 
     def too_many_calls(self) -> CallError:
-        """Return the error for a call that exceeds the limit of concurrent calls."""
         text = f"more than {self.limits.calls} calls are under way on this node"
         return CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self.limits.calls)
 
     def figures(self) -> Figures:
-        """Return the node's current figures; this takes no longer in a larger store."""
+        """Return the node's current figures. The cost does not depend on the store's size."""
         node, machine = self._node, self._node.machine
         return Figures(
             status=node.status(),
@@ -163,7 +162,7 @@ class Services:
         )
 
     def stop(self) -> None:
-        """Report NOT_SERVING, and end the streams with an error that names the leader."""
+        """Report NOT_SERVING, and close all streams with an error that names the leader."""
         node = self._node
         text = f"{node.name} is shutting down"
         error = CallError(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, leader=node.leader)

@@ -1,4 +1,4 @@
-"""SessionService: sessions, and the final outcomes of mutations."""
+"""SessionService: client sessions, and queries for the final outcome of a mutation."""
 
 from kvraft.api.calls import Calls, CommandCall, answering
 from kvraft.api.errors import invalid, refused_error
@@ -33,24 +33,20 @@ from kvraft.v1 import session_pb2
 
 
 class SessionService:
-    """The handlers of `kvraft.v1.SessionService`."""
-
     def __init__(self, calls: Calls) -> None:
         self.calls = calls
 
     def open(self, request: session_pb2.OpenRequest) -> CommandCall[session_pb2.OpenResponse]:
-        """Open a session."""
         del request
         return CommandCall(SessionOpen(), self._write_open)
 
     def close(self, request: session_pb2.CloseRequest) -> CommandCall[session_pb2.CloseResponse]:
-        """End a session."""
         return CommandCall(SessionClose(request.session_id), self._write_close)
 
     def resolve(
         self, request: session_pb2.ResolveRequest
     ) -> CommandCall[session_pb2.ResolveResponse]:
-        """Return the final outcome of a mutation; one that was not applied never will be."""
+        """Return a mutation's final outcome. If it was not applied, it can no longer be."""
         if not request.HasField("identity"):
             raise invalid("identity: must be set, got none")
         return CommandCall(Resolve(identity_of(request.identity)), self._write_resolve)
@@ -83,7 +79,7 @@ class SessionService:
 def fill_reply(  # noqa: C901, PLR0912 - one case for each result
     response: session_pb2.ResolveResponse, result: Result, reply_bytes: int
 ) -> None:
-    """Write the stored reply, in the same form as the first time."""
+    """Write a mutation's stored result, in the same form as the original response."""
     match result:
         case PutResult():
             fill_written(response.put, result, reply_bytes)

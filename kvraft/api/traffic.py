@@ -1,4 +1,4 @@
-"""What clients ask of this node: requests counted and timed by method, and the slow ones kept."""
+"""Request statistics: counts and latencies by method, and a log of slow requests."""
 
 import asyncio
 import logging
@@ -22,27 +22,27 @@ from kvraft.v1 import cluster_pb2, kv_pb2, lease_pb2, lock_pb2, session_pb2
 
 logger = logging.getLogger("kvraft")
 
-# -- Methods: a call is counted under the same name however it arrives
+# -- Statistics by method, shared by all frontends
 #
-# Each method has a type of request of its own, which tells it in a pipeline too.
+# Each method has its own request type, which also identifies the method inside a pipeline.
 
 
 OK: Final = "OK"
 UNANSWERED: Final = "UNANSWERED"
-"""The client did not wait for the answer, or the node failed."""
+"""Outcome label for a request that the client cancelled, or that hit an internal error."""
 REASONS: Final = (OK, UNANSWERED, *(reason.value for reason in Reason))
-"""How a request can end."""
+"""All values of the `reason` label in the request counters."""
 UNREAD: Final = "unread"
-"""Stands for the method of requests that were refused unread."""
+"""Method label for requests that were rejected before they were decoded."""
 PIPELINE_KINDS: Final[Mapping[str, type]] = {
     field.name: getattr(kv_pb2.PipelineCall(), field.name).__class__
     for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
 }
-"""The requests that a pipeline takes, by the name of their field."""
+"""The request types that a pipeline accepts, by field name."""
 
 
 def _counted_methods() -> Iterator[tuple[type, str]]:
-    """Yield the type of request and the name of each method without a stream of its own."""
+    """Yield the request type and name of each method that is unary or can be pipelined."""
     for file in (kv_pb2, lease_pb2, lock_pb2, session_pb2, cluster_pb2):
         for service in file.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
@@ -59,21 +59,21 @@ METHODS: Final[Mapping[type, str]] = dict(_counted_methods())
 
 
 class Method:
-    """The requests of one method since the node started."""
+    """Request statistics of one method since the node started."""
 
     __slots__ = ("ends", "name", "seconds", "untimed")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.ends = dict.fromkeys(REASONS, 0)
-        """How many ended in which way."""
+        """Number of finished requests, by reason."""
         self.seconds = Histogram(BOUNDS_S)
         self.untimed = 0
-        """Requests of pipelines since the last one that was timed."""
+        """Number of pipelined requests since the last latency sample."""
 
 
 def end_of(error: CallError) -> str:
-    """Return how a request ended: above all, whether its outcome is known."""
+    """Return the `reason` label of a failed request. Any unknown outcome is UNKNOWN_RESULT."""
     unknown = error.outcome is Outcome.UNKNOWN
     return Reason.UNKNOWN_RESULT.value if unknown else error.reason.value
 
@@ -82,29 +82,28 @@ def end_of(error: CallError) -> str:
 
 
 SLOW_S: Final = 0.1
-"""Time from which a request is slow: ten times a usual write."""
+"""Latency from which a request counts as slow: about ten times that of a typical write."""
 KEPT: Final = 128
-"""Slow requests that are remembered."""
+"""Number of recent slow requests that the node keeps."""
 PAUSE_S: Final = 0.1
-"""Pause before the next one is remembered: under overload all are slow, and must cost nothing."""
+"""Minimum interval between recorded slow requests. Under overload, every request is slow."""
 LINE_PAUSE_S: Final = 1.0
-"""Pause before the next line in the log."""
+"""Minimum interval between log lines about slow requests."""
 
 
 class SlowRequest(NamedTuple):
-    """One slow request."""
-
     at: datetime
-    """When it was answered."""
+    """Time of the response."""
     seconds: float
     method: str
     parts: Mapping[str, float]
-    """Seconds by part (`PARTS`). Together they may be less: the loop was busy, or the client read
-    slowly."""
+    """Seconds spent in each phase (`PARTS`). The sum can be less than the total, if the event loop
+    was busy or the client read slowly.
+    """
 
 
 class SlowLog:
-    """The last slow requests, of which some are logged too."""
+    """Keeps the most recent slow requests, and logs some of them."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -113,7 +112,7 @@ class SlowLog:
         self._unlogged = 0
 
     def add(self, method: str, began: float, now: float, log_index: int | None) -> None:
-        """Note a request; `log_index`: that of its entry, 0 if unknown, None for a read."""
+        """Record a slow request. `log_index` is None for a read, and 0 if it is unknown."""
         if now < self._next:
             self._unlogged += 1
             return
@@ -136,7 +135,7 @@ class SlowLog:
             return node.timings.of_read(began) or {}
         found = node.timings.of_command(began, log_index)
         if found is None and log_index and node.leader != node.name:
-            return {"peers": now - began}  # it was forwarded
+            return {"peers": now - began}  # the command was forwarded to the leader
         return found or {}
 
 
@@ -144,11 +143,11 @@ class SlowLog:
 
 
 PIPELINE_SAMPLE: Final = 16
-"""One in so many requests of a method in pipelines is timed, and counts for all of them."""
+"""The latency of one in this many pipelined requests is sampled, and weighted accordingly."""
 
 
 class Timed:
-    """One unary request, as a context manager around its handler."""
+    """Context manager that counts and times one unary request."""
 
     __slots__ = ("_began", "_method", "_traffic", "answer")
 
@@ -156,7 +155,7 @@ class Timed:
         self._traffic = traffic
         self._method = method
         self.answer: asyncio.Future[Answer | Denied] | None = None
-        """The node's answer to the command that was submitted for it."""
+        """The result of the command that the request submitted, if any."""
 
     def __enter__(self) -> Self:
         CURRENT.set(self)
@@ -187,12 +186,12 @@ CURRENT: Final[ContextVar[Timed | None]] = ContextVar("CURRENT", default=None)
 
 
 def log_index(outcome: object) -> int:
-    """Return the index of the entry with the command; 0 if there is none."""
+    """Return the log index of an applied command, or 0 for any other outcome."""
     return outcome.index if isinstance(outcome, Answer) else 0
 
 
 class Traffic:
-    """The requests of all clients of one node."""
+    """Request statistics of one node, by method."""
 
     def __init__(self, node: Node) -> None:
         self.now: Callable[[], float] = node.now
@@ -200,18 +199,16 @@ class Traffic:
         self._unread = Method(UNREAD)
         self._by_request = {request: Method(name) for request, name in METHODS.items()}
         self.piped = {kind: self._by_request[of] for kind, of in PIPELINE_KINDS.items()}
-        """The methods by their name in a pipeline."""
+        """Method statistics by field name in `PipelineCall`."""
         self.piped[""] = self._unread
 
     @property
     def methods(self) -> list[Method]:
-        """All methods."""
         return [self._unread, *self._by_request.values()]
 
     def refused(self, error: CallError) -> None:
-        """Count a request that was refused unread."""
+        """Count a request that was rejected before it was decoded."""
         self._unread.ends[end_of(error)] += 1
 
     def unary(self, request: Any) -> Timed:
-        """Return the context manager for a unary request."""
         return Timed(self, self._by_request.get(type(request), self._unread))

@@ -1,8 +1,7 @@
-"""WatchService: streams of the changes of keys.
+"""WatchService: streams of changes to keys.
 
-Encoded protobuf messages that are joined are the encoding of one message with all their fields. So
-each event is encoded once, and its bytes are used in the responses of all watches that get it. The
-handler therefore sends bytes instead of messages.
+Concatenating encoded protobuf messages yields the encoding of the merged message. Each event is
+therefore encoded once, and all watches reuse those bytes. The handler sends bytes, not messages.
 """
 
 import asyncio
@@ -30,7 +29,7 @@ CAUSES: Final = {
 
 
 def watch_spec(request: watch_pb2.WatchRequest, limits: RequestLimits) -> WatchSpec:
-    """Return what a watch wants; CallError for a malformed request."""
+    """Return the keys and event types to watch; raise CallError if the request is malformed."""
     if request.no_puts and request.no_deletes:
         raise invalid("at most one of no_puts, no_deletes, got no_puts and no_deletes")
     options = (request.previous, request.no_puts, request.no_deletes)
@@ -45,14 +44,14 @@ def watch_spec(request: watch_pb2.WatchRequest, limits: RequestLimits) -> WatchS
 
 
 def watch_start(request: watch_pb2.WatchRequest) -> int | None:
-    """Return the first revision that is wanted; None: from now."""
+    """Return the first revision to send, or None if the watch starts now."""
     if not request.HasField("start_revision"):
         return None
     return least("start_revision", request.start_revision, 1)
 
 
 def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
-    """Return the pause between progress reports of an idle watch."""
+    """Return the interval between the progress notifications of an idle watch."""
     if not request.HasField("progress_ms"):
         return limits.watch_progress_ms
     lowest, most = limits.watch_progress_min_ms, limits.watch_progress_max_ms
@@ -62,7 +61,7 @@ def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
 
 
 def encoded(change: Change, *, previous: bool) -> bytes:
-    """Return the encoded response with one event, which all watches share."""
+    """Return an encoded response with one event. The bytes are cached for all watches."""
     found = change.encoded[previous]
     if found is None:
         found = change.encoded[previous] = _encode(change, previous=previous)
@@ -85,18 +84,15 @@ def _encode(change: Change, *, previous: bool) -> bytes:
 
 
 class WatchService:
-    """The handlers of `kvraft.v1.WatchService`."""
-
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._history = asyncio.Lock()
-        """Held by the watch that reads history, so that only one does so in each turn of the
-        loop."""
+        """Allows only one watch per event loop iteration to read the history."""
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]
     ) -> None:
-        """Send the events of the watched keys, until the client or the node ends the stream."""
+        """Send the events of the watched keys, until the client or the node closes the stream."""
         spec, start = watch_spec(request, self.calls.requests), watch_start(request)
         pause_ms, news = progress_ms(request, self.calls.limits), asyncio.Event()
         watcher = await self._gateway.watch(

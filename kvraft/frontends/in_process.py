@@ -1,4 +1,4 @@
-"""The frontend without a network, for the store in memory and for the simulator."""
+"""The in-process frontend, which the in-memory store and the simulator use instead of gRPC."""
 
 import asyncio
 from collections import deque
@@ -21,7 +21,7 @@ class CallEnded(NamedTuple):
 
 
 class InProcessCall:
-    """The node's end of one call."""
+    """The server side of one in-process call."""
 
     def __init__(
         self,
@@ -33,9 +33,9 @@ class InProcessCall:
         metadata: Metadata = (),
         open_with: Callable[[Metadata], object] = lambda _: None,
     ) -> None:
-        """Prepare a call of the method at `path`, on the node's loop.
+        """Prepare a call of the method at `path`. Must be called on the node's event loop.
 
-        `answer` gets each response, and `open_with` the initial metadata, if there is any.
+        `answer` receives each response, and `open_with` receives any initial metadata.
         """
         self._services, self._method = services, services.methods[path]
         self._answer, self._open_with, self._metadata = answer, open_with, metadata
@@ -45,7 +45,7 @@ class InProcessCall:
         self._news: asyncio.Future[None] | None = None
 
     def came(self, data: bytes | None) -> None:
-        """Handle a message from the client; None: there are no more."""
+        """Queue a message from the client. None marks the end of the client's stream."""
         self._came.append(data)
         news, self._news = self._news, None
         if news is not None and not news.done():

@@ -9,15 +9,16 @@ from kvraft.api.services import Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
-"""Names the cluster that a call is meant for. Older nodes ignore it, so a stream confirms the name
-at once in its initial metadata."""
+"""Metadata key for the cluster name that the client expects. Older nodes ignore the key, so a node
+confirms the name in the initial metadata of each stream.
+"""
 DETAILS_KEY: Final = "grpc-status-details-bin"
 
 
 def context_of(
     services: Services, caller: str, metadata: Iterable[Sequence[object]], timeout: float | None
 ) -> RequestContext:
-    """Return the context of a call; count it and raise a CallError if the node refuses it."""
+    """Create a call's context. If the node rejects the call, count it and raise CallError."""
     cluster = None
     for key, value in metadata:
         if key == CLUSTER_KEY and value != cluster:  # two different names match no cluster
@@ -30,5 +31,5 @@ def context_of(
 
 
 def trailer_of(services: Services, error: CallError) -> tuple[tuple[str, bytes]]:
-    """Return the trailing metadata of a call that ends with an error."""
+    """Return the trailing metadata of a failed call."""
     return ((DETAILS_KEY, status_of(error, services.gateway.endpoints()).SerializeToString()),)

@@ -1,8 +1,8 @@
-"""Notices that the machine has lost an address at which this node serves its clients.
+"""Detects that the machine has lost an IP address on which this node serves clients.
 
-Addresses change while nodes run: a container is connected to its network again, or a machine gets
-another lease. gRPC opens no port later, so a node that serves at a host name starts again to follow
-it. (The port for peers follows without that, see `kvraft.consensus.transport.rebind`.)
+Addresses can change at run time, when a container is reconnected to its network or a DHCP lease
+changes. A running gRPC server cannot bind a new address, so a node that listens on a host name
+restarts itself. The peer listener needs no restart; see `kvraft.consensus.transport.rebind`.
 """
 
 import asyncio
@@ -19,18 +19,15 @@ from kvraft.problems import Code, Problem
 logger = logging.getLogger("kvraft")
 
 POLL_S: Final = 3.0
-"""Pause between two looks."""
 
 
 class _HostAddress(NamedTuple):
-    """One address of a host."""
-
     family: int
     where: tuple[Any, ...]
 
     @property
     def is_here(self) -> bool:
-        """Whether this machine has it."""
+        """Whether this machine has the address."""
         with socket.socket(self.family) as probe:
             try:
                 probe.bind((self.where[0], 0, *self.where[2:]))
@@ -40,20 +37,20 @@ class _HostAddress(NamedTuple):
 
 
 class AddressMonitor:
-    """The addresses of one node for its clients."""
+    """Monitors the addresses of a node's client listeners."""
 
     def __init__(self, listeners: Iterable[Address], moved: Callable[[], None]) -> None:
-        """`moved` is called once a host name leads to another address of this machine."""
+        """`moved` is called when a host name resolves to a new address of this machine."""
         self._served = {each: _resolve(each) for each in listeners}
         self._moved = moved
         self._trouble: tuple[Problem, ...] = ()
 
     def problems(self) -> Iterator[Problem]:
-        """Yield where no client reaches this node any more."""
+        """Yield a warning for each listen address that the machine has lost."""
         yield from self._trouble
 
     async def run(self, pause_s: float = POLL_S) -> None:
-        """Look again and again, until the node must start again."""
+        """Check the addresses periodically, until the node has to restart."""
         while True:
             await asyncio.sleep(pause_s)
             lost = [
@@ -62,7 +59,7 @@ class AddressMonitor:
                 if not any(place.is_here for place in places)
             ]
             for address in lost:
-                with suppress(OSError):  # its name leads nowhere now
+                with suppress(OSError):  # the host name no longer resolves
                     present = await asyncio.to_thread(_resolve, address)
                     if any(place.is_here for place in present):
                         logger.warning("%s leads to another address now", address.host)

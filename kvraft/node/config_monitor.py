@@ -1,4 +1,4 @@
-"""Looks whether a running node's settings can still be read, as its next start will read them."""
+"""Checks periodically that the node's settings would still be valid at the next restart."""
 
 import asyncio
 import logging
@@ -11,24 +11,19 @@ from kvraft.problems import Code, Problem
 logger = logging.getLogger("kvraft")
 
 POLL_S: Final = 10.0
-"""Pause between two looks: nobody restarts a node within seconds of a mistake."""
 
 
 class ConfigMonitor:
-    """Warns of settings with which the node could not start again."""
-
     def __init__(self, read: Callable[[], object]) -> None:
-        """`read` raises ConfigError if a start would."""
+        """`read` loads the settings as at startup, and raises ConfigError if they are invalid."""
         self._read = read
         self._trouble = ""
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning if the settings have an error."""
         if self._trouble:
             yield Code.SETTINGS_INVALID.of(detail=self._trouble)
 
     async def run(self, pause_s: float = POLL_S) -> None:
-        """Look again and again; ends only if cancelled."""
         while True:
             await asyncio.sleep(pause_s)
             before, self._trouble = self._trouble, await asyncio.to_thread(self._check)

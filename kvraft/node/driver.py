@@ -1,6 +1,7 @@
-"""Drives one node on an asyncio loop: clock, random numbers, and wake-up calls.
+"""Runs one node on an asyncio loop, and provides its clock, random numbers and timers.
 
-The parts without I/O ask to be woken, and act in the next turn. Nothing is decided here.
+The replica and the consensus engine do no I/O. They ask the driver to wake them, and do their work
+in the next loop iteration. The driver makes no decisions of its own.
 """
 
 import asyncio
@@ -29,36 +30,35 @@ from kvraft.storage.writer import LogWriter
 logger = logging.getLogger("kvraft")
 
 SLOW_FSYNC_MS = 200.0
-"""Length from which an fsync is logged: every client waits for it."""
+"""An fsync that takes at least this long is logged, because it delays all writes."""
 GOES_ON = "KVRAFT_GOES_ON"
-"""Environment variable of a process that has replaced its own predecessor, and has its data."""
+"""Environment variable that marks a node which has restarted itself and already has data."""
 SETTLED_S = 60.0
-"""Time from the start until most of what was only needed to load the data is free: 30 MiB."""
+"""Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
 FREEZE_GROWTH = 1.25
 FREEZE_KEYS = 10_000
-"""The garbage collector is told to spare the table again once it has grown by this factor and
-number of keys."""
+"""`gc.freeze` is repeated when the key count has grown by `FREEZE_GROWTH` and `FREEZE_KEYS`."""
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that continues while the machine is suspended. On Linux `time.monotonic` does not: after
-waking up, a node would take its old state for new (`max_age_ms`)."""
+"""A clock that keeps running while the machine is suspended, unlike `time.monotonic` on Linux.
+Otherwise a resumed node would underestimate the age of its state (`max_age_ms`).
+"""
 
 
 def start_again(*, has_data: bool) -> NoReturn:
-    """Replace this process by a new one. It keeps its id, so that a supervisor does not notice."""
+    """Restart the node with exec. The process ID stays the same, so supervisors see no exit."""
     logging.shutdown()
     if has_data:
         os.environ[GOES_ON] = "1"
-    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - ourselves
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - our own command
 
 
 def log_event(text: str, *, warning: bool = False) -> None:
-    """Log an event."""
     logger.log(logging.WARNING if warning else logging.INFO, "%s", text)
 
 
 class Driver:
-    """The consensus `Runtime` and the replica's `Environment`, on one asyncio loop."""
+    """Implements the consensus `Runtime` and the replica's `Environment` on an asyncio loop."""
 
     def __init__(
         self,
@@ -73,9 +73,7 @@ class Driver:
     ) -> None:
         """`build_replica` gets the driver as its environment. `leave` shuts the node down."""
         self.now = partial(time.clock_gettime, _CLOCK)
-        """Returns monotonic seconds."""
         self.random = random.random
-        """Returns a random number in [0, 1)."""
         self.event = log_event
         self._loop = asyncio.get_running_loop()
         self._tick_s = tick_ms / 1000
@@ -98,33 +96,30 @@ class Driver:
         self._work = LoopIteration(self.replica, self.engine, self.now, self._housekeep)
 
     def start(self) -> None:
-        """Start to take turns."""
         self._tick()
         self._loop.call_later(SETTLED_S, return_gaps)
 
     def stop(self) -> None:
-        """Stop taking turns."""
         self._stopped = True
 
-    # -- for consensus and replica
+    # -- called by consensus and the replica
 
     def wake(self) -> None:
-        """Take a turn soon."""
+        """Schedule a loop iteration, unless one is already scheduled."""
         if not self._awake:
             self._awake = True
             self._loop.call_soon(self._iterate)
 
     def wake_in(self, seconds: float) -> None:
-        """Take a turn after about so many seconds."""
         self._loop.call_later(seconds, self._iterate)
 
     def fatal(self, reason: str) -> NoReturn:
-        """Stop the process at once, so that nothing that is not sent yet is sent.
+        """Exit the process immediately, so that no pending message is sent.
 
-        The reason is the log's last line. Before it comes the traceback of what is being handled.
+        The reason is logged last, after the traceback of the exception being handled, if any.
         """
         failure = sys.exception()
-        if failure is not None and not isinstance(failure, StorageError):  # whose text says all
+        if failure is not None and not isinstance(failure, StorageError):  # needs no traceback
             logger.error("this failed:", exc_info=failure)
         logger.critical("stopping: %s", reason)
         self._disk.prepare_for_the_next_start()
@@ -132,7 +127,6 @@ class Driver:
         os._exit(1)
 
     def start_again(self) -> NoReturn:
-        """See `replica.housekeeping.Host`."""
         start_again(has_data=True)
 
     def make_room(self) -> None:
@@ -140,7 +134,7 @@ class Driver:
         self._housekeeping.make_room()
 
     def counters(self) -> Mapping[str, int]:
-        """Return the counters of disk and connections, and figures of memory."""
+        """Return the disk, connection, memory and event loop counters."""
         memory, machine = self.replica.admission.memory, self.replica.machine
         limit = self._housekeeping.memory_limit
         return {
@@ -188,17 +182,17 @@ class Driver:
             logger.warning("slow disk: an fsync of the log took %.0f ms", slowest)
 
     def _watch_snapshot(self) -> None:
-        """Note when there is a new snapshot, or one from before the process started."""
+        """Record the time of each new snapshot, including the snapshot loaded at startup."""
         index = self.engine.status().snapshot_index
         if index != self._snapshot_index:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
     def _freeze_state(self) -> None:
-        """Exclude the state from full garbage collections, which find nothing there and take long.
+        """Exclude the state from full garbage collections, which are slow and free nothing there.
 
-        Measured at 1,000,000 keys: 33 ms a collection if only the empty table was excluded, else 6
-        ms. What becomes cyclic garbage later is never freed, so this is only repeated when the
-        table has grown.
+        With 1,000,000 keys, freezing cut a collection from 33 ms to 6 ms. Frozen objects that later
+        become cyclic garbage are never freed, so the freeze is repeated only when the state has
+        grown.
         """
         machine = self.replica.machine
         grown = machine.key_count > self._frozen_keys * FREEZE_GROWTH + FREEZE_KEYS

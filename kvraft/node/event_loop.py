@@ -1,4 +1,4 @@
-"""The event loop of a node: how busy it is, which exceptions stop the node, and its log."""
+"""The node's event loop: load measurement, fatal exceptions, and non-blocking logging."""
 
 import logging
 import os
@@ -18,23 +18,23 @@ from kvraft.formats.printable import printable
 
 
 MINUTE = 60
-"""Seconds that the figures cover; one is added each second."""
+"""Length of the window for the load figures, in seconds. One sample is taken per second."""
 SCHEDULER = "/proc/thread-self/schedstat"
-"""Nanoseconds for which this thread ran, and for which it waited for a processor."""
+"""Kernel file with the nanoseconds that this thread has run and has waited for a CPU."""
 
 
 def busy_seconds() -> float:
-    """Return for how long this thread ran, or could have run if a processor had been free."""
+    """Return the total time that this thread has been running or waiting for a CPU."""
     try:
         with open(SCHEDULER, encoding="ascii") as file:  # noqa: PTH123 - Path takes twice as long
             ran, waited, _ = file.read().split()
-    except (OSError, ValueError):  # not all kernels tell
+    except (OSError, ValueError):  # not every kernel provides the file
         return time.thread_time()
     return (int(ran) + int(waited)) / 1e9
 
 
 class LoopLoad:
-    """The load of the loop in whose thread it is used."""
+    """Measures the load of the event loop on the calling thread."""
 
     def __init__(self, busy: Callable[[], float] = busy_seconds) -> None:
         self._busy = busy
@@ -44,20 +44,20 @@ class LoopLoad:
         self._called_at: float | None = None
 
     def called(self, now: float, pause: float) -> None:
-        """Note a call that was asked for `pause` seconds after the last one."""
+        """Record a timer callback that was due `pause` seconds after the previous callback."""
         if self._called_at is not None:
             self._stall = max(self._stall, now - self._called_at - pause)
         self._called_at = now
 
     def sample(self, now: float) -> None:
-        """Take a second's figures."""
+        """Take a sample; called once per second."""
         self._samples.append((now, self._busy()))
         self._stalls.append(self._stall)
         self._stall = 0.0
 
     @property
     def ratio(self) -> float:
-        """Part of the time in which the loop worked."""
+        """Fraction of the last minute in which the event loop was busy."""
         if len(self._samples) < 2:
             return 0.0
         (began, before), (ended, after) = self._samples[0], self._samples[-1]
@@ -65,7 +65,7 @@ class LoopLoad:
 
     @property
     def longest_stall(self) -> float:
-        """Longest time in seconds for which a call came late."""
+        """Longest delay of a timer callback in the last minute, in seconds."""
         return max(self._stalls, default=0.0)
 
 
@@ -79,15 +79,16 @@ VITAL = (
     "kvraft.replica",
     "kvraft.storage",
 )
-"""Packages in which a failure stops the node, as its state may be wrong; gRPC and the services only
-translate."""
+"""An uncaught exception in these packages stops the node, because its state may be corrupt. The API
+and the frontends hold no replicated state.
+"""
 GRPC_LOGGER = "grpc._cython.cygrpc"
 _CLIENT_GONE = "ExecuteBatchError raised in core by servicer method"
-"""What gRPC logs, with a traceback, if a client's connection broke before the answer."""
+"""The message that gRPC logs, with a traceback, if a client disconnects before its response."""
 
 
 def quiet_about_clients() -> None:
-    """Keep gRPC from logging a lost client like an error of this node."""
+    """Stop gRPC from logging client disconnects as errors."""
     logging.getLogger(GRPC_LOGGER).addFilter(_is_about_this_node)
 
 
@@ -96,7 +97,7 @@ def _is_about_this_node(record: logging.LogRecord) -> bool:
 
 
 def ends_the_node(error: BaseException | None) -> bool:
-    """Return whether `error` came through a vital package, and is more than a failed connection."""
+    """Return whether an exception is fatal: raised through a `VITAL` package, and no OSError."""
     if not isinstance(error, Exception) or isinstance(error, OSError):
         return False
     names = (
@@ -109,33 +110,32 @@ def ends_the_node(error: BaseException | None) -> bool:
 
 
 class LogHandler(logging.StreamHandler[TextIO]):
-    """Writes to a stream, but drops a line if it would have to wait for a reader.
+    """A log handler that drops lines instead of blocking when the stream is full.
 
-    Nobody reads behind Ctrl-S, in a pipe to `less`, or while a container's log driver hangs; a node
-    that waited there would answer neither its clients nor SIGTERM.
+    The stream fills up after Ctrl-S, in a pipe to `less`, or when a container's log driver hangs. A
+    node that blocked on its log would respond neither to clients nor to SIGTERM.
     """
 
     def __init__(self, stream: TextIO) -> None:
-        """`stream` has a file descriptor."""
         super().__init__(stream)
         self._dropped = 0
         number = stream.fileno()
         if not Path(f"/dev/fd/{number}").is_file():
-            # A terminal or pipe with room for a part of a line is writable, and writing waits for
-            # the rest. Opened anew, it can be told not to, without a change for its other users.
-            with suppress(OSError):  # a socket, or another user's terminal
+            # A write to a nearly full terminal or pipe blocks even if `select` reports it writable.
+            # Reopen it as non-blocking, which leaves the descriptor of other processes unchanged.
+            with suppress(OSError):  # fails for a socket or another user's terminal
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write the record, or count it."""
+        """Write the record, or count it as dropped if the stream is full."""
         if select.select((), (self.stream,), (), 0)[1]:
             super().emit(record)
         else:
             self._dropped += 1
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the line, which also tells how many before it were dropped."""
+        """Format a log line, and append the number of lines dropped before it."""
         text = super().format(record)
         trace = f"\n{record.exc_text}" if record.exc_text else ""
         text = printable(text.removesuffix(trace)) + trace
@@ -145,6 +145,6 @@ class LogHandler(logging.StreamHandler[TextIO]):
         return text
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - logging's name
-        """Leave the rest of a line in the stream's buffer, which goes before the next line."""
+        """Ignore a partial write: the rest stays buffered and precedes the next line."""
         if not isinstance(sys.exception(), BlockingIOError):
             super().handleError(record)

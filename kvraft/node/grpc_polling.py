@@ -1,33 +1,33 @@
-"""Chooses how gRPC polls in a node, before gRPC is imported, and knows which versions are fast."""
+"""Selects gRPC's polling engine before gRPC is imported, and lists the fast gRPC versions."""
 
 import os
 from importlib.metadata import version
 from typing import Final
 
 _EVENT_ENGINE_MINORS: Final = range(80, 86)
-"""Minor versions of gRPC 1 with a choice: from the one that made EventEngine Python's default
-(grpc/grpc#41432) to the newest tested. Later ones may have dropped the choice (grpc/grpc#42150)."""
+"""Minor versions of gRPC 1.x in which EventEngine is the default (grpc/grpc#41432) and can be
+disabled. Later, untested versions may have removed that option (grpc/grpc#42150).
+"""
 _FAST_MINORS: Final = range(84, 86)
-"""Those with that choice and the internal functions that `frontends/grpc/server.py` uses."""
+"""Versions that can disable EventEngine and also support concurrent accepts (`Acceptors`)."""
 _WITHOUT_EVENT_ENGINE: Final = ",".join(
     f"-event_engine_{part}" for part in ("client", "listener", "for_all_other_endpoints")
 )
 
 
 def choose_polling(grpc_version: str | None = None) -> None:
-    """Make gRPC poll as it did before 1.80, unless GRPC_EXPERIMENTS is set.
+    """Disable gRPC's EventEngine, the default since 1.80, unless GRPC_EXPERIMENTS is set.
 
-    EventEngine reads on one thread and hands over to another before asyncio's poller is told: 14
-    thread switches for an echo, not 7 (measured with 1.85.1 on both sides). This is for servers
-    only: without EventEngine, a client reconnects only while a call waits, or every five seconds.
-    In a chaos run one waited 15 seconds for a node that had been up for 14.
+    EventEngine doubles the thread switches of an echo call, from 7 to 14 (measured with 1.85.1).
+    Only servers should disable it: a client without EventEngine reconnects only while a call is
+    waiting or every five seconds, and in one chaos run took 14 seconds to find a restarted node.
     """
     if _is_among(_EVENT_ENGINE_MINORS, grpc_version or version("grpcio")):
         os.environ.setdefault("GRPC_EXPERIMENTS", _WITHOUT_EVENT_ENGINE)
 
 
 def is_slow(grpc_version: str) -> bool:
-    """Return whether a node could serve more calls with another version of gRPC."""
+    """Return whether another gRPC version would give the node a higher throughput."""
     return not _is_among(_FAST_MINORS, grpc_version)
 
 

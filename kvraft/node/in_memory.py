@@ -1,6 +1,6 @@
-"""A node that is a whole cluster, in memory: the real state machine, replica and services.
+"""A single-node cluster in memory, with the real state machine, replica and services.
 
-For tests of programs (`kvraft_client.testing`). Nothing is written, and no port is opened.
+`kvraft_client.testing` uses it for application tests. It writes no files and opens no ports.
 """
 
 import asyncio
@@ -58,19 +58,19 @@ logger = logging.getLogger("kvraft")
 
 NAME: Final = "memory"
 TICK_S: Final = 0.02
-"""Pause between polls, as of a node."""
+"""Poll interval, the same as in a real node."""
 STALL_S: Final = 0.5
-"""Longest step of its clock: a program that stands in a debugger loses no lease."""
+"""Maximum clock step per poll, so that a program paused in a debugger keeps its leases."""
 DAY_MS: Final = 86_400_000
 LIMITS: Final = ReplicaLimits(queue_wait_ms=60_000, queue_burst=1 << 20)
-"""A test of a program is no test of the queue."""
+"""Generous queue limits, so that application tests do not fail with OVERLOAD."""
 LOCK_PLACES: Final = 1_000
-"""Most holders of a lock that are found."""
+"""Maximum number of holders that `take_lock` removes from a lock."""
 CHANGES: Final = Request | Put | Delete | DeleteRange | CompareAndSet | Update | Txn
 
 
 class _Snapshot:
-    """A snapshot, in the format of a backup."""
+    """A snapshot held in memory, in the format of a backup file."""
 
     def __init__(self, log: "Log", revision: int) -> None:
         self.index, self.revision = log.index, revision
@@ -80,33 +80,29 @@ class _Snapshot:
         self.total_bytes = 0
 
     def write(self, block: bytes) -> None:
-        """Add a piece of the state."""
         self._data += self._encoder.feed(block)
 
     def backlog_bytes(self) -> int:
-        """Return 0: nothing waits for a disk."""
         return 0
 
     def commit(self, done: Callable[[], None]) -> None:
-        """Make it the newest."""
         self._data += self._encoder.finish()
         self.total_bytes = len(self._data)
         self._log.newest = self
         done()
 
     def abort(self) -> None:
-        """Drop it."""
+        """Do nothing: an uncommitted snapshot is simply garbage collected."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return a part of the backup."""
         return bytes(self._data[offset : offset + size])
 
     def close(self) -> None:
-        """Do nothing: it is in memory."""
+        """Do nothing: there is no file to close."""
 
 
 class Log:
-    """The consensus of a single member: what it proposes is committed in its next turn."""
+    """Stands in for consensus with a single member: each tick commits all proposed entries."""
 
     role = Role.LEADER
     term = 1
@@ -119,7 +115,6 @@ class Log:
         self._readers: list[BarrierDone] = []
 
     def tick(self) -> None:
-        """Commit what was proposed."""
         proposed, self._proposed = self._proposed, []
         for payload, done in proposed:
             self.index += 1
@@ -129,7 +124,6 @@ class Log:
             each(None)
 
     def propose(self, payload: bytes, done: ProposeDone) -> None:
-        """See `consensus.port`; so for what follows."""
         self._proposed.append((payload, done))
 
     def read_barrier(self, done: BarrierDone) -> None:
@@ -151,7 +145,7 @@ class Log:
         return "a store in memory has begun already"
 
     def set_members(self, *_members: object) -> None:
-        """Do nothing: there is one."""
+        """Do nothing: the membership never changes."""
 
     def set_configuration(self, members: object, *, is_recorded: bool) -> None:
         del members, is_recorded
@@ -174,49 +168,46 @@ class Log:
 
 
 class InMemoryEnvironment:
-    """The environment of the replica: clock and loop."""
+    """The clock and the event loop of the in-memory replica."""
 
     def __init__(self, replica: Replica, log: Log) -> None:
         self.random = random.random
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._mark = (0.0, time.monotonic())
-        """Its time, and the machine's, as of the last poll."""
+        """The store's time and the machine's monotonic time at the last poll."""
         self._awake = self._stopped = False
         self._replica = replica
         self._work = LoopIteration(replica, log, self.now, housekeep=lambda: None)
 
     def now(self) -> float:
-        """Return monotonic seconds; callable from any thread."""
+        """Return the store's monotonic time in seconds. Safe to call from any thread."""
         at, seen = self._mark
         return at + min(max(time.monotonic() - seen, 0.0), STALL_S)
 
     def advance(self, seconds: float) -> None:
-        """Let so much time pass, and with it what it ends."""
+        """Advance the clock, and expire all leases and lock requests that become due."""
         self._mark = (self.now() + seconds, time.monotonic())
         self.iterate()
         machine = self._replica.machine
         while (due := machine.next_deadline_ms()) is not None and due <= machine.cluster_time_ms:
-            self.iterate()  # an entry ends a bounded number of leases
+            self.iterate()  # each entry expires only a limited number of leases
 
     def start(self) -> None:
-        """Begin to take environment."""
         if not self._stopped:
             self._mark = (self.now(), time.monotonic())
             self._work.poll()
             self._loop.call_later(TICK_S, self.start)
 
     def stop(self) -> None:
-        """Take no more environment."""
         self._stopped = True
 
     def iterate(self) -> None:
-        """Propose what has come, commit and apply it."""
+        """Propose, commit and apply the pending commands."""
         self._awake = False
         self._work.take()
 
     def wake(self) -> None:
-        """See `Environment`; so for what follows."""
         if not self._awake:
             self._awake = True
             self._loop.call_soon(self.iterate)
@@ -237,7 +228,7 @@ class InMemoryEnvironment:
 
 
 class MemoryNode(Replica):
-    """The node, on the loop that runs as it is made."""
+    """The in-memory node. It runs on the event loop on which it is created."""
 
     def __init__(self) -> None:
         log = Log(self)
@@ -254,7 +245,8 @@ class MemoryNode(Replica):
         self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
-        for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):  # it counts from the next entry
+        # the final empty entry activates the upgrade
+        for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):
             log.propose(encode_entry(Entry(None, commands)), lambda _: None)
         log.tick()
         self.on_leading(log.term)
@@ -262,11 +254,11 @@ class MemoryNode(Replica):
         environment.start()
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
-        """Return the node's end of a call of a method."""
+        """Return the server side of a new call to the method at `path`."""
         return InProcessCall(self.services, path, answer, **more)
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Apply a command; its answer may be lost."""
+        """Apply a command. Reject membership changes, and simulate a lost response on request."""
         if isinstance(command, Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
@@ -283,11 +275,11 @@ class MemoryNode(Replica):
         self._loses_answer = True
 
     def end_lease(self, lease_id: int) -> None:
-        """End a lease, with its keys and locks."""
+        """Revoke a lease, which deletes its keys and releases its locks."""
         self._do(LeaseRevoke(lease_id))
 
     def take_lock(self, name: bytes) -> None:
-        """Take a lock away from all who hold it."""
+        """Release a lock on behalf of all its holders."""
         found = self.machine.describe_lock(name, LOCK_PLACES)
         for each in () if found is None else found.holders:
             self._do(Release(fence=Fence(name, each.token)))

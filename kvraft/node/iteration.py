@@ -1,34 +1,28 @@
-"""The order of a node's work, without I/O: the real driver and the simulator both follow it."""
+"""The order of work in one loop iteration, shared by the real driver and the simulator."""
 
 from collections.abc import Callable
 from typing import Protocol
 
 HOUSEKEEPING_S = 1.0
-"""Pause between two checks of free disk space and the members' memory."""
+"""Interval between checks of free disk space and of the members' memory."""
 
 
 class Requests(Protocol):
-    """The node above consensus: `replica.replica.Replica`."""
+    """The part of `Replica` that a loop iteration calls."""
 
-    def expire(self) -> None:
-        """Answer what has passed its deadline."""
-        ...
+    def expire(self) -> None: ...
 
-    def tick(self) -> None:
-        """Propose what has gathered, and ask for reads."""
-        ...
+    def tick(self) -> None: ...
 
 
 class Engine(Protocol):
-    """Consensus: `consensus.engine.RaftEngine`."""
+    """The part of `RaftEngine` that a loop iteration calls."""
 
-    def tick(self) -> None:
-        """Let time pass, commit, apply, send, and start to write the log."""
-        ...
+    def tick(self) -> None: ...
 
 
 class LoopIteration:
-    """What a node does when it is woken, and after each pause."""
+    """The work that a node does when it is woken or its poll timer fires."""
 
     def __init__(
         self,
@@ -37,7 +31,6 @@ class LoopIteration:
         now: Callable[[], float],
         housekeep: Callable[[], None],
     ) -> None:
-        """`now` returns monotonic seconds."""
         self._requests = requests
         self._engine = engine
         self._now = now
@@ -45,12 +38,12 @@ class LoopIteration:
         self._housekeep_at = 0.0
 
     def take(self) -> None:
-        """Act on what has happened; what is proposed leaves in the same turn."""
+        """Run the replica before consensus, so that new proposals are sent in this iteration."""
         self._requests.tick()
         self._engine.tick()
 
     def check_timers(self) -> None:
-        """Notice that time has passed, without a turn."""
+        """Fail the requests whose deadline has passed, and run housekeeping if it is due."""
         self._requests.expire()
         now = self._now()
         if now >= self._housekeep_at:
@@ -58,6 +51,5 @@ class LoopIteration:
             self._housekeep()
 
     def poll(self) -> None:
-        """Take a turn because time has passed."""
         self.check_timers()
         self.take()

@@ -1,6 +1,6 @@
-"""The memory that this process may use, and what it uses, as the system reports them.
+"""The memory limit and the memory usage of this process, as the operating system reports them.
 
-Linux kills a process that uses more than its control group or its machine has, without a warning.
+Linux kills a process without warning if it exceeds the memory of its cgroup or machine.
 """
 
 import ctypes
@@ -11,54 +11,55 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 OTHERS_SHARE = 8
-"""This part (one in 8) of the machine's memory is left for the kernel and other programs."""
+"""One eighth of the machine's memory is reserved for the kernel and other programs."""
 LIMITS = {
     resource.RLIMIT_RSS: "",
     resource.RLIMIT_DATA: "VmData:",
     resource.RLIMIT_AS: "VmSize:",
 }
-"""The limits of the process itself, each with what the system counts towards it. Linux does not
-enforce the first (`ulimit -m`), but people use it to divide a machine among several nodes without
-control groups. The others limit addresses, of which threads reserve far more than they use: 750 MiB
-in an idle node."""
+"""The process's resource limits, each with the field of /proc/self/status that counts towards it.
+Linux does not enforce RLIMIT_RSS (`ulimit -m`), but operators use it to share a machine among nodes
+without cgroups. The other two limit address space, of which an idle node reserves 750 MiB.
+"""
 _NAMES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
-"""Files with a group's limit, by type of the file system. At `memory.high` a group is not killed,
-but slowed down to a standstill."""
+"""The files with a cgroup's memory limit, by file system type. `memory.high` counts as a limit,
+because the kernel throttles a cgroup above it almost to a halt.
+"""
 
 LAST_SHARE = 32
-"""A node that reads its data ends when only this part (one in 32) of its memory is left."""
+"""A node that is loading its data exits when only 1/32 of its memory limit is left."""
 POLL_S = 0.02
-"""Pause between two looks at the memory meanwhile: it grows by a few MiB."""
+"""Interval between memory checks during loading. Usage grows by a few MiB in that time."""
 
 MMAP_BYTES = 512 << 10
-"""Size from which the allocator returns memory at once when it is freed. Without this setting it
-raises the size after the first such piece, and log entries of 1 MiB leave gaps: 20 MiB where 180
-are in use (measured). asyncio reads into a new buffer of 256 KiB each time, which must be smaller:
-three system calls for each message."""
+"""Allocations of this size or more use mmap, and return to the OS when freed. By default glibc
+raises the threshold dynamically, and 1 MiB log entries then wasted 20 MiB per 180 MiB in use. The
+threshold must exceed asyncio's 256 KiB read buffer, or each message costs three system calls.
+"""
 TRIM_BYTES = 4 << 20
-"""Size from which the free end of the heap is returned, not every few pages."""
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # of mallopt(3)
+"""The allocator shrinks the heap only when this much memory is free at its end."""
+_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3  # parameter numbers of mallopt(3)
 
 
 def return_what_is_free() -> None:
-    """Make the allocator return free memory early; call this before much is allocated."""
-    with suppress(OSError, AttributeError):  # only the GNU library has this
+    """Make the allocator return freed memory to the OS promptly. Call this early at startup."""
+    with suppress(OSError, AttributeError):  # only glibc has mallopt
         adjust = ctypes.CDLL(None).mallopt
         adjust(_MMAP_THRESHOLD, MMAP_BYTES)
         adjust(_TRIM_THRESHOLD, TRIM_BYTES)
 
 
 def return_gaps() -> None:
-    """Return free pages between pieces that are in use, which the allocator never does.
+    """Return free pages in the middle of the heap to the OS, which malloc never does by itself.
 
-    The node stands still meanwhile: 3 to 11 ms with 100,000 keys, 36 ms with 300 MiB of gaps.
+    This blocks the node for 3 to 11 ms with 100,000 keys, and for 36 ms with 300 MiB of free pages.
     """
     with suppress(OSError, AttributeError):
         ctypes.CDLL(None).malloc_trim(0)
 
 
 def allowed_bytes(root: Path = Path("/")) -> int:
-    """Return the bytes that this process may use, by the lowest limit; 0 if none is known."""
+    """Return the lowest memory limit that applies to this process in bytes, or 0 if unknown."""
     found = [
         max(limit - _reserved(counted), 1)
         for each, counted in LIMITS.items()
@@ -73,7 +74,7 @@ def allowed_bytes(root: Path = Path("/")) -> int:
 
 
 def _reserved(counted: str) -> int:
-    """Return the bytes that count towards a limit of addresses, but are not in use."""
+    """Return the address space that counts towards a limit but is not resident in memory."""
     if not counted:
         return 0
     status = Path("/proc/self/status")
@@ -84,30 +85,28 @@ def _reserved(counted: str) -> int:
 
 
 def resident_bytes() -> int:
-    """Return the bytes of memory that this process uses now, or 0 if unknown."""
+    """Return the resident memory of this process in bytes, or 0 if unknown."""
     with suppress(OSError, ValueError, IndexError):
         return _field(Path("/proc/self/status"), "VmRSS:")
     return 0
 
 
 class MemoryWatchdog:
-    """Ends the process before the system does, while the node reads its data.
+    """Exits with a clear message if the node is about to run out of memory while loading data.
 
-    A store may have grown on larger machines, or the limit may have been lowered since. The kernel
-    would kill the node at each start, without a line in its log.
+    The store may have grown on larger machines, or the memory limit may have been lowered. The
+    kernel would then kill the node at every start, without any message in the node's log.
     """
 
     def __init__(self, end: Callable[[str], None]) -> None:
-        """`end` gets the reason; it must not return."""
+        """`end` is called with the error message, and must not return."""
         self._end = end
         self._over = threading.Event()
 
     def start(self) -> None:
-        """Begin to watch."""
         threading.Thread(target=self._watch, name="kvraft-memory", daemon=True).start()
 
     def stop(self) -> None:
-        """Watch no more."""
         self._over.set()
 
     def _watch(self) -> None:
@@ -118,7 +117,7 @@ class MemoryWatchdog:
 
 
 def too_large(allowed: int) -> str:
-    """Return the reason of a node whose store does not fit."""
+    """Return the error message for a store that does not fit into the node's memory."""
     return (
         f"its data needs more memory than the {allowed >> 20} MiB that this node may use; raise "
         "the limit (MemoryMax= of the service, the container's memory, ulimit), or move it to a "
@@ -129,11 +128,11 @@ def too_large(allowed: int) -> str:
 def _field(file: Path, name: str) -> int:
     lines = file.read_text().splitlines()
     found = next((line.split() for line in lines if line.startswith(name)), [])
-    return int(found[1]) << 10  # in kB
+    return int(found[1]) << 10  # the file gives kB
 
 
 def _of_groups(process: Path, root: Path) -> Iterator[int]:
-    """Yield the limits of this process's control groups and their parents, versions 1 and 2."""
+    """Yield the memory limits of this process's cgroups (v1 and v2) and of their ancestors."""
     groups: dict[str, str] = {}
     for line in (process / "cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
@@ -149,11 +148,11 @@ def _of_groups(process: Path, root: Path) -> Iterator[int]:
 
 
 def _upwards(folder: Path, top: str, path: str, names: tuple[str, ...]) -> Iterator[int]:
-    """Yield the limits from a group up to `top`, the highest one visible in `folder`."""
+    """Yield the memory limits of a cgroup and its ancestors up to `top`, mounted at `folder`."""
     group = PurePosixPath(path)
-    # A container may see its own group as the top, and yet be told a path outside of it.
+    # In a container, the reported cgroup path may lie outside the mounted hierarchy.
     inside = group.relative_to(top) if group.is_relative_to(top) else PurePosixPath()
     for each in (inside, *inside.parents):
         for name in names:
-            with suppress(OSError, ValueError):  # the top has none, and "max" is none
+            with suppress(OSError, ValueError):  # the root cgroup has no file; "max" is no limit
                 yield int((folder / each / name).read_text())

@@ -1,4 +1,4 @@
-"""The composition root of a node: opens the disk, connects the parts, and runs until stopped."""
+"""Starts a node: opens its data directory, builds its components, and runs until stopped."""
 
 import asyncio
 import gc
@@ -66,24 +66,24 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kvraft")
 
 TRANSFER_WAIT_S = 1.0
-"""Time for which a stopping leader waits for another one."""
+"""Time that a leader waits for its leadership transfer during shutdown."""
 DRAIN_WAIT_S = 2.0
-"""Time for which a stopping node waits for commands in flight."""
+"""Time that a node waits for commands in flight during shutdown."""
 GRACE_S = 1.0
-"""Time for open calls before they are cut off."""
+"""Time that open calls get to finish during shutdown, before they are cancelled."""
 CLOSE_WAIT_S = 3.0
-"""Time for the disk to finish a write; a hanging one must not keep the process alive."""
+"""Time allowed for the last disk write at shutdown, so that a hung disk cannot block the exit."""
 DRAIN_POLL_S = 0.01
 CUT_OFF_MS = 4_000
-"""Time without a majority from which a node warns of it: elections take a second or two."""
+"""A node warns after this long without a quorum. Elections take one or two seconds."""
 OPEN_FILES = 1 << 16
-"""Most files that the process may open, if the system allows it: each client's connection is
-one."""
+"""The limit on open files that the node requests. Each client connection uses one file."""
 OWN_FILES = 128
-"""Files that are not for clients: half for new connections on the peer port (`Flow.handshakes`),
-the others for the log, snapshots, peers and gRPC itself."""
+"""File descriptors reserved for the node itself: half for incoming peer handshakes
+(`Flow.handshakes`), and the rest for the log, snapshots, peer connections and gRPC.
+"""
 REMOVED_STATUS = 4
-"""Exit status of a node that was removed from its cluster: starting it again is of no use."""
+"""Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
 ALONE = "as a store of one node: it is down while this node is, and lost with its disk"
 ONLY_COPY = (
     "no other node has this data: --restore a backup into a new directory; `kvraft snapshot save "
@@ -99,12 +99,10 @@ CANNOT_START = (
     CodecError,
     UntestedLibraryError,
 )
-"""Expected errors at the start, each with a text of one line."""
+"""Expected startup errors, which are logged as one line without a traceback."""
 
 
 class Server:
-    """One running node."""
-
     def __init__(
         self,
         config: ServerConfig,
@@ -112,7 +110,7 @@ class Server:
         read_again: Callable[[], object],
         on_loaded: Callable[[], None],
     ) -> None:
-        """`read_again` reads the settings; `on_loaded` is called once the data is in memory."""
+        """`read_again` rereads the settings; `on_loaded` is called once the data is in memory."""
         self._settings = ConfigMonitor(read_again)
         self._on_loaded = on_loaded
         self._config = config
@@ -120,9 +118,9 @@ class Server:
         self._set_aside = folders_set_aside(disk.disk, disk.directory.path)
         self._stop = asyncio.Event()
         self._starts_again = False
-        """Whether another process takes the place of this one once it has stopped."""
+        """Whether the node restarts itself after this shutdown."""
         self._warnings: list[Problem] = []
-        """What is wrong with the settings, for as long as the process runs."""
+        """Warnings about the settings, which last for the lifetime of the process."""
         host = parse_address(config.advertise, option="--advertise").host
         self._client_tls = self._peer_tls = None
         if config.client_tls is not None:
@@ -139,7 +137,7 @@ class Server:
         self._limits = RequestLimits(state_bytes=config.state_mib << 20)
 
     async def run(self) -> None:
-        """Serve until stopped; BindError, PeerListenError or TlsError if it cannot start."""
+        """Serve until stopped. Raises BindError, PeerListenError or TlsError if startup fails."""
         loop, config = asyncio.get_running_loop(), self._config
         loop.set_exception_handler(self._on_loop_error)
         listen = without_ipv6(config.listen)
@@ -160,7 +158,7 @@ class Server:
         service = GrpcServer(services, str(listen), self._client_tls)
         self._engine.start()
         self._on_loaded()
-        gc.collect()  # frees garbage of the start; the driver excludes the rest from collections
+        gc.collect()  # free startup garbage before the driver freezes the remaining objects
         self._handle_signals(loop)
         peers = await self._connect_peers()
         if serves_only_here(config):
@@ -181,7 +179,7 @@ class Server:
         await self._shut_down(service, http)
 
     async def _connect_peers(self) -> str:
-        """Open the port for peers, and dial them; return what the log says of that."""
+        """Start the peer listener and dial the peers; return a description for the log."""
         config, identity = self._config, self._disk.directory.identity
         if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
             logger.warning("a new, empty store begins in %s", config.data_dir.absolute())
@@ -195,25 +193,23 @@ class Server:
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
     def _handle_signals(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Stop gracefully. Until now a signal ended the process at once (`kvraft.cli.admin.serve`),
-        as loading can take long.
-        """
+        """Shut down gracefully on signals. During loading, a signal exits the process at once."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as `nohup` does with SIGHUP
+            if signal.getsignal(number) is not signal.SIG_IGN:  # `nohup` ignores SIGHUP
                 loop.add_signal_handler(number, self._stop.set)
 
     def _move(self) -> None:
-        """Serve at other addresses."""
+        """Restart the node, so that it listens on the machine's new addresses."""
         self._starts_again = True
         self._stop.set()
 
     def _warn(self, problem: Problem) -> None:
-        """Log a warning that `kvraft status` goes on to show."""
+        """Log a warning, and keep it for `kvraft status`."""
         self._warnings.append(problem)
         logger.warning("%s", problem)
 
     def _problems(self) -> Iterator[Problem]:
-        """Yield what is wrong with the settings, the certificates and the way to other nodes."""
+        """Yield warnings about the settings, the certificates and the connections to peers."""
         yield from self._warnings
         yield from (Code.DATA_SET_ASIDE.of(path=it) for it in self._set_aside if Path(it).exists())
         if self._config.is_single and not self._config.rejoin and self._engine.status().peers:
@@ -230,7 +226,7 @@ class Server:
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
     async def _serve_http(self, services: Services) -> "HttpServer | None":
-        """Open the ports for HTTP, if there are any."""
+        """Start the HTTP and metrics listeners, if they are configured."""
         config = self._config
         if config.http_listen is None and config.metrics_listen is None:
             return None
@@ -332,7 +328,7 @@ class Server:
             self._driver.fatal(f"{type(error).__name__}: {error}")
 
     async def _shut_down(self, service: GrpcServer, http: "HttpServer | None") -> None:
-        """Refuse new work, hand leadership over, finish what is in flight, close."""
+        """Reject new requests, transfer leadership, finish the requests in flight, and exit."""
         logger.info("stopping: draining")
         if http is not None:
             http.drain()
@@ -353,7 +349,7 @@ class Server:
         closing = threading.Thread(target=self._writer.close, daemon=True)
         closing.start()
         await self._until(lambda: not closing.is_alive(), CLOSE_WAIT_S)
-        if closing.is_alive():  # no caller was told that this write is done
+        if closing.is_alive():  # the write was never acknowledged to a client
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
         self._disk.close()
         logger.info("stopped")
@@ -361,17 +357,17 @@ class Server:
             os._exit(REMOVED_STATUS)
         if self._starts_again:
             start_again(has_data=bool(self._replica.machine.cluster_id))
-        os._exit(0)  # otherwise Python waits for name look-ups, which may take minutes
+        os._exit(0)  # a normal exit would wait for DNS lookups, which can take minutes
 
     async def _until(self, condition: Callable[[], bool], limit_s: float) -> None:
         loop = asyncio.get_running_loop()
         end = loop.time() + limit_s
         while not condition() and loop.time() < end:  # noqa: ASYNC110
-            await asyncio.sleep(DRAIN_POLL_S)  # the parts are sans-I/O: nothing to await
+            await asyncio.sleep(DRAIN_POLL_S)  # the components offer no event to await
 
 
 def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timing) -> PeerTransport:
-    """Return the connections to the other members, not yet opened; without a port, never."""
+    """Create the peer transport. It does not listen or dial until it is started."""
     return PeerTransport(
         without_ipv6(config.peer_listen or config.listen),
         event=log_event,
@@ -382,9 +378,9 @@ def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timin
 
 
 def without_ipv6(address: Address) -> Address:
-    """Return 127.0.0.1 for localhost where nobody can listen on ::1, and else the same address.
+    """Replace localhost by 127.0.0.1 if ::1 cannot be bound; keep any other address.
 
-    Containers have no IPv6 by default, but their /etc/hosts gives localhost both addresses.
+    Containers have no IPv6 by default, but their /etc/hosts maps localhost to both addresses.
     """
     if address.host == "localhost":
         try:
@@ -396,10 +392,9 @@ def without_ipv6(address: Address) -> Address:
 
 
 def require_free(address: Address, use: str = "clients") -> int:
-    """Return how many listeners `address` needs, as a name may have several addresses.
+    """Check that `address` can be bound, and return the number of IP addresses it resolves to.
 
-    BindError, with the system's reason, if nobody can listen there: gRPC's own error has none, and
-    logs a second line.
+    Raises BindError with the operating system's reason, which gRPC's own error omits.
     """
     try:
         found = socket.getaddrinfo(
@@ -415,12 +410,12 @@ def require_free(address: Address, use: str = "clients") -> int:
 
 
 def is_loopback_by_name(host: str, address: str) -> bool:
-    """Return whether a host name leads only to this machine, as Debian sets it (127.0.1.1)."""
+    """Return whether a host name resolves to loopback, like Debian's default of 127.0.1.1."""
     return host not in ("localhost", address) and ip_address(address).is_loopback
 
 
 def serves_only_here(config: ServerConfig) -> bool:
-    """Return whether only this machine's clients reach the node, though members are elsewhere."""
+    """Return whether the client listener is loopback-only although the peers are remote."""
     if config.advertise != str(config.listen):
         return False
     others = [*config.peers.values(), *filter(None, [config.join])]
@@ -438,11 +433,12 @@ def _is_loopback(host: str) -> bool:
 
 
 def owner_advice(error: Exception, data_dir: Path) -> str:
-    """Return advice for a file or directory of another user, as a container's often is."""
+    """Return advice on file ownership for a permission error, or "" for any other error."""
     if not (isinstance(error, StorageError) and isinstance(error.__cause__, PermissionError)):
         return ""
     user = os.getuid()
-    if isinstance(error, DiskFailed) and not _are_related(Path(error.path), data_dir):  # a backup
+    # a backup file
+    if isinstance(error, DiskFailed) and not _are_related(Path(error.path), data_dir):
         return f"; this node runs as user {user}, who may not read it: chown {user} {error.path}"
     advice = (
         f"; this node runs as user {user}, who must own its data directory: "
@@ -450,31 +446,30 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     )
     with suppress(OSError):
         owner = data_dir.stat().st_uid
-        if owner not in (0, user):  # probably the service's user, who would lose it
+        if owner not in (0, user):  # probably the service account, which chown would lock out
             return f"{advice}; or run the node as user {owner}, who owns it now"
     return advice
 
 
 def _are_related(one: Path, other: Path) -> bool:
-    """Whether one of the paths leads through the other."""
+    """Return whether either path contains the other."""
     one, other = one.absolute(), other.absolute()
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
 def allow_open_files() -> None:
-    """Raise the soft limit of open files: at 1,024, clients could leave none for a snapshot."""
+    """Raise the soft limit on open files: clients could use up the default of 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, OPEN_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # the system may have a lower limit
+        with suppress(OSError, ValueError):  # the operating system may have a lower limit
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def connections_allowed(listeners: int) -> int:
-    """Return how many clients each listener may have, so that enough files are left.
+    """Return the connection limit per listener that leaves enough file descriptors for the node.
 
-    A node that cannot open a file for a snapshot stops. gRPC counts the clients of each listener
-    separately.
+    A node stops if it cannot open a snapshot file. gRPC counts connections per listener.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = OPEN_FILES if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES)
@@ -482,7 +477,7 @@ def connections_allowed(listeners: int) -> int:
 
 
 def _does_not_fit(reason: str) -> NoReturn:
-    """End the process, from another thread than the one that loads."""
+    """Log the reason and exit the process. Called on the memory watchdog's thread."""
     logger.critical("cannot start: %s", reason)
     logging.shutdown()
     os._exit(1)
@@ -496,13 +491,13 @@ def _serve(
 
 
 def _is_alone(config: ServerConfig) -> bool:
-    """Return whether this node is the whole cluster, as far as its directory tells."""
+    """Return whether this node is the only member, according to its settings and data."""
     has_grown = config.peer_listen is not None and len(metadata_of(config).addresses) > 1
     return config.is_single and not has_grown
 
 
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:
-    """Give up damaged data if the node may rejoin, and that is safe; otherwise raise."""
+    """Quarantine damaged data if the node can safely rejoin its cluster; otherwise raise."""
     if not error.needs_rejoin or not config.rejoin or _is_alone(config):
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)
@@ -510,7 +505,7 @@ def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> Serve
 
 
 def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
-    """Run one node; return its exit status. `read_again` reads its settings as the next start."""
+    """Run one node and return its exit status. `read_again` rereads the node's settings."""
     name = config.name.replace("%", "%%")
     logging.basicConfig(
         handlers=[LogHandler(sys.stderr)],
@@ -520,7 +515,7 @@ def run(config: ServerConfig, read_again: Callable[[], object]) -> int:
     quiet_about_clients()
     allow_open_files()
     return_what_is_free()
-    # A restarted process has data, with which this option is refused.
+    # A node that restarted itself already has data, so --restore would be rejected.
     if os.environ.pop(GOES_ON, None):
         config = replace(config, restore=None)
     watchdog = MemoryWatchdog(_does_not_fit)

@@ -1,4 +1,4 @@
-"""The leader's queue: commands are batched into log entries, or refused if they would wait long."""
+"""The leader's command queue: batches commands into log entries, and rejects them on overload."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence, Sized
@@ -26,59 +26,60 @@ from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done
 from kvraft.replica.traits import EntryCosts, may_pass
 
 OVERHEAD_BYTES = 64
-"""Memory of a queued command besides its encoding."""
+"""Memory used by a queued command in addition to its encoding."""
 
-# -- Admission to the queue, by the expected wait
+# -- Admission control, based on the expected wait
 #
-# A command that waits for seconds is answered too late, and the work is done all the same. So new
-# work is refused if what is ahead of it takes longer than `queue_wait_ms`, at the pace of the last
-# entries (Little's law). A short burst is no congestion (Nichols and Jacobson 2012, "Controlling
-# Queue Delay"): if the queue was empty a moment ago, `queue_burst` commands may wait.
+# A command that waits for seconds misses its deadline but still costs work. The leader therefore
+# rejects a new command if the queue would take longer than `queue_wait_ms` to drain at the recent
+# rate (Little's law). A short burst is not congestion (Nichols and Jacobson 2012, "Controlling
+# Queue Delay"): if the queue was empty recently, up to `queue_burst` commands may wait.
 
 
 PACE_DECAY = 0.875
-"""Weight of earlier entries in the measured pace, at each new one: about the last eight count."""
+"""Decay factor of the moving average of the drain rate. About the last eight entries count."""
 
 
 def goes_first(command: Command, machine: StateMachine) -> bool:
-    """Return whether a sign of life may go first: not while its lease is still to be granted."""
+    """Return whether a keepalive may skip the queue. It must not overtake its lease's grant."""
     return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
 
 
 def will_queue(command: Command, machine: StateMachine) -> bool:
-    """Return whether an Acquire will wait for a lock anyway.
+    """Return whether a command is an Acquire that will have to wait for its lock anyway.
 
-    It may then share the entry of the release that it waits for.
+    Such a command can be delayed, and may share a log entry with the release that it waits for.
     """
     return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
 
 
 class Congestion:
-    """Measures how fast the queue drains, once an entry, so that a command costs nothing."""
+    """Estimates the queue's drain rate. It is updated once per log entry, not once per command."""
 
     def __init__(self, limits: ReplicaLimits) -> None:
         self._limits = limits
         self._wait_s = limits.queue_wait_ms / 1000
         self.command_s = limits.command_ms / 1000
-        """Seconds that a queued command adds to the wait of those behind it."""
+        """Estimated delay in seconds that each queued command adds for later commands."""
         self._count = float(limits.batch_commands)
         self._spent_s = self._count * self.command_s
         self.at = -inf
-        """When the last entry was proposed."""
+        """Time at which the last entry was proposed."""
         self.behind = 0
-        """Number of commands in that entry if others were left in the queue, else 0."""
+        """Number of commands in the last entry if it left the queue non-empty; otherwise 0."""
         self._backlog_since = inf
-        """Since when every entry has left commands in the queue."""
+        """Time since which the queue has never been emptied; infinite without a backlog."""
         self.room = 0
-        """Number of commands that may wait; new work beyond it is refused."""
+        """Queue length at which new commands are rejected."""
         self._update_room()
 
     def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
-        """Learn from an entry with these commands; `more`: others were left in the queue.
+        """Update the drain rate after proposing `batch`; `more` means that commands remain.
 
-        If neither this entry nor the last one left any, only `at` has to be updated.
+        If the queue was empty after both this entry and the previous one, only `at` has to be
+        updated.
         """
-        if self.behind:  # limited, so that one stall does not count as the new pace
+        if self.behind:  # the time is capped, so that a single stall does not distort the rate
             self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
             self._count = self._count * PACE_DECAY + self.behind
             self.command_s = self._spent_s / self._count
@@ -91,7 +92,7 @@ class Congestion:
             self.cleared()
 
     def cleared(self) -> None:
-        """Start anew with an empty queue."""
+        """Record that the queue is empty."""
         self.behind = 0
         self._backlog_since = inf
         self._update_room()
@@ -104,14 +105,14 @@ class Congestion:
         self.room = min(room, limits.queue_commands)
 
 
-# -- Batching: what arrives while an entry is written shares the next one
+# -- Batching: commands that arrive while an entry is in flight share the next entry
 #
-# Each caller gets exactly one answer: a result, NOT_APPLIED if its command was not proposed,
-# UNKNOWN if it was and its outcome is not known.
+# Each caller gets exactly one response: a result, NOT_APPLIED if its command was never proposed, or
+# UNKNOWN if the command was proposed and its outcome is not known.
 
 
 RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
-"""Bounds of the pause that a refused caller is asked for, which is the expected wait."""
+"""Bounds of the retry delay in an OVERLOAD error, which is the expected wait in the queue."""
 
 
 class _Waiting(Caller[Answer | Denied]):
@@ -128,7 +129,7 @@ class _Waiting(Caller[Answer | Denied]):
 
 
 class InFlightEntry(NamedTuple):
-    """A proposed entry, and the callers that wait for it."""
+    """A proposed log entry, and the callers that wait for it."""
 
     payload: bytes
     entry: Entry
@@ -138,14 +139,14 @@ class InFlightEntry(NamedTuple):
 
 @value
 class AppliedBatch:
-    """What `Application.apply` returns for an entry: the results, and the revision after each."""
+    """The result of applying a log entry: each command's result and the revision after it."""
 
     results: Sequence[Result]
     revisions: Sequence[int]
 
 
 class Batcher:
-    """The leader's queue of commands and its entries in flight."""
+    """The leader's command queue, and the log entries that are proposed but not yet applied."""
 
     def __init__(
         self,
@@ -157,10 +158,10 @@ class Batcher:
         wake: Callable[[], None],
         throttle: Throttle,
     ) -> None:
-        """Set up an empty queue.
+        """Create an empty queue.
 
-        `costs` estimates the commands of the next entry. `may_gather` tells whether a command may
-        still wait for others to share its entry, after an entry was applied.
+        `costs` returns a cost estimator for the next entry. After an entry is applied, `may_gather`
+        decides whether a queued command may keep waiting for a larger batch.
         """
         self._consensus = consensus
         self._limits = limits
@@ -169,17 +170,16 @@ class Batcher:
         self._wake = wake
         self._throttle = throttle
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
-        """Commands that go before those in `_queue`."""
+        """Priority commands, which are proposed before those in `_queue`."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
         self.overloaded: Denied | None = None
-        """The refusal for new work, until the next entry or poll; None: nothing was refused
-        since."""
+        """The last overload error, or None. It is cleared at the next entry or poll."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self._queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
         self._may_gather = True
-        """Whether all queued commands may wait for others to share their entry."""
+        """Whether every queued command may wait for a larger batch."""
         self._gather_until = 0.0
         self.entries = 0
         self.commands = 0
@@ -193,10 +193,10 @@ class Batcher:
         first: bool = False,
         gather_from: float | None = None,
     ) -> None:
-        """Queue a command, or refuse it at once if it would wait too long.
+        """Queue a command, or reject it at once if it would wait too long.
 
-        `first`: put it before the others. `gather_from`: from then on, it may wait `gather_ms` for
-        others to share its entry.
+        `first` gives the command priority. If `gather_from` is set, the command may wait for a
+        larger batch until `gather_ms` after that time.
         """
         ahead, congestion = len(self._first) + len(self._queue), self._congestion
         if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
@@ -226,14 +226,14 @@ class Batcher:
         self._queue_bytes += waiting.size
 
     def flush(self, now: float, stamp_ms: int) -> None:
-        """Propose queued commands, while another entry may be in flight."""
+        """Propose the queued commands, up to the limit on entries in flight."""
         if now < self._gather_until and self.is_gathering:
             return
         while (self._first or self._queue) and self._may_propose():
             batch = self._take(now)
             self.overloaded = None
             is_left = bool(self._first or self._queue)
-            self._may_gather = not is_left  # a command that did not fit has waited long enough
+            self._may_gather = not is_left  # do not delay commands that did not fit into this entry
             if batch:
                 congestion = self._congestion
                 if is_left or congestion.behind:
@@ -242,28 +242,27 @@ class Batcher:
                 self._propose(stamp_ms, batch, now)
 
     def _may_propose(self) -> bool:
-        """Return whether another entry may be in flight: a second after one with one command.
+        """Return whether another entry may be proposed now.
 
-        With few callers, a lock's release would otherwise wait for the whole write of the next
-        caller's request. With many callers, entries hold many commands and gather during each
-        write.
+        One extra entry is allowed after an entry with a single command. Otherwise, under light
+        load, a lock release would wait for the whole commit of another client's request.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
         return len(flights) < most or (len(flights) == most and len(flights[-1].batch) <= 1)
 
     @property
     def is_gathering(self) -> bool:
-        """Whether all queued commands can wait for the next poll, and do not fill an entry."""
+        """Whether the queue holds a partial batch whose commands can all wait for the next poll."""
         count = len(self._first) + len(self._queue)
         return self._may_gather and 0 < count < self._limits.batch_commands
 
     def tick(self, now: float, stamp_ms: int) -> None:
-        """Propose an entry without commands, for its stamp, unless one is in flight anyway."""
+        """Propose an empty entry to advance cluster time, unless an entry is already in flight."""
         if not self._in_flight:
             self._propose(stamp_ms, [], now)
 
     def known(self, payload: bytes) -> InFlightEntry | None:
-        """Return the entry with this payload if it was proposed here."""
+        """Return the in-flight entry with this payload, if this node proposed it."""
         for flight in self._in_flight:
             if flight.payload == payload:
                 return flight
@@ -271,11 +270,10 @@ class Batcher:
 
     @property
     def idle(self) -> bool:
-        """Whether nothing waits and nothing is in flight."""
         return not self._first and not self._queue and not self._in_flight
 
     def expire(self, now: float) -> None:
-        """Answer callers whose deadline has passed: NOT_APPLIED if queued, UNKNOWN if in flight."""
+        """Fail the commands whose deadline has passed: NOT_APPLIED if queued, else UNKNOWN."""
         for waiting in self.deadlines.take_due(now):
             line = self._first if waiting in self._first else self._queue
             if waiting in line:
@@ -290,7 +288,7 @@ class Batcher:
         self.overloaded = None
 
     def refuse_queued(self, denied: Denied) -> None:
-        """Answer all queued commands with `denied`, which says NOT_APPLIED."""
+        """Fail all queued commands with `denied`, whose outcome must be NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self._queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
@@ -338,8 +336,8 @@ class Batcher:
 
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]
-            if self._first or self._queue:  # do not wait for the next poll
-                if self._may_gather:  # this entry may have granted what they wait for
+            if self._first or self._queue:  # propose them without waiting for the next poll
+                if self._may_gather:  # this entry may have freed a lock that a queued Acquire wants
                     self._may_gather = all(
                         self._may_still_gather(each.command) for each in self._queue
                     )
@@ -369,7 +367,6 @@ class Batcher:
 
 
 def proposal_failed(failure: Failure) -> Denied:
-    """Return the answer to the caller of a failed proposal."""
     if failure is Failure.LEADERSHIP_LOST:
         text = "leadership was lost after the command was proposed"
         return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
@@ -379,12 +376,10 @@ def proposal_failed(failure: Failure) -> Denied:
 
 
 def late_unproposed() -> Denied:
-    """Return the answer to a command whose deadline passed before it was proposed."""
     text = "the deadline passed before the command was proposed"
     return Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text)
 
 
 def late_proposed() -> Denied:
-    """Return the answer to a command whose deadline passed after it was proposed."""
     text = "the deadline passed after the command was proposed"
     return Denied(Reason.DEADLINE, Outcome.UNKNOWN, text)

@@ -1,4 +1,4 @@
-"""What a leader does for a follower that is far behind: gives its log room, and slows writers."""
+"""How the leader helps a lagging follower: it retains more log and throttles writes."""
 
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
@@ -10,22 +10,24 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied, Done, denied_by
 from kvraft.replica.traits import takes_space
 
-# -- Room for the log that is kept for a laggard
+# -- Log retention for lagging followers
 
 
 MEMORY_SHARE = 3
-"""The log takes at most this part (one in 3) of the memory, as a start reads all of it."""
+"""The retained log is limited to a third of the memory limit, as a restart reads the whole log."""
 LOG_BYTES = 1 << 30
-"""Its limit, or twice the state if that is more: what is written during a slow copy of that."""
+"""Limit on the log retained for a lagging follower, or twice the state size if that is larger. The
+log must hold the writes that arrive during a slow snapshot transfer.
+"""
 
 
 def log_room(
     limits: ReplicaLimits, state_bytes: int, memory_limit: int, free_disk_bytes: int | None
 ) -> int:
-    """Return how many bytes of log may be kept for a laggard; `memory_limit` 0: unknown.
+    """Return the bytes of log to retain for a lagging follower. `memory_limit` is 0 if unknown.
 
-    None may if the disk could run short before the next snapshot, and the log until then, are on
-    it: that would stop all writes.
+    Returns 0 if the disk might not hold the next snapshot and the log written until then, because a
+    full disk would stop all writes.
     """
     needed = 2 * (limits.free_disk_bytes + state_bytes)
     if free_disk_bytes is not None and free_disk_bytes < needed:
@@ -34,31 +36,32 @@ def log_room(
     return min(most, memory_limit // MEMORY_SHARE) if memory_limit else most
 
 
-# -- Slowing writers
+# -- Throttling writes
 #
-# A write is proposed at once, and only its answer waits (a token bucket). So no renewal, release or
-# delete ever queues behind a write that is held back. Callers that do not wait for their answers
-# are refused in the end, as in any overload.
+# A throttled write is proposed at once, and a token bucket delays only its response. Keepalives,
+# releases and deletes therefore never queue behind a throttled write. Clients that keep sending
+# without waiting for responses are eventually rejected with OVERLOAD.
 
 
 WRITERS_SHARE = 3
-"""New writes may take this part (one in 3) of what a laggard can receive; with the rest it gets
-nearer."""
+"""Throttled writes may use a third of a lagging follower's bandwidth; the rest reduces its lag."""
 SLOWED_PERIODS = 9
-"""After so many looks in a row, writers go free until the next: that shows what half is now."""
+"""After this many throttled seconds, writes run freely for one second to measure the demand."""
 BURST_S = 0.1
-"""Time for which an unused rate is kept: answers leave only every few milliseconds."""
+"""Burst allowance of the token bucket, needed because delayed responses are sent only at polls."""
 HELD_CALLS, HELD_BYTES = 2_048, 8 << 20
-"""Most writes whose answers wait: half of a pipeline's window, which its renewals need too."""
+"""Limits on writes with delayed responses: half a pipeline's window, leaving room for
+keepalives.
+"""
 
 
 def is_slowed(command: Command) -> bool:
-    """Return whether a command is a write. A new lease is none: the wait would use up its time."""
+    """Return whether a command can be throttled. Delaying a lease grant would waste its TTL."""
     return takes_space(command) and not isinstance(command, LeaseGrant)
 
 
 class _Delayed(Caller[Answer | Denied]):
-    """A caller whose answer waits until `deadline`."""
+    """A caller whose response is delayed until `deadline`."""
 
     __slots__ = ("answer",)
 
@@ -68,7 +71,7 @@ class _Delayed(Caller[Answer | Denied]):
 
 
 class Throttle:
-    """Slows writers to half at most, and only while a laggard gets nearer at that rate."""
+    """Slows writes by at most half, and only if that lets a lagging follower reduce its lag."""
 
     def __init__(
         self, consensus: Consensus, limits: ReplicaLimits, now: Callable[[], float]
@@ -77,19 +80,21 @@ class Throttle:
         self._limits = limits
         self._now = now
         self.lacking: Mapping[str, int] = {}
-        """What each laggard lacked at the last look. If there is one, writes go to `admit`."""
+        """The lag in bytes of each lagging follower. Writes must call `admit` unless it is
+        empty.
+        """
         self._adjusted_at = -inf
-        self._written = 0  # bytes since the last look
-        self._demand = 0.0  # bytes a second, while writers last went free
-        self._rate: float | None = None  # bytes a second that they may write; None: any
+        self._written = 0  # bytes written since the last adjustment
+        self._demand = 0.0  # bytes per second written in the last unthrottled period
+        self._rate: float | None = None  # allowed bytes per second; None if unthrottled
         self._slowed_periods = 0
-        self._paid_at = -inf  # when the rate has made up for all that was written
+        self._paid_at = -inf  # time at which the token bucket has paid for all admitted writes
         self.deadlines: Deadlines[_Delayed] = Deadlines()
         self.slowed = 0
-        """Number of answers that have waited."""
+        """Number of responses that have been delayed."""
 
     def adjust(self) -> None:
-        """Set the rate by what has happened since the last look; called once a second."""
+        """Adjust the write rate to the progress of lagging followers; called once per second."""
         now, before = self._now(), self.lacking
         self.lacking = {
             peer: lacks
@@ -112,12 +117,14 @@ class Throttle:
             self._release()
 
     def _rate_for(self, intake: float) -> float:
-        """Return the writers' rate for a laggard that stays as far behind at the rate `intake`."""
+        """Return the write rate to allow if a lagging follower receives `intake` bytes per
+        second.
+        """
         rate = max(self._demand / 2, intake / WRITERS_SHARE)
         return rate if rate < intake else inf
 
     def admit(self, size: int, deadline: float, done: Done) -> Done | None:
-        """Count a write, and return what answers it in time; None: it was refused."""
+        """Count a write and return the callback that delays its response; None if rejected."""
         if self._rate is None:
             self._written += size
             return done
@@ -133,7 +140,7 @@ class Throttle:
         paid_at = max(self._paid_at, now - BURST_S)
         cost_s = min(size / self._rate, wait_s / 2)  # one large write must not cause rejections
         self._paid_at = paid_at + cost_s
-        due = min(paid_at, (now + deadline) / 2)  # the answer must not come too late
+        due = min(paid_at, (now + deadline) / 2)  # respond well before the client's deadline
 
         def answer(outcome: Answer | Denied) -> None:
             if isinstance(outcome, Denied) or self._rate is None or self._now() >= due:
@@ -145,12 +152,12 @@ class Throttle:
         return answer
 
     def expire(self, now: float) -> None:
-        """Give the answers that are due."""
+        """Send the delayed responses that are due."""
         for delayed in self.deadlines.take_due(now):
             delayed.finish(delayed.answer)
 
     def stop(self) -> None:
-        """Give all answers, as this node stops or no longer leads."""
+        """Send all delayed responses, because this node is shutting down or stepping down."""
         self.lacking = {}
         self._release()
 
@@ -159,7 +166,6 @@ class Throttle:
         self.expire(inf)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning while writers are slowed."""
         if self._rate is not None:
             yield self._why
 

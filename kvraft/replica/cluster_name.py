@@ -1,4 +1,4 @@
-"""How a cluster gets its name for good: once every member has the same one in its settings."""
+"""Records the cluster's name permanently, once all members are configured with the same name."""
 
 from collections.abc import Callable
 
@@ -12,21 +12,19 @@ Submit = Callable[[NameCluster, Callable[[Answer | Denied], None]], None]
 
 
 class ClusterNameProposer:
-    """Proposes the name, on the leader."""
-
     def __init__(self, consensus: Consensus, submit: Submit) -> None:
         self._consensus = consensus
         self._submit = submit
         self._submitted = False
 
     def step(self, machine: StateMachine) -> None:
-        """Propose the name that all members say, if the cluster has none yet."""
+        """Propose the name that all members report, if the cluster has no name yet."""
         if machine.cluster_name or self._submitted:
             return
         hellos = present(self._consensus)
         names = {hello.cluster_name for hello in hellos.values()}
         if hellos.keys() != machine.members.keys() or len(names) != 1 or not all(names):
-            return  # a missing name is unknown, and may still turn out to be another one
+            return  # a member without a known name could still disagree
         command = NameCluster(names.pop())
         if machine.version >= version_of(command):
             self._submitted = True

@@ -1,4 +1,4 @@
-"""Contention: which keys and locks callers compete for, as this node sees it in the log."""
+"""Contention statistics for keys and locks, collected as this node applies the log."""
 
 import heapq
 from bisect import bisect_left
@@ -23,24 +23,24 @@ from kvraft.core.results import (
     Unmet,
 )
 
-# -- The heaviest of many items in bounded memory ("space-saving", Metwally and others)
+# -- Top-k counting in bounded memory (the Space-Saving algorithm of Metwally et al.)
 #
-# If all rows are taken, a new item replaces the lightest one and starts with its weight. So no
-# weight is ever too low, and `error` says by how much it may be too high.
+# When the table is full, a new item replaces the item with the lowest weight and inherits that
+# weight. Weights are therefore never too low, and `error` bounds the overestimate.
 
 
 R = TypeVar("R", bound="KeyRow | LockRow")
 
 
 class SpaceSaving(Generic[R]):
-    """The heaviest items, in at most `size` rows."""
+    """Tracks the items with the highest weights, in at most `size` rows."""
 
     def __init__(self, size: int, new: Callable[[], R]) -> None:
         self._size = size
         self._new = new
         self._rows: dict[bytes, R] = {}
         self._heap: list[tuple[int, bytes]] = []
-        """A heap with each row once; the weight may be an earlier, lower one."""
+        """A min-heap with one element per row. An element's weight may be outdated and too low."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -49,11 +49,10 @@ class SpaceSaving(Generic[R]):
         return iter(self._rows.items())
 
     def get(self, key: bytes) -> R | None:
-        """Return an item's row; None if it is not kept."""
         return self._rows.get(key)
 
     def add(self, key: bytes, weight: int) -> R | None:
-        """Add `weight` to an item; None if it is zero and no row is free."""
+        """Add `weight` to an item and return its row. An item with weight 0 evicts no row."""
         row = self._rows.get(key)
         if row is None:
             if len(self._rows) >= self._size:
@@ -68,7 +67,7 @@ class SpaceSaving(Generic[R]):
         return row
 
     def _replaced(self, key: bytes) -> R:
-        """Replace the lightest row by a new one, after correcting outdated weights in the heap."""
+        """Replace the row with the lowest weight, after updating outdated weights in the heap."""
         while True:
             known, lightest = self._heap[0]
             weight = self._rows[lightest].weight
@@ -82,34 +81,32 @@ class SpaceSaving(Generic[R]):
         return row
 
 
-# -- Figures of keys and locks, since the node started or installed a snapshot
+# -- Statistics of keys and locks since the node started
 #
-# Keys are ranked by conflicts (conditions that were false), locks by the time that callers waited
-# for them. A command that meets no other costs one look at its type, and nothing is kept of keys
-# and locks without contention. All times are cluster time.
+# Keys are ranked by conflicts (conditions that were false), and locks by total waiting time. An
+# uncontended command costs one type check, and uncontended keys and locks use no memory. All times
+# are cluster time.
 
 
 TRACKED = 1_000
-"""Most keys, and most locks, for which figures are kept: about 1 MB together."""
+"""Maximum number of keys, and of locks, with statistics. Together they take about 1 MB."""
 BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 60_000)
-"""Upper bounds of the histogram's buckets, from one hand-over to more than any request waits."""
+"""Upper bounds of the histogram buckets for lock wait and hold times."""
 HOLDS_COUNTED = 10_000
-"""Most acquisitions that are looked at to count those held too long: half a millisecond."""
+"""Maximum number of lock holders that `held_too_long` examines (about 0.5 ms)."""
 
 
 class Histogram:
-    """The number of values in each bucket; the last bucket has no upper bound."""
+    """Counts values in buckets with the given upper bounds, plus one unbounded bucket."""
 
     __slots__ = ("bounds", "counts", "sum")
 
     def __init__(self, bounds: Sequence[float] = BOUNDS_MS) -> None:
-        """`bounds`: the upper bounds of the other buckets."""
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.sum: float = 0
 
     def add(self, value: float, times: int = 1) -> None:
-        """Count a value."""
         self.counts[bisect_left(self.bounds, value)] += times
         self.sum += value * times
 
@@ -138,16 +135,15 @@ class LockRow:
 
 
 class Contention:
-    """All figures of one node."""
+    """The contention statistics of one node."""
 
     def __init__(self, tracked: int = TRACKED) -> None:
         self.keys: SpaceSaving[KeyRow] = SpaceSaving(tracked, KeyRow)
         self.locks: SpaceSaving[LockRow] = SpaceSaving(tracked, LockRow)
         self._queued: set[int] = set()
-        """Places that are queued. One that is granted within the millisecond has waited all the
-        same."""
+        """IDs of queued lock requests, so that a wait of under a millisecond still counts."""
         self._holds: dict[int, tuple[int, tuple[bytes, ...]]] = {}
-        """For each held place with a `max_hold_ms`: when that ends, and its locks."""
+        """For each granted lock request with `max_hold_ms`: its hold deadline and its locks."""
         self.decided = 0
         self.conflicts = 0
         self.grants = 0
@@ -158,7 +154,7 @@ class Contention:
     def observe(
         self, commands: Sequence[Command], results: Sequence[Result], changes: Sequence[LockChange]
     ) -> None:
-        """Count what one entry did."""
+        """Update the statistics from one applied log entry."""
         for command, result in zip(commands, results, strict=True):
             asked: Command = command
             if isinstance(command, Request) and command.condition is None:
@@ -175,7 +171,7 @@ class Contention:
                     self._observe_ended(change)
 
     def replaced(self, places: Iterable[tuple[int, LockRequest]]) -> None:
-        """Go on with the places of a replaced state."""
+        """Rebuild the sets of queued and granted lock requests after a snapshot is installed."""
         self._queued.clear()
         self._holds.clear()
         for place_id, place in places:
@@ -186,16 +182,16 @@ class Contention:
 
     @property
     def waiting(self) -> int:
-        """Number of acquisitions that wait."""
+        """Number of queued lock requests."""
         return len(self._queued)
 
     def held_too_long(self, now_ms: int) -> int:
-        """Return how many acquisitions exceed their `max_hold_ms`, among the longest held."""
+        """Count the lock holders that exceed their `max_hold_ms`, checking only the oldest."""
         oldest = islice(self._holds.values(), HOLDS_COUNTED)
         return sum(now_ms > until_ms for until_ms, _ in oldest)
 
     def overheld(self, now_ms: int) -> dict[bytes, int]:
-        """Return how many places hold each lock for longer than their `max_hold_ms`."""
+        """Return, for each lock, the number of holders that exceed their `max_hold_ms`."""
         late = (names for until_ms, names in self._holds.values() if now_ms > until_ms)
         return Counter(chain.from_iterable(late))
 
@@ -216,7 +212,7 @@ class Contention:
     def _observe_condition(
         self, condition: Condition | None, own: bytes | None, result: Result
     ) -> None:
-        """Count a condition and, if it was false, a conflict of the key that made it so.
+        """Count a condition. If it was false, count a conflict for the key that made it false.
 
         `own` is the key that a compare-and-set writes.
         """
@@ -243,7 +239,7 @@ class Contention:
     # -- locks
 
     def _observe_try(self, command: Acquire, result: Result) -> None:
-        """Count an Acquire that did not queue, of which the state keeps only the ending."""
+        """Count a failed try-lock, which never enters a queue and so causes no `LockChange`."""
         if command.wait_ms != 0 or not isinstance(result, AcquireResult):
             return
         if result.ending is Ending.TIMED_OUT:
@@ -300,5 +296,5 @@ class Contention:
 
 
 _DECIDING = frozenset((Request, CompareAndSet, Txn, Acquire))
-"""Commands that can meet a conflict, apart from locks that wait; a Request can by its condition."""
+"""Commands that can fail because of a conflict. Waits for locks are counted separately."""
 _UNDECIDED = frozenset((Refused, Replayed))

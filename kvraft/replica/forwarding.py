@@ -1,4 +1,4 @@
-"""Forwarding: commands from followers to the leader, and the answers back."""
+"""Forwards commands from followers to the leader, and returns the leader's responses."""
 
 import struct
 from collections import deque
@@ -19,7 +19,7 @@ from kvraft.replica.traits import may_pass
 
 # -- Messages between replicas
 #
-# One byte of kind, one of version, then the body; anything else is a `CodecError`.
+# A message has a kind byte, a version byte and a body. Malformed messages raise `CodecError`.
 
 
 VERSION = 1
@@ -31,7 +31,7 @@ class _Kind(IntEnum):
     DENIED = 3
     HASH = 4
     ROOM = 5
-    REPORT = 6  # known since version 4
+    REPORT = 6  # added in cluster version 4
 
 
 _HEAD = struct.Struct("<BB")
@@ -45,7 +45,7 @@ _DIGEST_BYTES = (0, 32)
 
 @value
 class Forward:
-    """A command of the sender's client, for the leader; `left_ms` of its deadline remain."""
+    """A client command that a follower forwards to the leader, with its remaining deadline."""
 
     request_id: int
     left_ms: int
@@ -54,7 +54,7 @@ class Forward:
 
 @value
 class ForwardReply:
-    """The answer to a forwarded command."""
+    """The leader's response to a forwarded command."""
 
     request_id: int
     outcome: Answer | Denied
@@ -62,38 +62,38 @@ class ForwardReply:
 
 @value
 class HashReport:
-    """The sender's state hash at the marker with this nonce."""
+    """The sender's state hash at the `HashMarker` entry with this nonce."""
 
     nonce: int
     index: int
     revision: int
     digest: str
-    """Hexadecimal; empty if the sender is too busy, or its state was replaced."""
+    """The hash in hexadecimal. Empty if the sender was too busy or installed a snapshot."""
 
 
 @value
 class HasRoom:
-    """Tells that the sender's disk has room enough for a leader."""
+    """Tells the leader that the sender has enough free disk space to take over leadership."""
 
 
 @value
 class Report:
-    """What the sender may hold, and how it is."""
+    """A member's periodic report of its capacity and health."""
 
     memory_limit: int = 0
-    """Bytes of memory that its process may use; 0: unknown."""
+    """The sender's memory limit in bytes; 0 if unknown."""
     state_limit: int = 0
-    """Bytes of keys and values that its settings allow."""
+    """The limit on the total size of keys and values in the sender's settings."""
     reaches_majority: bool = False
     problems: tuple[Problem, ...] = ()
-    """Its warnings, as `kvraft status` shows them."""
+    """The sender's warnings, as `kvraft status` shows them."""
 
 
 PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
 
 
 def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
-    """Encode one message; `with_codes`: the receiver reads the codes of warnings."""
+    """Encode a message. `with_codes` means that the receiver understands warning codes."""
     match message:
         case Forward():
             head = _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
@@ -133,7 +133,7 @@ def _encode_denied(request_id: int, denied: Denied) -> bytes:
 
 
 def decode(data: bytes) -> PeerMessage:
-    """Decode one message; `CodecError` on anything else."""
+    """Decode a message; raise `CodecError` if it is malformed."""
     try:
         kind, version = _HEAD.unpack_from(data)
         if version != VERSION:
@@ -194,20 +194,20 @@ def _decode_denied(data: bytes) -> ForwardReply:
     return ForwardReply(request_id, denied)
 
 
-# -- Answers to followers
+# -- Responses to followers
 #
-# One entry may have answers of hundreds of megabytes, and a link holds a few. Answers without room
-# wait here as results, which share their values with the state.
+# The responses for one log entry can total hundreds of megabytes, but a peer connection buffers
+# only a few. Responses that do not fit wait here unencoded, sharing their values with the state.
 
 
 class _Held(NamedTuple):
     reply: ForwardReply
     until: float
-    """When its caller stops waiting."""
+    """The caller's deadline, after which the response is dropped."""
 
 
 class Answers:
-    """The answers that are still to be sent to followers."""
+    """The leader's responses that are waiting for buffer space on a follower's connection."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits) -> None:
         self._consensus = consensus
@@ -215,7 +215,7 @@ class Answers:
         self._held: dict[str, deque[_Held]] = {}
 
     def send(self, peer: str, reply: ForwardReply, until: float) -> None:
-        """Send an answer now, or once there is room on the link."""
+        """Send a response now, or queue it until the connection has buffer space."""
         message = encode(reply)
         if len(message) <= self._small_bytes:
             self._consensus.send_to_peer(peer, message)
@@ -223,7 +223,7 @@ class Answers:
             self._held.setdefault(peer, deque()).append(_Held(reply, until))
 
     def step(self, now: float) -> None:
-        """Send waiting answers as far as there is room; called every few milliseconds."""
+        """Send the queued responses that fit, and drop the expired ones; called at each poll."""
         for peer, held in list(self._held.items()):
             while held and (held[0].until <= now or self._takes(peer, held[0].reply)):
                 held.popleft()
@@ -231,7 +231,7 @@ class Answers:
                 del self._held[peer]
 
     def on_peer_lost(self, peer: str) -> None:
-        """Drop the answers for a lost peer, which has told its callers UNKNOWN."""
+        """Drop the responses for a disconnected peer, which reports UNKNOWN to its clients."""
         self._held.pop(peer, None)
 
     def _takes(self, peer: str, reply: ForwardReply) -> bool:
@@ -240,16 +240,16 @@ class Answers:
 
 # -- Commands to the leader
 #
-# Each is forwarded once. If its link breaks, the outcome is UNKNOWN: the leader may have proposed
-# it.
+# A command is forwarded only once. If the connection to the leader breaks, the command's outcome is
+# UNKNOWN, because the leader may have proposed it.
 
 
 LEFT_MAX_MS = (1 << 32) - 1
-"""Longest deadline that the message can express: 49 days."""
+"""Longest deadline that a `Forward` message can encode (49 days)."""
 
 
 class _Sent(Caller[Answer | Denied]):
-    """One forwarded command; only the peer it was sent to can answer it."""
+    """A forwarded command. Only a response from the peer that received it is accepted."""
 
     __slots__ = ("peer", "request_id")
 
@@ -260,32 +260,31 @@ class _Sent(Caller[Answer | Denied]):
 
 
 class Forwarder:
-    """The forwarded commands that the leader has not answered."""
+    """Forwards commands to the leader, and tracks them until the leader responds."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, first_id: int) -> None:
-        """`first_id` is random, so that an answer to this node's former process fits no request.
+        """`first_id` must be random, so that request IDs are not reused after a restart.
 
-        A leader may hold a command of a process that was killed, and answer it when the next one on
-        this node has dialled.
+        The leader may respond to a command of the previous process after the new process connects.
         """
         self._consensus = consensus
         self._limits = limits
         self._next_id = first_id
         self.answers = Answers(consensus, limits)
-        """Answers to what other nodes forwarded to this one."""
+        """Responses to the commands that other nodes have forwarded to this node."""
         self.deadlines: Deadlines[_Sent] = Deadlines()
         self._sent: dict[int, _Sent] = {}
         self._broken: set[str] = set()
-        """Peers that were lost, and may not be connected again in both directions."""
+        """Peers that disconnected, and may not have reconnected in both directions yet."""
         self.forwarded = 0
         self._leader: str | None = None
         self._silent_at = inf
-        """When to stop waiting for former leaders."""
+        """Time at which commands that were forwarded to former leaders fail as UNKNOWN."""
 
     def forward(
         self, leader: str, command: Command, *, now: float, deadline: float, done: Done
     ) -> None:
-        """Forward a command to the leader; NOT_APPLIED if the link does not take it."""
+        """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent."""
         beyond = len(self._sent) - self._limits.forwarded
         if beyond >= 0 and (beyond >= self._limits.queue_spare_commands or not may_pass(command)):
             text = f"{len(self._sent)} forwarded requests are unanswered"
@@ -294,8 +293,7 @@ class Forwarder:
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
-        # All are sent as bulk: that keeps their order, and megabytes of them do not delay a
-        # heartbeat.
+        # Send all commands as bulk messages, which stay in order and do not delay heartbeats.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
             text = f"the leader {leader} cannot be reached from this node, or takes no more from it"
             done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
@@ -305,25 +303,25 @@ class Forwarder:
         self.deadlines.add(sent)
 
     def on_reply(self, peer: str, reply: ForwardReply) -> None:
-        """Pass the leader's answer to the caller; drop it if it is late or from another peer."""
+        """Pass the leader's response to the caller, unless it is late or from the wrong peer."""
         sent = self._sent.get(reply.request_id)
         if sent is not None and sent.peer == peer:
             self.deadlines.discard(sent)
             self._finish([sent], reply.outcome)
 
     def on_peer_lost(self, peer: str) -> None:
-        """Answer UNKNOWN to all that was sent on a link that broke."""
+        """Fail all commands that were forwarded to a disconnected peer, as UNKNOWN."""
         self._broken.add(peer)
         self.answers.on_peer_lost(peer)
         text = f"the connection to the leader {peer} broke after the command was forwarded"
         self._give_up(peer, text)
 
     def on_following(self, leader: str | None, now: float) -> None:
-        """Limit the wait for a former leader, which answers soon or never."""
+        """Limit the wait for responses from a former leader to `deposed_ms`."""
         self._leader, self._silent_at = leader, now + self._limits.deposed_ms / 1000
 
     def step(self, now: float) -> None:
-        """Send waiting answers, and give up former leaders that are silent."""
+        """Send queued responses, and fail the commands that former leaders have not answered."""
         self.answers.step(now)
         if now >= self._silent_at:
             self._silent_at = inf
@@ -339,18 +337,16 @@ class Forwarder:
         self._finish(lost, denied)
 
     def expire(self, now: float) -> None:
-        """Answer the callers whose deadline has passed."""
         due = self.deadlines.take_due(now)
         if due:
             self._finish(due, late_proposed())
 
     @property
     def idle(self) -> bool:
-        """Whether no request is unanswered."""
         return not self._sent
 
     def _is_broken(self, leader: str) -> bool:
-        """Return whether an answer could not come back: each direction has its own connection."""
+        """Return whether the leader's response could not arrive: it uses a separate connection."""
         if leader in self._broken:
             peers = self._consensus.status().peers
             self._broken -= {peer.name for peer in peers if peer.connected}

@@ -1,14 +1,15 @@
-"""What a node checks once a second: the free space of its disk, and the memory of all members."""
+"""Checks that a node runs once per second: its free disk space, and the memory of all members."""
 
 from typing import NoReturn, Protocol
 
 from kvraft.replica.replica import Replica
 
 SPARE_SHARE = 5
-"""This part (one in 5) of the memory is free when the process starts again. A growing table needs
-that much at once, and more is read before the next check."""
+"""A node that is loading a snapshot restarts when less than a fifth of its memory limit is free. A
+growing hash table can allocate that much at once, and loading continues between checks.
+"""
 NOISE_SHARE = 64
-"""A change of the memory limit by less than this part is none: limits of addresses always vary."""
+"""Changes of the memory limit below 1/64 are ignored, because address space limits fluctuate."""
 
 
 class Host(Protocol):
@@ -19,11 +20,11 @@ class Host(Protocol):
         ...
 
     def free_disk_bytes(self) -> int | None:
-        """Return the free space of the disk; None: unknown."""
+        """Return the free space of the data directory's disk, or None if unknown."""
         ...
 
     def memory_limit(self) -> int:
-        """Return the bytes of memory that this process may use now; 0: unknown."""
+        """Return the current memory limit of this process in bytes, or 0 if unknown."""
         ...
 
     def memory_used(self) -> int:
@@ -31,22 +32,22 @@ class Host(Protocol):
         ...
 
     def start_again(self) -> NoReturn:
-        """Replace this process by a new one with the same data."""
+        """Restart this process with the same data directory."""
         ...
 
 
 class Housekeeping:
-    """Heeds limits of disk and memory, which can change while the node runs."""
+    """Tracks free disk space and the memory limit, which can change while the node runs."""
 
     def __init__(self, replica: Replica, host: Host, memory_limit: int) -> None:
         self._replica = replica
         self._host = host
         self.memory_limit = memory_limit
-        """Bytes of memory that this process may use, as last seen; 0: unknown."""
+        """The last known memory limit of this process in bytes; 0 if unknown."""
         self._is_short = self._has_checked = False
 
     def check(self) -> None:
-        """Check disk and memory, and tell the other members; to be called once a second."""
+        """Check disk space and memory, and report to the peers; called once per second."""
         self._has_checked = True
         self._watch_disk()
         self._watch_memory()
@@ -63,7 +64,7 @@ class Housekeeping:
             self._host.event(text, warning=True)
 
     def _watch_memory(self) -> None:
-        """Heed limits that change while the node runs, as containers can be resized."""
+        """Track changes of the memory limit, such as when a container is resized."""
         limit, before = self._host.memory_limit(), self.memory_limit
         if abs(limit - before) > before // NOISE_SHARE:
             text = f"may use {limit >> 20} MiB of memory, no longer {before >> 20}"
@@ -78,10 +79,10 @@ class Housekeeping:
         self._is_short = shortage is not None
 
     def make_room(self) -> None:
-        """Start again if the memory cannot hold the current state and the one being loaded.
+        """Restart if memory cannot hold both the current state and the snapshot being loaded.
 
-        The new state is durable, and is read at the start. That load precedes the first `check`,
-        and never restarts the process.
+        The snapshot is already on disk, so the restarted process loads it without the old state.
+        Loading at startup precedes the first `check`, and never causes a restart.
         """
         used, limit = self._host.memory_used(), self.memory_limit
         if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:

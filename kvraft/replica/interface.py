@@ -18,7 +18,7 @@ from kvraft.replica.watches import WatchHub
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """All that `status` shows of one node."""
+    """The data that `kvraft status` shows for one node."""
 
     consensus: ConsensusStatus
     cluster_id: int
@@ -32,20 +32,20 @@ class NodeStatus:
     counters: Mapping[str, int]
     """Counters since this process started: entries, fsyncs, commands, snapshots and others."""
     upgrade_waits_for: Sequence[str] = ()
-    """What keeps the cluster from using the newest version that this node knows."""
+    """The reasons why the cluster does not use the newest version that this node supports."""
     problems: Sequence[Problem] = ()
-    """What an operator should know or do about this node."""
+    """The node's warnings for operators."""
     state_limit_bytes: int = 0
-    """Most bytes of keys and values that the cluster accepts."""
+    """The cluster's limit on the total size of keys and values."""
     heard: Mapping[str, PeerReport] = field(default_factory=dict)
-    """What the other members have said of themselves."""
+    """The latest report from each peer."""
     learners_wait_for: Mapping[str, Problem | None] = field(default_factory=dict)
-    """Why each learner is no voter yet; only a leader knows."""
+    """Why each learner has not been promoted yet. Only the leader fills this field."""
 
 
 @dataclass(frozen=True, slots=True)
 class StateHash:
-    """One node's hash of the whole state at a log index (hex of blake2b-256)."""
+    """One node's hash of its state at a log index (BLAKE2b-256, in hexadecimal)."""
 
     node: str
     index: int
@@ -54,29 +54,27 @@ class StateHash:
 
 
 class BackupReader(Protocol):
-    """The newest snapshot file, which stays readable while newer ones are made."""
+    """An open snapshot file. It stays readable even after a newer snapshot replaces it."""
 
     index: int
     revision: int
     total_bytes: int
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return up to `size` bytes of the file; OSError if it cannot be read.
+        """Read up to `size` bytes at `offset`, or raise OSError.
 
-        BLOCKING: call it on a worker thread, one call at a time.
+        This method blocks, so call it on a worker thread, one call at a time.
         """
         ...
 
-    def close(self) -> None:
-        """Close the file."""
-        ...
+    def close(self) -> None: ...
 
 
 class Node(Protocol):
-    """One node, as the API sees it.
+    """The replica as the API layer uses it.
 
-    Runs on the loop's thread. Each callback is called on it, exactly once and at the latest when
-    its `deadline` has passed; possibly before the method returns.
+    All methods and callbacks run on the event loop's thread. Each callback is called exactly once,
+    at the latest just after its `deadline`, and possibly before the method returns.
     """
 
     name: str
@@ -89,22 +87,20 @@ class Node(Protocol):
 
     @property
     def overloaded(self) -> Denied | None:
-        """The refusal for new commands, if one is known without checking; else None."""
+        """The error for new commands while the node is known to be overloaded; otherwise None."""
         ...
 
     @property
-    def term(self) -> int:
-        """The current Raft term."""
-        ...
+    def term(self) -> int: ...
 
     @property
     def cluster_name(self) -> str:
-        """The name of this node's cluster; empty: it has none."""
+        """The name of this node's cluster; empty if the cluster has no name."""
         ...
 
     @property
     def leader(self) -> str | None:
-        """The leader's name, as far as this node knows."""
+        """The name of the leader, or None if this node knows no leader."""
         ...
 
     def quorum_reachable(self) -> bool:
@@ -112,52 +108,52 @@ class Node(Protocol):
         ...
 
     def cut_off_ms(self) -> int:
-        """Return how long ago this node last reached a majority, also before its start."""
+        """Return the time since this node last reached a quorum, including any downtime."""
         ...
 
     def endpoints(self) -> Mapping[str, str]:
-        """Return each known node's address for clients, this one included."""
+        """Return the client address of each known node, including this node."""
         ...
 
     def now(self) -> float:
-        """Return monotonic seconds, the clock of every `deadline` here."""
+        """Return the monotonic time in seconds. All `deadline` arguments use this clock."""
         ...
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Order and apply one command, which a follower forwards to the leader once."""
+        """Replicate and apply a command. A follower forwards it to the leader, without retries."""
         ...
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-        """Call `done(None)` when a read of `machine` in the same turn of the loop is linearizable.
+        """Call `done(None)` once a read of `machine` in that loop iteration is linearizable.
 
-        `reads` is the number of reads that wait for it, which counts towards the limit.
+        `reads` is the number of reads that share the callback; it counts towards the readers limit.
         """
         ...
 
     def status(self) -> NodeStatus:
-        """Return the current figures; cheap."""
+        """Return the node's current status. The call is cheap."""
         ...
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
-        """Propose a marker, and collect the hashes that nodes report before `deadline`."""
+        """Propose a hash marker, and collect the state hashes that nodes report by `deadline`."""
         ...
 
     def transfer_leadership(self, to: str | None, deadline: float, done: BarrierDone) -> None:
-        """Hand leadership over; `done(None)` once another node leads."""
+        """Transfer leadership, and call `done(None)` once another node is the leader."""
         ...
 
     def hold_upgrade(self, deadline: float, done: BarrierDone, *, hold: bool) -> None:
-        """Keep the cluster from using a newer version, or let it; `done(None)` once stored."""
+        """Prevent or allow the switch to a newer version; call `done(None)` once committed."""
         ...
 
     def begin(self, without: Collection[str]) -> str | None:
-        """Begin a new cluster without these members; return why that cannot be."""
+        """Bootstrap the cluster without the given members; return an error message or None."""
         ...
 
     def take_snapshot(self, deadline: float, done: Callable[[int | Denied], None]) -> None:
-        """Take a snapshot; `done` gets its index once it is durable and the newest."""
+        """Take a snapshot, and call `done` with its log index once it is durable."""
         ...
 
     def open_backup(self) -> BackupReader:
-        """Open the newest snapshot file, in the turn in which `take_snapshot` was done."""
+        """Open the newest snapshot file. Call this right after `take_snapshot` has completed."""
         ...

@@ -1,4 +1,4 @@
-"""The part of a replica that exists only while it may propose as the leader."""
+"""The replica's state that exists only while the node is the leader."""
 
 from dataclasses import dataclass
 
@@ -12,9 +12,9 @@ from kvraft.replica.upgrades import Upgrades
 
 @dataclass(frozen=True, slots=True)
 class LeaderState:
-    """Created once an entry of the leader's own term is applied, and dropped when it steps down.
+    """Created once the leader has applied an entry of its own term, and dropped on stepping down.
 
-    Before that entry, a change of an earlier leader could still appear beside this one's.
+    Until then, an earlier leader's membership change could still commit alongside a new one.
     """
 
     clock: ClusterClock
@@ -25,7 +25,7 @@ class LeaderState:
     reconfiguration: Reconfiguration
 
     def propose(self, batcher: Batcher, machine: StateMachine, now: float) -> None:
-        """Propose the queued commands and the leader's own, or an empty entry if one is due."""
+        """Propose the queued commands, any maintenance commands, and an empty entry if due."""
         stamp_ms = self.clock.advance(now)
         if not machine.cluster_id:
             self.members.step(machine, now)

@@ -1,4 +1,4 @@
-"""What a leader does besides serving requests: cluster time, the member table, handing over."""
+"""Background duties of the leader: cluster time, the member table, and leadership transfer."""
 
 from collections.abc import Callable, Mapping
 
@@ -21,37 +21,38 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Deni
 
 # -- Cluster time
 #
-# Time is part of the log: it starts at 0, stands still without a leader, and never advances faster
-# than one live leader's clock, because only the leader stamps entries and its own stalls do not
-# count. So by cluster time a keepalive is never stamped earlier than its client sent it, and
-# nothing timed ends early.
+# Cluster time is the clock formed by the timestamps of log entries. It starts at 0, stops while
+# there is no leader, and never runs faster than the leader's clock; stalls of the leader do not
+# count. A keepalive's timestamp is therefore never earlier than the cluster time at which the
+# client sent it, and leases and locks never expire early.
 
 
 class ClusterClock:
-    """Counts cluster time while this node may propose as leader."""
+    """Advances cluster time while this node is the leader."""
 
     def __init__(self, cluster_time_ms: int, now: float, step_max_ms: int) -> None:
-        """`step_max_ms`: most that one step may add, so that a paused leader does not jump."""
+        """`step_max_ms` caps each step, so that cluster time does not jump after a stall."""
         self._step_max = step_max_ms / 1000.0
         self._seconds = cluster_time_ms / 1000.0
         self._last = now
 
     def advance(self, now: float) -> int:
-        """Return cluster time in ms; called in each loop iteration, so only stalls are cut off."""
+        """Advance and return cluster time in ms. Must be called in every loop iteration."""
         self._seconds += min(max(now - self._last, 0.0), self._step_max)
         self._last = now
         return int(self._seconds * 1000)
 
 
-# -- Entries without commands, so that leases and locks end in time
+# -- Empty entries, which make leases and lock requests expire on time
 #
-# While something timed exists, the leader proposes an entry at the next deadline, and at the latest
-# after min(smallest TTL / 4, `attach_ms` / 4 if any lock is held or waited for, 10 s). A failover
-# can delay an ending by that period, plus the time without a leader, plus one commit.
+# While any lease or lock request can expire, the leader proposes an entry at the next deadline. It
+# also proposes one at least every quarter of the smallest TTL, every `attach_ms` / 4 if lock
+# requests exist, and every 10 s. A failover can delay an expiry by that interval, plus the time
+# without a leader, plus one commit.
 
 
 class Ticker:
-    """Decides when an entry is needed only for its stamp; remembers the answer between entries."""
+    """Decides when the leader must propose an empty entry to advance cluster time."""
 
     def __init__(self, period_max_ms: int) -> None:
         self._period_max_ms = period_max_ms
@@ -61,7 +62,7 @@ class Ticker:
         self._period_ms = 0
 
     def due(self, machine: StateMachine, stamp_ms: int) -> bool:
-        """Return whether an entry stamped `stamp_ms` is needed now."""
+        """Return whether an entry with the timestamp `stamp_ms` is needed now."""
         if machine.index != self._index or machine is not self._machine:
             self._refresh(machine)
         deadline = self._deadline_ms
@@ -70,7 +71,7 @@ class Ticker:
         return deadline <= stamp_ms or stamp_ms - machine.cluster_time_ms >= self._period_ms
 
     def overdue(self, machine: StateMachine) -> bool:
-        """Return whether something that was due at the last stamp has not ended yet."""
+        """Return whether the last entry left a lease or lock request that is due unexpired."""
         if machine.index != self._index or machine is not self._machine:
             self._refresh(machine)
         deadline = self._deadline_ms
@@ -90,16 +91,16 @@ class Ticker:
         self._period_ms = period
 
 
-# -- The member table: its first entry, and members that return with a new disk
+# -- The member table: bootstrap, and members that return with a new disk
 #
-# See ARCHITECTURE, "Disks and identities".
+# The member table maps each member's name to its disk ID (see ARCHITECTURE.md).
 
 
 Submit = Callable[[Bootstrap | MemberDisk | Configure, Done], None]
 
 
 class MemberProposer:
-    """Proposes `Bootstrap` once, and `MemberDisk` for each disk that asks to join."""
+    """Proposes changes to the member table: `Bootstrap`, `MemberDisk` and `Configure`."""
 
     def __init__(
         self,
@@ -121,15 +122,15 @@ class MemberProposer:
         self._joined_at: dict[tuple[str, int], float] = {}
         self._joining = 0
         self.is_configuring = False
-        """Whether a configuration was proposed, and is not in the state yet."""
+        """Whether a configuration change has been proposed and not yet applied."""
 
     @property
     def is_joining(self) -> bool:
-        """Whether a new disk was proposed, and is not in the state yet."""
+        """Whether a member's new disk ID has been proposed and not yet applied."""
         return self._joining > 0
 
     def step(self, machine: StateMachine, now: float) -> None:
-        """Propose the cluster's identity, after waiting for every disk to be known."""
+        """Propose the cluster ID and member table, after waiting for all members' disk IDs."""
         if machine.cluster_id or self._bootstrapping:
             return
         known, status = self._consensus.known_peers(), self._consensus.status()
@@ -143,7 +144,7 @@ class MemberProposer:
         self._submit(Bootstrap(cluster_id, members, ApplyLimits()), self._bootstrapped)
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
-        """Propose a new disk for a member, at most every `join_retry_ms`; it asks again."""
+        """Propose a member's new disk ID, at most once per `join_retry_ms`. The member retries."""
         if self.is_configuring:
             return
         asked = self._joined_at.get((name, disk_id))
@@ -154,15 +155,15 @@ class MemberProposer:
         self._submit(MemberDisk(Member(name, disk_id, command_version)), self._joined)
 
     def renew(self, machine: StateMachine, disks: Mapping[str, int]) -> None:
-        """Propose other identities for members, in one entry."""
+        """Propose new disk IDs for members (disk ID rotation), in one log entry."""
         for name, disk_id in disks.items():
-            if member := machine.members.get(name):  # a learner that is just being added has no row
+            if member := machine.members.get(name):  # a new learner may not be in the table yet
                 self._joining += 1
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)
 
     def configure(self, wanted: Configure, done: Done) -> None:
-        """Propose a configuration. No new disk is proposed until it has been answered."""
+        """Propose a configuration change. Join requests are ignored until it completes."""
 
         def answered(outcome: Answer | Denied) -> None:
             self.is_configuring = False
@@ -172,47 +173,47 @@ class MemberProposer:
         self._submit(wanted, answered)
 
     def _joined(self, outcome: Answer | Denied) -> None:
-        """Note the outcome; a joining node asks again until it sees its own entry."""
+        """Finish a `MemberDisk` proposal. After a failure, the joining node asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
             self._event(f"the state refuses a disk: {outcome.result.message}")
 
     def _bootstrapped(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):  # propose it again, if this node still leads
+        if isinstance(outcome, Denied):  # propose it again, if this node is still the leader
             self._bootstrapping = False
 
 
 def _member(name: str, hello: Hello | None) -> Member:
-    """Return a member; one whose disk is unknown gets an empty slot, which `MemberDisk` fills."""
+    """Return a member's row. An unknown disk ID is left empty until `MemberDisk` sets it."""
     if hello is None:
         return Member(name, EMPTY_SLOT)
     return Member(hello.name, hello.disk_id, hello.command_version)
 
 
-# -- Handing leadership over: on request, or because the leader's disk is nearly full
+# -- Leadership transfer: on request, or because the leader's disk is nearly full
 #
 # Consensus limits a transfer to one election timeout, but a caller may have a shorter deadline.
 
 
 class LeadershipTransfer:
-    """Callers that wait for a transfer of leadership, and the peers with room on their disks."""
+    """Transfers leadership, preferably to a peer with enough free disk space."""
 
     def __init__(
         self, consensus: Consensus, leader: Callable[[], str | None], free_disk_bytes: int
     ) -> None:
-        """`leader` returns the leader's name, if known. A leader needs `free_disk_bytes`."""
+        """`leader` returns the leader's name. A leader needs `free_disk_bytes` of disk space."""
         self._consensus = consensus
         self._leader = leader
         self._least_free = free_disk_bytes
         self._have_space: set[str] = set()
-        """Peers that have reported room since the last check; each reports once a second."""
+        """Peers that have reported enough disk space since the last check, a second ago at most."""
         self._had_space: set[str] = set()
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
 
     def start(self, to: str | None, deadline: float, done: BarrierDone) -> None:
-        """Hand leadership to `to`, or to the most caught-up peer.
+        """Transfer leadership to `to`, or to the most up-to-date peer if `to` is None.
 
-        If the time is up, the target may still take over: the outcome is UNKNOWN.
+        If the deadline passes, the outcome is UNKNOWN, because the target may still take over.
         """
         caller: Caller[Denied | None] = Caller(deadline, done)
         self.deadlines.add(caller)
@@ -224,9 +225,9 @@ class LeadershipTransfer:
         self._consensus.transfer_leadership(self.successor() if to is None else to, finished)
 
     def successor(self) -> str | None:
-        """Return the most caught-up voter with room on its disk, or None if none has reported any.
+        """Return the most up-to-date voter that has reported enough disk space, or None.
 
-        A peer without room would hand leadership on at once.
+        A peer without enough disk space would immediately transfer leadership again.
         """
         roomy, status = self._have_space | self._had_space, self._consensus.status()
         peers = [each for each in status.peers if each.name in roomy and not each.is_learner]
@@ -234,14 +235,15 @@ class LeadershipTransfer:
         return best.name if best is not None and best.connected else None
 
     def on_room(self, peer: str) -> None:
-        """Note that a peer has room on its disk."""
+        """Record that a peer has enough disk space to lead."""
         self._have_space.add(peer)
 
     def watch_disk(self, free_bytes: int) -> str | None:
-        """Return to whom this leader should hand over for want of disk space; called every second.
+        """Transfer leadership if the leader's disk is nearly full, and return the successor.
 
-        The successor has twice what a leader needs, so that leadership does not return at once. It
-        is also fully caught up: proposals wait until it is, and would do so again every second.
+        Called once per second. The successor needs twice the minimum free space, so that leadership
+        does not bounce back. It must also be fully caught up, because a transfer blocks proposals
+        until then.
         """
         roomy = self._had_space = self._have_space
         self._have_space = set()
@@ -265,13 +267,13 @@ class LeadershipTransfer:
         return to
 
     def expire(self, now: float) -> None:
-        """Answer UNKNOWN to the callers whose deadline has passed; the transfer goes on."""
+        """Fail the callers whose deadline has passed, as UNKNOWN. The transfer continues."""
         for caller in self.deadlines.take_due(now):
             text = "the deadline passed before another node led"
             caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def refused(self, found: NotHandedOver) -> Denied:
-        """Return the refusal of a request that only a leader can do, or that failed there."""
+        """Return the error for a failed transfer, or for a leader-only request on a follower."""
         if found.may_yet:
             return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, found.why)
         if found.silent:

@@ -1,4 +1,4 @@
-"""Streams that follow a lock request, and what happens to its place when a stream breaks."""
+"""Acquire streams, which track lock requests, and the cleanup after a stream breaks."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -14,8 +14,7 @@ from kvraft.replica.watches import Alarm
 
 # -- One stream
 #
-# A stream reports the current state of its acquisition, not each step. So between two messages only
-# the newest state is kept.
+# A stream reports the current state of its lock request, and may skip intermediate states.
 
 
 @dataclass(slots=True, eq=False)
@@ -49,69 +48,68 @@ class Waiter:
 
     @property
     def key(self) -> bytes:
-        """The acquisition's key."""
+        """The client-chosen key that identifies the lock request."""
         return self.command.key
 
     @property
     def is_queued(self) -> bool:
-        """Whether the place is queued, as far as this node knows."""
+        """Whether the lock request is queued, as far as this node knows."""
         return self.standing is not None and self.standing.standing is LockRequestState.QUEUED
 
     def lives_by_its_lease(self, attach_ms: int) -> bool:
-        """Return whether the place has a lease of its own, whose renewals keep it alive.
+        """Return whether the lock request has its own lease, whose renewals keep it alive.
 
-        Each renewal counts for `attach_ms`. Without the next one the lease ends by then, and its
-        place with it.
+        Each renewal extends the request by `attach_ms`. If the lease's TTL is no longer than that,
+        the request needs no separate keepalives.
         """
         ttl_ms = self.command.ttl_ms
         return ttl_ms is not None and ttl_ms <= attach_ms
 
     @property
     def has_news(self) -> bool:
-        """Whether `take` or `ended` has something new."""
+        """Whether the stream has a new state or an error to report."""
         return self._news is not None or (self.ended is not None and not self.is_closed)
 
     def take(self) -> AcquireResult | None:
-        """Return the acquisition's state if it is new; None: nothing now, or it has `ended`."""
+        """Return the lock request's state if it has changed since the last call, else None."""
         news, self._news = self._news, None
         return news
 
     def learn(self, standing: AcquireResult) -> bool:
-        """Keep a state for the next `take`; return whether it is new."""
+        """Store a state for the next `take`; return whether the state has changed."""
         if standing == self.standing or self.ended is not None:
             return False
         self.standing = self._news = standing
         return True
 
     def wake(self) -> None:
-        """Call `on_news`."""
         self.is_due = False
         if not self.is_closed:
             self._on_news()
 
     def end(self, why: Answer | Denied) -> None:
-        """End the stream, for this reason."""
+        """Fail the stream with the error `why`."""
         if self.ended is None:
             self.ended, self._news = why, None
             self.wake()
 
     def finish(self) -> None:
-        """Note that the final state is being sent, so that the client may know it."""
+        """Record that the final state is being sent, so the client may have received it."""
         self.is_finished = True
 
     def close(self) -> None:
-        """Give the stream up; without the final state, the client does not want the lock."""
+        """Close the stream. Without a prior `finish`, the lock request counts as abandoned."""
         if not self.is_closed:
             self.is_closed = True
             self._hub.on_closed(self)
 
 
-# -- Abandoned places: released, unless their client continues
+# -- Releasing the lock requests of broken streams
 #
-# A broken connection and a cancelled call look the same here. So a place is kept for a moment in
-# which its client can ask for it again, at any node; every node sees that in the log. As this node
-# may lag, a place that was confirmed meanwhile is not released. A place that cannot be released
-# ends by itself when nobody attaches to it; this only makes it sooner.
+# The node cannot tell a broken connection from a cancelled call. It therefore keeps the lock
+# request for a grace period, in which the client can repeat its Acquire on any node; every node
+# sees the repetition in the log. Because this node may lag, the release is skipped if the grant has
+# been confirmed. If the release fails, the request expires later for lack of keepalives.
 
 
 Submit = Callable[[Command, float, Done], None]
@@ -127,7 +125,7 @@ class _PendingRelease:
 
 
 class PendingReleases:
-    """All places of a node that are to be released."""
+    """The abandoned lock requests that this node is going to release."""
 
     def __init__(
         self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
@@ -139,7 +137,7 @@ class PendingReleases:
         self._deadlines: Deadlines[_PendingRelease] = Deadlines()
 
     def add(self, waiter: Waiter, now: float) -> None:
-        """Release a stream's place after `lock_grace_ms`, with its own lease if it has one."""
+        """Release a stream's lock request after `lock_grace_ms`, with its own lease, if any."""
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
         give_up_at = now + self._machine().limits.attach_ms / 1000
@@ -151,13 +149,13 @@ class PendingReleases:
         self._deadlines.add(pending)
 
     def on_asked_again(self, key: bytes, index: int) -> None:
-        """Keep the place, as a client has asked for it again."""
+        """Cancel a pending release, because a client has repeated the lock request."""
         pending = self.by_key.get(key)
         if pending is not None and index > pending.index:
             self._drop(key)
 
     def step(self, now: float) -> None:
-        """Release the places whose time is over."""
+        """Release the lock requests whose grace period has passed."""
         for pending in self._deadlines.take_due(now):
             key = pending.command.key
             assert key is not None, "made with a key"
@@ -169,7 +167,7 @@ class PendingReleases:
                 self._release(key, pending, now)
 
     def clear(self) -> None:
-        """Release none of them: this node does not know who has asked for them again."""
+        """Cancel all pending releases, because this node may have missed repeated requests."""
         for key in list(self.by_key):
             self._drop(key)
 
@@ -195,19 +193,19 @@ class PendingReleases:
 
 # -- All streams of one node
 #
-# The hub decides when a stream has news; its owner takes them when it can send. While clients wait
-# here, the hub keeps their places alive with one command for many, except for those whose own lease
-# the client renews. If this node can no longer know how the places stand, the streams end; clients
-# ask another node with the same key, and find the same place.
+# The hub wakes a stream when its lock request changes, and the stream's owner sends the new state.
+# The hub also sends batched keepalives (`Attach`) for the queued requests of its streams, except
+# for requests that their own lease keeps alive. If this node can no longer track the requests, it
+# fails the streams. Clients then repeat the Acquire on another node, and keep their queue position.
 
 
 ATTACHED_PLACES = RequestLimits().attached_places
 ATTACHES_A_LIMIT = 3
-"""Signs of life sent in each `attach_ms`: two of them may get lost."""
+"""Number of keepalives sent per `attach_ms` period, so that a lost keepalive does no harm."""
 
 
 class LockHub:
-    """All streams of a node that follow an acquisition: gives them news, and wakes them."""
+    """Tracks the lock requests of a node's Acquire streams, and wakes the streams on changes."""
 
     def __init__(
         self,
@@ -216,10 +214,7 @@ class LockHub:
         machine: Callable[[], StateMachine],
         submit: Submit,
     ) -> None:
-        """Set up without streams.
-
-        `machine` returns the current state, which a snapshot may replace; `submit` takes commands.
-        """
+        """`machine` returns the current state machine, which a snapshot may replace."""
         self._alarm = alarm
         self._limits = limits
         self._machine = machine
@@ -239,13 +234,12 @@ class LockHub:
 
     @property
     def is_busy(self) -> bool:
-        """Whether `tick` has anything to do."""
         return bool(self._waiters or self._pending.by_key)
 
     def acquire(
         self, command: Acquire, deadline: float, on_news: Callable[[], None]
     ) -> Waiter | Denied:
-        """Propose an Acquire and follow its place; `deadline` applies to the first answer only."""
+        """Submit an Acquire and track its lock request. `deadline` bounds the first response."""
         denied = self._denied(command)
         if denied is not None:
             return denied
@@ -258,7 +252,7 @@ class LockHub:
         return waiter
 
     def feed(self, commands: Sequence[Command]) -> None:
-        """Take the changes of the last entry; called after each apply, in the same turn."""
+        """Process the lock changes of the last entry. Call this right after applying each entry."""
         if not self._waiters and not self._pending.by_key:
             return
         machine = self._machine()
@@ -272,17 +266,17 @@ class LockHub:
         for command in commands:
             if isinstance(command, Acquire):
                 self._forget_closed(self._by_key.get(command.key, ()))
-        self._wake_some()  # now, so that a grant is sent together with the answer to the release
+        self._wake_some()  # wake now, so that a grant is sent together with the release's response
 
     def replaced(self) -> None:
-        """Continue after the state was replaced: what happened in between is not known."""
+        """Fail all streams after a snapshot is installed, as lock changes may have been missed."""
         self._pending.clear()
         text = "this node has installed a snapshot"
         advice = "repeat the request with the same key"
         self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
 
     def tick(self, now: float, *, is_led: bool) -> None:
-        """Do one turn; `is_led`: this node knows a leader."""
+        """Do the work of one loop iteration. `is_led` means that this node knows a leader."""
         self._wakes_left = self._limits.lock_wakes
         if is_led:
             self._led_at = now
@@ -304,19 +298,19 @@ class LockHub:
             self._wake_some()
 
     def stop(self, message: str, leader: str | None) -> None:
-        """End all streams, as the node is stopping; the places wait for their clients."""
+        """Fail all streams at shutdown. The lock requests remain, so clients can resume them."""
         self._stopped = message
         self._end_all(Denied(Reason.SHUTTING_DOWN, Outcome.UNKNOWN, message, leader))
 
-    # -- for the streams
+    # -- called by the streams
 
     def on_closed(self, waiter: Waiter) -> None:
-        """Forget a stream; whether it left a place is known once its own entry is applied."""
+        """Remove a closed stream, once it is known whether its Acquire created a lock request."""
         is_over = waiter.is_finished or waiter.ended is not None
         if waiter.is_answered and (is_over or self._machine().index >= waiter.index):
             self._forget(waiter)
 
-    # -- inside
+    # -- internal methods
 
     def _denied(self, command: Acquire) -> Denied | None:
         if self._stopped is not None:
@@ -341,7 +335,7 @@ class LockHub:
         self._forget_closed([waiter])
 
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
-        """Take the leader's answer, which may be older or newer than the state here."""
+        """Process the leader's result, which may be older or newer than this node's state."""
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
@@ -368,11 +362,11 @@ class LockHub:
             self._pending.add(waiter, self._alarm.now())
 
     def _is_abandoned(self, waiter: Waiter) -> bool:
-        """Return whether nobody wants its place: no other request has asked for it since."""
+        """Return whether a closed stream left a lock request that no client has repeated."""
         if waiter.is_finished or waiter.ended is not None:
             return False
         if waiter.standing is None:
-            return True  # it is unknown whether it was applied
+            return True  # the Acquire may have been applied
         is_over = waiter.standing.standing is LockRequestState.ENDED
         return waiter.has_entered and not is_over and waiter.asked_again <= waiter.index
 
@@ -382,7 +376,7 @@ class LockHub:
             waiter.asked_again = index
 
     def _refresh(self, waiter: Waiter) -> None:
-        """Look up a place, and wake its stream now or soon if its state is new."""
+        """Look up a stream's lock request, and schedule a wake-up if its state has changed."""
         machine = self._machine()
         if not waiter.index or machine.index < waiter.index:
             return
@@ -398,14 +392,14 @@ class LockHub:
                 self._schedule(waiter, now)
 
     def _schedule(self, waiter: Waiter, now: float) -> None:
-        """Set when to check a stream's position: the later, the more streams there are."""
+        """Schedule the next check of a queue position. More streams mean longer intervals."""
         limits = self._limits
         period_ms = max(limits.lock_position_ms, len(self._waiters) * limits.lock_pause_ms)
         waiter.deadline = now + period_ms / 1000
         self._position_checks.add(waiter)
 
     def _attach(self, now: float) -> None:
-        """Keep the places alive whose clients wait here; repeat what is refused soon."""
+        """Send keepalives for the queued lock requests of this node; retry soon on failure."""
         period_s = self._attach_period_s()
         self._attach_at = now + period_s
         retry_at = now + min(period_s, self._limits.lock_retry_ms / 1000)
@@ -436,7 +430,7 @@ class LockHub:
     def _wake_some(self) -> None:
         while self._to_wake and self._wakes_left:
             waiter = self._to_wake.popleft()
-            if not waiter.is_closed:  # a broken pipeline closes thousands at once
+            if not waiter.is_closed:  # a broken pipeline can close thousands of streams at once
                 self._wakes_left -= 1
                 waiter.wake()
         if self._to_wake:

@@ -1,4 +1,4 @@
-"""Answers to callers, and their deadlines."""
+"""The outcomes of requests, and the tracking of callers' deadlines."""
 
 import math
 from collections.abc import Callable, Iterable
@@ -9,14 +9,15 @@ from kvraft.core.layouts import value
 from kvraft.core.results import Result
 from kvraft.problems import Problem
 
-# -- Answers: a result of the state machine, or the reason why there is none
+# -- Outcomes: a result of the state machine, or an error
 #
-# UNKNOWN is an outcome of its own: "may have been applied" never becomes "was not applied".
+# UNKNOWN is a distinct outcome. A command that may have been applied is never reported as
+# NOT_APPLIED.
 
 
 @value
 class Answer:
-    """The state machine's result, which may be a `Refused`, and the store's revision after it."""
+    """The state machine's result, possibly a `Refused`, and the store's revision after it."""
 
     result: Result
     revision: int
@@ -26,15 +27,15 @@ class Answer:
 
 @value
 class Denied:
-    """The reason for having no result, what is known of the effect, and where to try instead."""
+    """The failure of a request that got no result from the state machine, with retry hints."""
 
     reason: Reason
     outcome: Outcome
     message: str
     leader: str | None = None
-    """Name of the leader, if known; the service adds its address."""
+    """Name of the leader, if known. The API layer adds the leader's address."""
     retry_after_ms: int | None = None
-    """Pause before trying again. 0: waiting does not help; None: the usual pause for the reason."""
+    """Suggested retry delay. 0 means that waiting does not help; None uses the reason's default."""
     advice: str = ""
     """The remedy, if there is one; `message` states only the failure."""
 
@@ -53,13 +54,14 @@ BarrierDone = Callable[[Denied | None], None]
 
 # -- Callers by deadline
 #
-# Callers are kept in buckets as long as the pause between two polls, so that a poll with 20,000
-# callers and none due costs nothing.
+# Callers are grouped into time buckets as long as the poll interval, so that a poll is cheap even
+# with 20,000 waiting callers.
 
 
 BUCKETS_PER_S = 50
-"""Buckets per second: one spans 20 ms, the pause between two polls. Nobody is answered early, and
-nobody more than that late."""
+"""A bucket spans 20 ms, the poll interval. A deadline fires at most one bucket late, never
+early.
+"""
 
 
 class Dated(Protocol):
@@ -67,7 +69,7 @@ class Dated(Protocol):
 
     @property
     def deadline(self) -> float:
-        """The deadline; it must not change while the object is kept here."""
+        """The deadline, which must not change while the object is in a `Deadlines`."""
         ...
 
 
@@ -76,7 +78,7 @@ D = TypeVar("D", bound=Dated)
 
 
 class Caller(Generic[T]):
-    """A caller that gets exactly one answer."""
+    """A caller whose callback is called exactly once."""
 
     __slots__ = ("_done", "deadline")
 
@@ -86,29 +88,28 @@ class Caller(Generic[T]):
 
     @property
     def waits(self) -> bool:
-        """Whether it has no answer yet."""
         return self._done is not None
 
     def finish(self, outcome: T) -> None:
-        """Answer with `outcome`, unless it was answered before."""
+        """Call the callback with `outcome`, unless it has been called already."""
         done, self._done = self._done, None
         if done is not None:
             done(outcome)
 
 
 class Deadlines(Generic[D]):
-    """Objects by deadline, and within one bucket in order of arrival."""
+    """Objects ordered by deadline, and within one time bucket by arrival."""
 
     def __init__(self) -> None:
         self._buckets: dict[int, dict[D, None]] = {}
         self.first = math.inf
-        """No bucket is earlier than this; it may be too early after a discard."""
+        """A lower bound on the earliest bucket. It is not updated by `discard`."""
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets.values()))
 
     def add(self, waiting: D) -> None:
-        """Add an object; an infinite deadline never comes."""
+        """Add an object, unless its deadline is infinite."""
         if waiting.deadline == math.inf:
             return
         key = math.ceil(waiting.deadline * BUCKETS_PER_S)
@@ -119,7 +120,6 @@ class Deadlines(Generic[D]):
         bucket[waiting] = None
 
     def discard(self, waiting: D) -> None:
-        """Remove an object, if it is there."""
         if waiting.deadline == math.inf:
             return
         key = math.ceil(waiting.deadline * BUCKETS_PER_S)
@@ -142,17 +142,15 @@ class Deadlines(Generic[D]):
 
 
 class Expiring(Protocol):
-    """An object with callers that have deadlines."""
+    """A component whose callers have deadlines."""
 
     deadlines: Deadlines[Any]
 
-    def expire(self, now: float) -> None:
-        """Answer the callers whose deadline has passed."""
-        ...
+    def expire(self, now: float) -> None: ...
 
 
 def expire(all_of_them: Iterable[Expiring], now: float) -> None:
-    """Call `expire` where a deadline has passed; in most polls none has."""
+    """Call `expire` on each component that has a passed deadline. In most polls, none has."""
     passed = now * BUCKETS_PER_S
     for each in all_of_them:
         if each.deadlines.first <= passed:

@@ -1,7 +1,8 @@
-"""What a leader does to change the members: one voter at a time, and learners first (thesis 4).
+"""Membership changes on the leader: one voter at a time, learners first (Raft thesis, ch. 4).
 
-Operators add learners and remove members. The leader promotes learners and records addresses by
-itself. A configuration counts as soon as it is in a log, so all is checked before it is proposed.
+Operators add learners and remove members. The leader promotes learners and records addresses
+automatically. A configuration takes effect as soon as it is in a log, so all safety checks run
+before it is proposed.
 """
 
 from collections import deque
@@ -18,11 +19,11 @@ from kvraft.replica.leadership import LeadershipTransfer, MemberProposer
 from kvraft.replica.outcomes import Answer, Denied, Done
 
 POLL_S: Final = 0.1
-"""Pause between two looks at the members."""
+"""Interval between the leader's checks of the members."""
 NEAR_POLLS: Final = 3
-"""A member is up to date if it holds what was committed so many looks ago."""
+"""A member counts as up to date if it has the entries that were committed this many polls ago."""
 CONTACT_MS: Final = 300
-"""And if it has answered a heartbeat that was sent within this time."""
+"""To count as up to date, a member must have acknowledged a heartbeat sent within this time."""
 STEADY_S: Final = 1.0
 """A learner is promoted once it has been up to date for this long."""
 RETRY_MS: Final = 50
@@ -36,7 +37,7 @@ NOT_THERE: Final = "start it with --join, or see its log"
 
 
 class Reconfiguration:
-    """Proposes configurations, while this node may propose."""
+    """Validates and proposes membership changes on the leader."""
 
     def __init__(
         self,
@@ -47,25 +48,25 @@ class Reconfiguration:
         too_small: Callable[[str], str | None],
         event: Callable[[str], None],
     ) -> None:
-        """`too_small` returns why a member's memory cannot hold the state, or None."""
+        """`too_small` returns an explanation if a member lacks the memory for the state."""
         self._consensus = consensus
         self._membership = membership
         self._handover = handover
         self._too_small = too_small
         self._event = event
         self._commits = deque([consensus.status().commit_index] * NEAR_POLLS, maxlen=NEAR_POLLS)
-        """The commit index at each of the last steps."""
+        """The commit index at each of the last polls."""
         self._steady_at: dict[str, float] = {}
         self.waits: Mapping[str, Problem | None] = {}
-        """Why each learner is no voter yet; None: it is ready."""
+        """Why each learner has not been promoted yet; None if the learner is ready."""
         self.poll_at = 0.0
-        """When to call `step`."""
+        """Time of the next call to `step`."""
 
-    # -- for operators
+    # -- changes requested by operators
     def request(
         self, machine: StateMachine, wanted: Configure, deadline: float, done: Done
     ) -> None:
-        """Propose what an operator wants, or refuse it."""
+        """Propose a configuration that an operator has requested, or reject it."""
         status = self._consensus.status()
         is_next = wanted.generation == machine.configuration.generation + 1
         denied = self._unsafe(machine, wanted, status) if is_next and self._may_change() else BUSY
@@ -77,7 +78,7 @@ class Reconfiguration:
             self._hand_over(status, wanted, deadline, done)
 
     def _may_change(self) -> bool:
-        """Return whether every earlier change is committed, also that of a member's disk."""
+        """Return whether all earlier changes of the configuration and of disk IDs are applied."""
         membership = self._membership
         return not (membership.is_configuring or membership.is_joining)
 
@@ -97,7 +98,7 @@ class Reconfiguration:
         return None
 
     def _lacking(self, names: set[str], status: ConsensusStatus) -> str | None:
-        """Return why these voters could not go on by themselves now, or None."""
+        """Return an explanation if the given voters would have no up-to-date majority."""
         behind = sorted(names - self._up_to_date(status))
         if 2 * len(behind) < len(names):
             return None
@@ -119,7 +120,7 @@ class Reconfiguration:
     def _hand_over(
         self, status: ConsensusStatus, wanted: Configure, deadline: float, done: Done
     ) -> None:
-        """Let another voter lead, which is then asked again: no leader removes itself."""
+        """Transfer leadership and make the caller retry, because a leader never removes itself."""
 
         def handed(denied: Denied | None) -> None:
             text = f"{status.name} has to hand leadership over first"
@@ -130,9 +131,9 @@ class Reconfiguration:
         roomy = self._handover.successor()
         self._handover.start(roomy if roomy in able else min(able), deadline, handed)
 
-    # -- by itself
+    # -- automatic changes
     def step(self, machine: StateMachine, now: float) -> None:
-        """Promote a learner that is ready, or record addresses that have changed."""
+        """Promote a learner that is ready, or record changed peer addresses."""
         self.poll_at = now + POLL_S
         present, status = machine.configuration, self._consensus.status()
         self._commits.append(status.commit_index)
@@ -148,7 +149,7 @@ class Reconfiguration:
     def _waiting(
         self, machine: StateMachine, status: ConsensusStatus, now: float
     ) -> dict[str, Problem | None]:
-        """Return why each learner is not promoted; None: it is ready."""
+        """Return why each learner cannot be promoted yet; None if the learner is ready."""
         names = voters(machine.configuration)
         learners = sorted(machine.members.keys() - names)
         current = self._up_to_date(status).intersection(learners)
@@ -176,7 +177,7 @@ class Reconfiguration:
         return None if lacking is None else Code.PROMOTION_NEEDS_QUORUM.of(detail=lacking)
 
     def problems(self) -> Iterable[Problem]:
-        """Return a warning for each learner."""
+        """Return a warning for each learner that cannot be promoted yet."""
         return [
             why.after(f"{name} is a learner, and waits for ", peer=name)
             for name, why in self.waits.items()

@@ -1,4 +1,4 @@
-"""One node's behaviour, without I/O: takes requests, proposes commands, and applies the log."""
+"""The replica: accepts requests, proposes commands and applies the log, without doing any I/O."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
@@ -79,13 +79,13 @@ from kvraft.replica.traits import TRAITS, EntryCosts
 from kvraft.replica.upgrades import Upgrades, waits_for
 from kvraft.replica.watches import Alarm, WatchHub
 
-# -- Reads: all that arrive before a barrier begins share it (thesis 6.4)
+# -- Linearizable reads, batched into read barriers (Raft thesis, 6.4)
 #
-# A read has no effect, so each failure is NOT_APPLIED.
+# A read changes nothing, so every failed read has the outcome NOT_APPLIED.
 
 
 class _Reader(Caller[Denied | None]):
-    """Reads with the same deadline that wait for the same barrier."""
+    """A group of reads with the same deadline that wait for the same read barrier."""
 
     __slots__ = ("reads",)
 
@@ -95,21 +95,23 @@ class _Reader(Caller[Denied | None]):
 
 
 class Readers:
-    """Reads that wait for the next barrier, and those whose barrier is under way."""
+    """Batches linearizable reads into read barriers (ReadIndex rounds)."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, timings: Timings) -> None:
         self._consensus = consensus
         self._limits = limits
         self._timings = timings
         self.waiting: list[_Reader] = []
-        """Reads for which `flush` will start a barrier."""
+        """Reads for which the next `flush` will start a read barrier."""
         self._rounds: list[list[_Reader]] = []
         self.deadlines: Deadlines[_Reader] = Deadlines()
         self._count = 0
         self.barriers = 0
 
     def add(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-        """Add reads that need a barrier which begins after this moment."""
+        """Queue reads for the next read barrier. A barrier already in progress cannot serve
+        them.
+        """
         if self._count + reads > self._limits.readers:
             text = f"{self._count} reads are waiting"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
@@ -120,7 +122,7 @@ class Readers:
         self.deadlines.add(reader)
 
     def flush(self) -> None:
-        """Start one barrier for all waiting reads, of which there must be one."""
+        """Start one read barrier for all waiting reads. At least one read must be waiting."""
         group, self.waiting = self.waiting, []
         self._rounds.append(group)
         self.barriers += 1
@@ -139,7 +141,6 @@ class Readers:
         self._consensus.read_barrier(done)
 
     def expire(self, now: float) -> None:
-        """Answer whoever's deadline has passed."""
         for reader in self.deadlines.take_due(now):
             text = "the deadline passed before a quorum confirmed the read"
             reader.finish(Denied(Reason.DEADLINE, Outcome.NOT_APPLIED, text))
@@ -151,36 +152,36 @@ class Readers:
 
 # -- The replica
 #
-# Everything runs on one thread. Time, randomness and the event loop come through `Environment`,
-# peers and the log through `Consensus`, so that production and the simulator run the same object.
+# The replica runs on one thread. It gets time, randomness and wake-ups from `Environment`, and
+# peers and the log from `Consensus`, so production and the simulator run the same code.
 
 
 class Environment(Alarm, Protocol):
-    """Time, randomness, event loop and files, as the replica uses them."""
+    """The clock, random numbers, event loop and files that the replica uses."""
 
     def random(self) -> float:
         """Return a random number in [0, 1)."""
         ...
 
     def event(self, text: str) -> None:
-        """Log an event."""
+        """Write one line to the node's log."""
         ...
 
     def counters(self) -> Mapping[str, int]:
-        """Return the counters of disk and connections, for `status`."""
+        """Return the disk and connection counters for the node's status."""
         ...
 
     def open_backup(self) -> BackupReader:
-        """Open the CURRENT snapshot file."""
+        """Open the current snapshot file."""
         ...
 
 
 OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
-"""What a leader proposes by itself."""
+"""Commands that the leader proposes without a client request."""
 
 
 class Replica:
-    """One node: the `Application` of consensus, and the `Node` of the service."""
+    """Implements `Application` for the consensus engine, and `Node` for the API layer."""
 
     def __init__(
         self,
@@ -197,16 +198,15 @@ class Replica:
         host_problems: Callable[[], Iterable[Problem]] = tuple,
         make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """Build the replica and, through `build_consensus`, the consensus that calls it.
+        """Build the replica and, through `build_consensus`, its consensus engine.
 
-        `election_ms`: shortest election timeout, and longest step of cluster time. `cluster_name`:
-        the one in the settings. `idle_s`: time since the previous process last wrote to the disk.
-        `host_problems` returns what is wrong with the machine and the settings. `make_room` is
-        called often while a snapshot is loaded, and may restart the process.
+        `election_ms` is the minimum election timeout, which also caps each step of cluster time.
+        `cluster_name` is the configured name. `idle_s` is the time since the previous process last
+        wrote to disk. `host_problems` returns warnings about the machine and the settings.
+        `make_room` is called regularly while a snapshot is loaded, and may restart the process.
         """
         self.name = name
         self.now = environment.now
-        """Returns monotonic seconds, the clock of every deadline here."""
         self.version = version
         self._named = cluster_name
         self.machine = StateMachine()
@@ -217,15 +217,16 @@ class Replica:
         self._host_problems, self._make_room = host_problems, make_room
         self.timings = Timings(environment.now)
         self._majority_at = environment.now() - idle_s
-        """When this node last reached a majority; before its start, when it last wrote."""
+        """Last time this node reached a quorum; initially, the time of its last disk write."""
         self._leader: str | None = None
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
         self._stopping = False
-        """Whether new work is refused, so that what is in flight can finish."""
+        """Whether the node is shutting down, and rejects new requests."""
         self._has_accepted = False
-        """Whether something was accepted since the last tick. Then the rest of this turn of the
-        loop need not check again for a quorum."""
+        """Whether a request was accepted since the last tick. If so, further requests in this loop
+        iteration skip the quorum check.
+        """
         self._slice_at = 0.0
         self.consensus = build_consensus(self)
         self._build_parts()
@@ -281,10 +282,9 @@ class Replica:
             ),
         )
 
-    # -- for the service
+    # -- called by the API layer; `interface.Node` documents these methods
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Order and apply one command, which a follower forwards to the leader once."""
         refused = validate(command, self._request_limits)
         if refused is not None:
             done(Answer(refused, self.machine.revision, self.machine.index))
@@ -306,7 +306,6 @@ class Replica:
             )
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-        """Call `done(None)` when a read of `machine` in the same turn is linearizable."""
         denied = None if self._has_accepted else self._denied()
         if denied is not None:
             done(denied)
@@ -315,7 +314,6 @@ class Replica:
         self._accepted()
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
-        """Propose a marker, and collect the hash of every node's state at its index."""
         nonce = int(self._environment.random() * (1 << 53)) + 1
         limit = self.now() + self._limits.hash_wait_ms / 1000
         if self._hashes.gather(nonce, min(deadline, limit), done):
@@ -324,7 +322,6 @@ class Replica:
             )
 
     def take_snapshot(self, deadline: float, done: Callable[[int | Denied], None]) -> None:
-        """Take a snapshot; `done` gets its index once it is durable and the newest."""
         denied = self._denied_locally()
         if denied is not None:
             done(denied)
@@ -333,11 +330,10 @@ class Replica:
         self._environment.wake()
 
     def transfer_leadership(self, to: str | None, deadline: float, done: BarrierDone) -> None:
-        """Hand leadership to `to`, or to the most caught-up peer."""
         self.handover.start(to, deadline, done)
 
     def hold_upgrade(self, deadline: float, done: BarrierDone, *, hold: bool) -> None:
-        """Keep the cluster from using a newer version, or let it; only the leader can."""
+        """Prevent or allow the switch to a newer version. Only the leader accepts this request."""
         if self._leading:
             self._leading.upgrades.hold(self.machine, deadline, done, held=hold)
             return
@@ -350,48 +346,39 @@ class Replica:
         done(self.handover.refused(NotHandedOver(f"{self.name} does not lead")))
 
     def begin(self, without: Collection[str]) -> str | None:
-        """Begin a new cluster without these members; return why that cannot be."""
         return self.consensus.bootstrap(without)
 
     def open_backup(self) -> BackupReader:
-        """Open the CURRENT snapshot file."""
+        """Open the current snapshot file."""
         return self._environment.open_backup()
 
     @property
     def overloaded(self) -> Denied | None:
-        """The refusal for new commands, if one is known without checking; else None."""
         overloaded = self._batcher.overloaded
         return overloaded if overloaded is None or self._denied() is None else None
 
     @property
     def leader(self) -> str | None:
-        """The leader's name, as far as this node knows."""
         return self._leader
 
     @property
     def cluster_name(self) -> str:
-        """The name of this node's cluster; empty: it has none."""
         return self.machine.cluster_name or self._named
 
     @property
     def term(self) -> int:
-        """The current Raft term; a role is only valid together with it."""
         return self.consensus.term
 
     def quorum_reachable(self) -> bool:
-        """Return whether requests that need a quorum can be served now."""
         return self.consensus.quorum_reachable()
 
     def cut_off_ms(self) -> int:
-        """Return how long ago this node last reached a majority, also before its start."""
         return max(round((self.now() - self._majority_at) * 1000), 0)
 
     def endpoints(self) -> Mapping[str, str]:
-        """Return each known node's address for clients."""
         return {name: hello.endpoint for name, hello in self.consensus.known_peers().items()}
 
     def status(self) -> NodeStatus:
-        """Return the current figures."""
         machine, consensus = self.machine, self.consensus.status()
         return NodeStatus(
             consensus=consensus,
@@ -412,7 +399,7 @@ class Replica:
         )
 
     def problems(self) -> tuple[Problem, ...]:
-        """Return what an operator should know or do about this node."""
+        """Return the node's warnings for operators."""
         admission = self.admission
         short = (
             admission.problems(self.machine) if self._leading else admission.problems_of_follower()
@@ -421,10 +408,10 @@ class Replica:
         of_leader = (*self._throttle.problems(), *learners)
         return (*self.consensus.status().problems, *of_leader, *short, *self._host_problems())
 
-    # -- for the driver
+    # -- called by the driver
 
     def tell_peers(self, memory_limit: int) -> None:
-        """Tell the other members how this node is, and heed what they may hold."""
+        """Send this node's report to its peers, and update the limits from their reports."""
         state_limit = self._request_limits.state_bytes
         report = Report(memory_limit, state_limit, self.quorum_reachable(), self.problems())
         self.reports.tell(report, self.now())
@@ -433,7 +420,7 @@ class Replica:
             self._majority_at = self.now()
 
     def help_lagging_followers(self, memory_limit: int) -> None:
-        """Set how much log is kept for followers that are far behind, and the writers' rate."""
+        """Update the log retention and the write throttle for lagging followers."""
         state, free = self.machine.state_bytes, self.admission.free_disk_bytes
         self.consensus.keep_log(log_room(self._limits, state, memory_limit, free))
         self._throttle.adjust()
@@ -450,7 +437,7 @@ class Replica:
         return self.admission.memory.too_small(self.machine, allowed)
 
     def tick(self) -> None:
-        """Do one turn; called before consensus' own, which sends what is proposed here."""
+        """Do the work of one loop iteration, before the consensus tick that sends proposals."""
         now = self.now()
         self._has_accepted = False
         if self._leading:
@@ -464,9 +451,9 @@ class Replica:
             self._slice(now)
 
     def _slice(self, now: float) -> None:
-        """Do a part of a long task, then leave the loop to requests for a while.
+        """Do one slice of snapshot or hash work, then pause so that requests can proceed.
 
-        A write takes about ten turns of the loop, and would be delayed by a part in each of them.
+        A write takes about ten loop iterations. Without the pause, each would include a slice.
         """
         more = self._snapshotter.step(self.machine)
         if self._hashes.hashing:
@@ -478,7 +465,7 @@ class Replica:
             self._environment.wake_in(pause_s)
 
     def expire(self) -> None:
-        """Answer the callers whose deadline has passed; called every few milliseconds."""
+        """Fail the requests whose deadline has passed; called at each poll."""
         now = self.now()
         self._batcher.clear_overload()
         expire(self._expiring, now)
@@ -487,17 +474,17 @@ class Replica:
         self._forwarder.step(now)
 
     def stop_accepting(self) -> None:
-        """Refuse new work, NOT_APPLIED, so that what is in flight can finish."""
+        """Reject new requests as NOT_APPLIED, so that the requests in flight can finish."""
         self._stopping, self._has_accepted = True, False
         self._throttle.stop()
 
     @property
     def idle(self) -> bool:
-        """Whether no mutation is waiting, in flight or forwarded."""
+        """Whether no command is queued, in flight or forwarded."""
         return self._batcher.idle and self._forwarder.idle
 
     def counters(self) -> Mapping[str, int]:
-        """Return the counters since the start of this process."""
+        """Return the replica's counters since this process started."""
         seen = self.contention
         return {
             "entries": self._batcher.entries,
@@ -522,7 +509,6 @@ class Replica:
     members_in = staticmethod(members_in)
 
     def apply(self, index: int, payload: bytes) -> AppliedBatch:
-        """Apply one committed entry."""
         begun = self.now()
         flight = self._batcher.known(payload)
         entry = self._decode(payload) if flight is None else flight.entry
@@ -540,16 +526,16 @@ class Replica:
             elif isinstance(result, MarkerResult):
                 self._hashes.on_marker(machine, index, result.nonce)
         if self._leading and self._leading.ticker.overdue(machine):
-            self._environment.wake()  # more is due than one entry may end: propose the next at once
+            self._environment.wake()  # more is due than one entry can expire; propose another entry
         self.timings.on_applied(index, begun, None if flight is None else flight.proposed_at)
         return AppliedBatch(results, machine.revisions)
 
     def begin_load(self, source: SnapshotSource) -> Loading:
-        """Begin to build a state from a snapshot, beside the current one."""
+        """Start loading a snapshot into a new state machine, while the current one stays in use."""
         return StateLoading(source, self._make_room)
 
     def adopt(self, loading: Loading, index: int) -> None:
-        """Replace the state by a loaded one."""
+        """Replace the state machine with the one loaded from a snapshot."""
         assert isinstance(loading, StateLoading), "consensus hands back what begin_load gave it"
         self._snapshotter.abort()
         self._hashes.abort()
@@ -560,15 +546,15 @@ class Replica:
         self.contention.replaced(self.machine.places())
         self._members_changed()
 
-    def on_leading(self, term: int) -> None:  # noqa: ARG002 - the port's signature
-        """Begin to propose and to stamp entries: one of this leader's own term is applied."""
+    def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
+        """Start proposing: this node is the leader and has applied an entry of its own term."""
         self._leading, self._leader = self._build_leader_state(self.now()), self.name
-        # Now, not within the next second: the smallest member could be filled until then.
+        # Update the limits at once, or writes could overfill the smallest member for a second.
         self._update_limits()
         self._environment.wake()
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
-        """Refuse the queued commands, which were not proposed: another node leads, or none."""
+        """Drop the leader state, and fail the queued commands, which were never proposed."""
         now, led = self.now(), self._leading
         self._leader, self._leading, self._has_accepted = leader, None, False
         if leader is None:
@@ -583,18 +569,17 @@ class Replica:
         )
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Give members other identities, because a copy of a disk is in use."""
+        """Propose new disk IDs for members, because a copy of a data directory is in use."""
         if self._leading:
             self._leading.members.renew(self.machine, disks)
         self._environment.wake()
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose a member's new disk, on the leader."""
+        """Propose a member's new disk ID, if this node is the leader."""
         if self._leading:
             self._leading.members.join(name, disk_id, command_version, self.now())
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
-        """Handle a message from another replica: a forwarded command, an answer, a hash."""
         try:
             message = decode(payload)
         except CodecError as error:
@@ -613,19 +598,19 @@ class Replica:
                 self.reports.take(peer, message, self.now())
 
     def on_peer_lost(self, peer: str) -> None:
-        """Answer the commands forwarded to this peer as unknown: they may be lost."""
+        """Fail the commands that were forwarded to the disconnected peer, as UNKNOWN."""
         self._forwarder.on_peer_lost(peer)
 
-    # -- accepting commands; whatever is refused here is NOT_APPLIED, as it was never proposed
+    # -- admission: a command rejected here was never proposed, so it is NOT_APPLIED
 
     def _denied(self) -> Denied | None:
-        """Return why this node cannot answer what needs a quorum now, or None."""
+        """Return the error for requests that need a quorum, or None if the node can serve them."""
         if not self._stopping and not self.consensus.quorum_reachable():
             return self._no_quorum("no majority of the nodes is in contact")
         return self._denied_locally()
 
     def _denied_locally(self) -> Denied | None:
-        """Return why this node cannot answer even from its own state, or None."""
+        """Return an error if the node is shutting down or has not joined a cluster."""
         if self._stopping:
             text = f"{self.name} is shutting down"
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self._leader)
@@ -634,13 +619,13 @@ class Replica:
         return None
 
     def _accepted(self) -> None:
-        """Ask for a tick, which proposes or confirms what was accepted."""
+        """Schedule a tick, which proposes the accepted commands and starts read barriers."""
         if not self._has_accepted:
             self._has_accepted = True
             self._environment.wake()
 
     def _on_forward(self, peer: str, forward: Forward) -> None:
-        """Handle a command that a follower has forwarded; it is not forwarded again."""
+        """Handle a command from a follower. A forwarded command is never forwarded again."""
         deadline = self.now() + forward.left_ms / 1000
 
         def reply(outcome: Answer | Denied) -> None:
@@ -661,7 +646,7 @@ class Replica:
         self._enqueue(forward.command, deadline, reply)
 
     def _enqueue(self, command: Command, deadline: float, done: Done) -> None:
-        """Queue a command on the leader, if there is space for what it writes."""
+        """Queue a command on the leader, unless the store lacks the space for it."""
         machine, kind = self.machine, command.__class__
         if kind is Configure:
             if self._leading:
@@ -678,30 +663,30 @@ class Replica:
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
         self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
-        if not self._batcher.is_gathering:  # else the next poll proposes them, in fewer turns
+        if not self._batcher.is_gathering:  # otherwise the next poll proposes the batch
             self._accepted()
 
     def _not_yet(self, command: Command) -> Denied:
-        """Return the refusal of a command that some members do not know."""
+        """Return the error for a command that the cluster's current version does not support."""
         waits = waits_for(self.consensus, self.machine, version_of(command))
         text = f"the cluster cannot do this yet: {'; '.join(waits) or 'its upgrade is under way'}"
         return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
 
     def _no_quorum(self, text: str) -> Denied:
-        """Return the refusal of a node that is not in contact with a majority or a leader."""
+        """Return a NO_QUORUM error, with a shorter retry delay just after losing the leader."""
         limits = self._limits
         is_soon = (self.now() - self._leader_lost_at) * 1000 < limits.soon_ms
         retry_ms = limits.retry_soon_ms if is_soon else limits.retry_ms
         return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
 
-    # -- inside
+    # -- internal methods
 
     def _decode(self, payload: bytes) -> Entry:
-        """Decode an entry of another leader; the simulator decodes each once for all nodes."""
+        """Decode a log entry. The simulator overrides this to decode once for all nodes."""
         return decode_entry(payload)
 
     def _submit_own(self, command: OwnCommand, done: Done) -> None:
-        """Propose a command of the leader itself, which has no client and no deadline."""
+        """Queue a command of the leader itself, with priority and without a deadline."""
         self._batcher.submit(command, float("inf"), done, first=True)
 
     def _members_changed(self) -> None:

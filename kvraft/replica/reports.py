@@ -1,4 +1,4 @@
-"""What the members tell each other once a second: what they may hold, and how they are."""
+"""Reports that members exchange once per second, with their limits and warnings."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -8,35 +8,33 @@ from kvraft.core.limits import RequestLimits
 from kvraft.replica.forwarding import Report, encode
 
 SINCE_VERSION = 4
-"""The version of kvraft from which on nodes know this message."""
+"""The first cluster version whose nodes understand reports."""
 TEXT_BYTES = 4_096
-"""Most bytes of warnings in a report."""
+"""Maximum total size of the warnings in a report."""
 
 
 class PeerReport(NamedTuple):
-    """The newest report of a peer."""
-
     age_ms: int
     report: Report
 
 
 class Reports:
-    """The newest report of each member, this one included."""
+    """The latest report of each member, including this node."""
 
     def __init__(self, consensus: Consensus, name: str) -> None:
         self._consensus = consensus
         self._name = name
         self._newest: dict[str, tuple[float, Report]] = {}
         self._known_since: dict[str, float] = {}
-        """Since when each peer that sends reports is known; it may hang before its first one."""
+        """When each peer that supports reports was first seen, in case it never sends one."""
 
     def tell(self, report: Report, now: float) -> None:
-        """Send a report to every peer that knows this message."""
+        """Send this node's report to every peer that supports reports."""
         self._newest[self._name] = (0.0, report)
         report = shortened(report)
         self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
-            if not says(hello):  # it may have gone back to an older version
+            if not says(hello):  # the peer may have been downgraded
                 self._newest.pop(peer, None)
                 self._known_since.pop(peer, None)
             elif peer != self._name:
@@ -50,11 +48,10 @@ class Reports:
                 del said[name]
 
     def take(self, peer: str, report: Report, now: float) -> None:
-        """Keep what a peer says."""
         self._newest[peer] = (now, report)
 
     def heard(self, now: float) -> Mapping[str, PeerReport]:
-        """Return what each peer said last, and how long ago."""
+        """Return each peer's latest report and its age."""
         silent = {peer: (since, Report()) for peer, since in self._known_since.items()}
         return {
             peer: PeerReport(round((now - at) * 1000), report)
@@ -63,26 +60,27 @@ class Reports:
         }
 
     def memory_limits(self) -> Mapping[str, int]:
-        """Return the memory that each member may use, as far as it is known.
+        """Return the memory limit of each member, if known.
 
-        What it said last counts while it is away, too: it must fit when it comes back.
+        An offline member's last reported limit still counts, because the state must fit when it
+        returns.
         """
         limits = {name: each.memory_limit for name, each in self._consensus.known_peers().items()}
         limits |= {name: report.memory_limit for name, (_, report) in self._newest.items()}
         return {name: limit for name, limit in limits.items() if limit}
 
     def state_limit(self, own: int) -> int:
-        """Return the bytes of keys and values that the cluster accepts, by the voters' settings.
+        """Return the limit on the size of keys and values: the median of the voters' settings.
 
-        It is what most of them say. One with another value, from a test or a smaller machine once,
-        changes nothing when it leads.
+        A single node with a different setting therefore does not change the limit by becoming
+        leader.
         """
         voters = [peer.name for peer in self._consensus.status().peers if not peer.is_learner]
         others = [self._newest[name][1].state_limit for name in voters if name in self._newest]
         said = sorted([own, *others])
         if len(said) > (1 + len(voters)) // 2:
             return said[len(said) // 2]
-        # Nodes of older versions say nothing; from others this one will hear within a second.
+        # Older nodes never report. Newer nodes report within a second, so be lenient until then.
         return max(own, RequestLimits().state_bytes) if self._expected() else own
 
     def _expected(self) -> bool:
@@ -91,12 +89,12 @@ class Reports:
 
 
 def says(hello: Hello) -> bool:
-    """Return whether a node knows reports."""
+    """Return whether a node's version supports reports."""
     return hello.command_version >= SINCE_VERSION
 
 
 def shortened(report: Report) -> Report:
-    """Return a report that fits into one piece on a peer link."""
+    """Drop the warnings that would make a report too large for one frame on a peer connection."""
     left, kept = TEXT_BYTES, []
     for problem in report.problems:
         size = len(problem.encode()) + 1

@@ -1,4 +1,4 @@
-"""Snapshots and hashes of the state, made in short slices so that requests go on."""
+"""Takes snapshots and state hashes in short time slices, so that requests are not blocked."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,9 +16,9 @@ from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied
 
 # -- Taking snapshots
 #
-# The state is frozen by keeping the earlier version of whatever changes afterwards, without a copy
-# or a fork. It is encoded on the loop, a millisecond at a time; only writing and fsync happen on
-# another thread, behind `SnapshotSink`.
+# A snapshot reads a frozen view of the state, which keeps the old version of each item that changes
+# later; no copy or fork is needed. The view is encoded on the event loop in slices of a
+# millisecond. `SnapshotSink` writes and fsyncs the file on another thread.
 
 
 SnapshotDone = Callable[[int | Denied], None]
@@ -26,7 +26,7 @@ _Asker = Caller[int | Denied]
 
 
 class Snapshotter:
-    """Takes a snapshot when one is due or requested; one at a time."""
+    """Takes one snapshot at a time, when the log has grown enough or a backup requests one."""
 
     def __init__(
         self, consensus: Consensus, limits: ReplicaLimits, now: Callable[[], float]
@@ -43,18 +43,18 @@ class Snapshotter:
         self._sink: SnapshotSink | None = None
         self._index = 0
         self.is_idle = True
-        """Whether `step` has nothing to do until an entry is applied or a snapshot requested."""
+        """Whether `step` has no work until an entry is applied or a snapshot is requested."""
         self.taken = 0
         self.longest_slice_ms = 0.0
 
     def on_applied(self, payload_bytes: int) -> None:
-        """Count one applied entry towards the next snapshot."""
+        """Add an applied entry to the log growth that triggers the next snapshot."""
         self._log_bytes += payload_bytes + self._limits.entry_overhead_bytes
         if self._log_bytes >= self._limits.snapshot_log_bytes:
             self.is_idle = False
 
     def ask(self, deadline: float, done: SnapshotDone) -> None:
-        """Request a snapshot that begins after this moment; `done` gets its index."""
+        """Request a snapshot that starts after this call. `done` gets the snapshot's log index."""
         if len(self.deadlines) >= self._limits.snapshot_askers:
             text = f"{len(self.deadlines)} callers wait for a snapshot"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
@@ -65,14 +65,14 @@ class Snapshotter:
         self.deadlines.add(asker)
 
     def expire(self, now: float) -> None:
-        """Answer the callers whose deadline has passed; a snapshot that was begun is finished."""
+        """Fail the callers whose deadline has passed. A snapshot in progress continues."""
         for asker in self.deadlines.take_due(now):
             self._asked = [other for other in self._asked if other is not asker]
             text = "the deadline passed before the snapshot was durable"
             asker.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def abort(self) -> None:
-        """Drop the snapshot being encoded, as the state was replaced; its callers wait on."""
+        """Abort the snapshot because the state was replaced. Its callers get the next snapshot."""
         if self._frozen is not None and self._sink is not None:
             self._sink.abort()
             self._frozen.release()
@@ -86,9 +86,9 @@ class Snapshotter:
         self._asked[:0] = [asker for asker in askers if asker.waits]
 
     def step(self, machine: StateMachine) -> bool:
-        """Do one slice; return whether there is more to do at once."""
+        """Do one slice of snapshot work; return whether more work is ready."""
         if self._frozen is None:
-            if self._sink is not None:  # the last snapshot is not durable yet
+            if self._sink is not None:  # the previous snapshot is not durable yet
                 return False
             logged = self._log_bytes
             small = logged < self._limits.snapshot_log_bytes or logged < machine.state_bytes // 2
@@ -116,7 +116,7 @@ class Snapshotter:
             if block is None:
                 self._finish(sink)
                 return False
-            if block:  # an empty block is only a chance to pause
+            if block:  # an empty block only offers a chance to yield
                 sink.write(block)
             if self._now() >= end:
                 self.longest_slice_ms = max(self.longest_slice_ms, (self._now() - start) * 1000)
@@ -133,7 +133,7 @@ class Snapshotter:
         def done() -> None:
             self._sink = None
             current = self._consensus.status().snapshot_index
-            if current < index:  # it was dropped, because a newer one is arriving from the leader
+            if current < index:  # dropped in favour of a newer snapshot from the leader
                 self._ask_again(serving)
                 return
             self.taken += current == index
@@ -146,10 +146,9 @@ class Snapshotter:
 
 # -- State hashes, compared between nodes
 #
-# A marker in the log makes every node freeze its state at the same index, so all hashes must be
-# equal. Each node hashes its view in slices and reports the result to its peers; the node that was
-# asked collects the reports. A node that cannot compute its hash says so, and is missing from the
-# list.
+# A `HashMarker` entry makes every node freeze its state at the same log index, so all hashes must
+# be equal. Each node hashes its view in slices and sends the result to its peers. The node that got
+# the request collects the results. A node that cannot compute its hash is reported as missing.
 
 
 Gathered = Callable[[list[StateHash] | Denied], None]
@@ -157,17 +156,15 @@ Gathered = Callable[[list[StateHash] | Denied], None]
 
 @dataclass(slots=True)
 class _Hashing:
-    """One hash in progress."""
-
     nonce: int
     index: int
     frozen: FrozenState
     steps: Iterator[str | None]
-    """Yields None for each block that was hashed, then the hash."""
+    """Yields None after each hashed block, and finally the hash."""
 
 
 class _Request(Caller[list[StateHash] | Denied]):
-    """A caller on this node that waits for the hashes at one marker."""
+    """A caller on this node that waits for all nodes' hashes at one hash marker."""
 
     __slots__ = ("heard", "marked", "nonce")
 
@@ -175,13 +172,13 @@ class _Request(Caller[list[StateHash] | Denied]):
         super().__init__(deadline, done)
         self.nonce = nonce
         self.marked = False
-        """Whether the marker was applied."""
+        """Whether the hash marker has been applied."""
         self.heard: dict[str, StateHash | None] = {}
-        """The reports by node; None if a node could not compute its hash."""
+        """The hash reported by each node; None if the node could not compute it."""
 
 
 class Hashes:
-    """The hashes in progress on this node, and its callers that wait for those of all nodes."""
+    """Computes this node's state hashes, and collects the hashes of all nodes for its callers."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, name: str) -> None:
         self._consensus = consensus
@@ -189,15 +186,16 @@ class Hashes:
         self._name = name
         self.hashing: list[_Hashing] = []
         self.mismatch = False
-        """Whether nodes had different hashes when this one last asked; only the same hash from all
-        of them ends that."""
+        """Whether a hash request on this node found different hashes. Only a later request with
+        equal hashes from all nodes clears the flag.
+        """
         self._requests: dict[int, _Request] = {}
         self.deadlines: Deadlines[_Request] = Deadlines()
 
     def gather(self, nonce: int, deadline: float, done: Gathered) -> bool:
-        """Collect the reports for `nonce` until all nodes have sent one, or `deadline`.
+        """Collect the hashes for `nonce` until all nodes have reported or `deadline` passes.
 
-        Returns False if that was refused, after calling `done`.
+        If there are too many hash requests, calls `done` with an error and returns False.
         """
         if len(self._requests) >= self._limits.hash_requests:
             text = f"{len(self._requests)} state hashes are being gathered"
@@ -208,7 +206,7 @@ class Hashes:
         return True
 
     def on_marked(self, nonce: int, outcome: Answer | Denied) -> None:
-        """Answer the caller if the marker was not applied, as nobody will report then."""
+        """Record the outcome of proposing the hash marker; fail the caller if it failed."""
         request = self._requests.get(nonce)
         if request is None:
             return
@@ -218,7 +216,7 @@ class Hashes:
             request.marked = True
 
     def on_marker(self, machine: StateMachine, index: int, nonce: int) -> None:
-        """Freeze the state at a marker, or report at once that too many views are in use."""
+        """Start hashing at a marker, or report an empty hash if too many are in progress."""
         if len(self.hashing) >= self._limits.hash_views:
             self._report(HashReport(nonce, index, machine.revision, ""))
             return
@@ -226,7 +224,7 @@ class Hashes:
         self.hashing.append(_Hashing(nonce, index, frozen, state_hash(frozen)))
 
     def abort(self) -> None:
-        """Give up all hashes in progress, as the state was replaced."""
+        """Abort all hashes in progress, because the state was replaced."""
         hashing, self.hashing = self.hashing, []
         for one in hashing:
             revision = one.frozen.revision
@@ -234,7 +232,7 @@ class Hashes:
             self._report(HashReport(one.nonce, one.index, revision, ""))
 
     def step(self, now: Callable[[], float]) -> bool:
-        """Do one slice of the hashes in progress; return whether there is more to do at once."""
+        """Do one slice of hashing; return whether more work is ready."""
         hashing, end = self.hashing[0], now() + self._limits.snapshot_slice_ms / 1000
         digest = next(hashing.steps)
         while digest is None:
@@ -248,7 +246,7 @@ class Hashes:
         return bool(self.hashing)
 
     def on_report(self, node: str, report: HashReport) -> None:
-        """Add a node's report to the request that waits for it."""
+        """Add a node's hash to the request that waits for it."""
         request = self._requests.get(report.nonce)
         if request is None:
             return
@@ -258,7 +256,7 @@ class Hashes:
             self._finish(request, _told(request))
 
     def expire(self, now: float) -> None:
-        """Answer requests whose deadline has passed with the reports collected so far."""
+        """Finish the requests whose deadline has passed, with the hashes collected so far."""
         for request in self.deadlines.take_due(now):
             if request.marked or request.heard:
                 self._finish(request, _told(request))
@@ -286,21 +284,21 @@ def _told(request: _Request) -> list[StateHash]:
     return [found for _, found in sorted(request.heard.items()) if found is not None]
 
 
-# -- Loading a snapshot, in slices so that a node that catches up still hears its leader
+# -- Loading a snapshot in slices, so that the node keeps answering heartbeats
 
 
 SLICE_BYTES = 16 << 10
-"""Bytes decoded in one step: 1 to 2 ms of work if they are 300 events of the history."""
+"""Snapshot bytes decoded per step. A step with 300 history events takes 1 to 2 ms."""
 
 ROOM_BYTES = 1 << 20
-"""Bytes decoded between two checks of the memory; small keys need five times as much."""
+"""Snapshot bytes decoded between memory checks. Small keys take five times as much in memory."""
 
 
 class StateLoading:
-    """A `Loading`: decodes a snapshot, and holds the state once it is complete."""
+    """Decodes a snapshot into a new state machine, one slice at a time."""
 
     def __init__(self, source: SnapshotSource, make_room: Callable[[], None]) -> None:
-        """`make_room` is called before each `ROOM_BYTES` are decoded."""
+        """`make_room` is called once for every `ROOM_BYTES` of the snapshot."""
         self._source = source
         self._make_room = make_room
         self._loader = StateLoader()
@@ -308,7 +306,7 @@ class StateLoading:
         self._machine: StateMachine | None = None
 
     def step(self) -> bool:
-        """Decode one slice; return whether the state is complete. `CodecError` if malformed."""
+        """Decode one slice and return whether loading is complete, or raise `CodecError`."""
         if self._machine is None:
             if self._offset % ROOM_BYTES == 0:
                 self._make_room()
@@ -321,7 +319,6 @@ class StateLoading:
         return True
 
     def machine(self) -> StateMachine:
-        """Return the complete state."""
         if self._machine is None:
             raise CodecError(f"the snapshot at {self._source.index} is not loaded yet")
         return self._machine

@@ -1,4 +1,4 @@
-"""Commands that are refused for want of disk space or memory."""
+"""Rejects commands when the store is full, or when disk space or memory is low."""
 
 from collections.abc import Mapping
 
@@ -16,21 +16,20 @@ from kvraft.replica.limits import ReplicaLimits, log_tail_bytes
 from kvraft.replica.outcomes import Denied, denied_by
 from kvraft.replica.traits import takes_space
 
-# -- Admission by space
+# -- Admission control, based on available space
 #
-# Commands that free space, or keep something alive, are always accepted.
+# Commands that add no data, such as deletes and keepalives, are always accepted.
 
 
 class Admission:
-    """Admits commands by the state's size, the members' memory and the leader's free disk."""
+    """Checks commands against the store's size limit, members' memory and the leader's disk."""
 
     def __init__(self, requests: RequestLimits, limits: ReplicaLimits) -> None:
         self._least_free = limits.free_disk_bytes
         self.state_limit = requests.state_bytes
-        """Most bytes of keys and values: the cluster's limit, as far as it is known."""
+        """The cluster's limit on the total size of keys and values, as far as this node knows."""
         self.free_disk_bytes: int | None = None
-        """Free bytes on this node's disk, measured by the driver; None: unknown, refuses
-        nothing."""
+        """Free space on this node's disk. While it is None (unknown), the disk check passes."""
         self.memory = MemoryMonitor(limits)
 
     def set_limits(self, state_bytes: int, memory: Mapping[str, int]) -> None:
@@ -41,7 +40,7 @@ class Admission:
         self.free_disk_bytes = free_bytes
 
     def check(self, command: Command, machine: StateMachine) -> Denied | None:
-        """Return the refusal for a command that needs space which is not there, or None."""
+        """Return a NO_SPACE error if a command needs space that is not available, else None."""
         if isinstance(command, SetLimits):
             excess = too_low(command, machine) or self.memory.excess(command, machine)
             return None if excess is None else Denied(Reason.NO_SPACE, Outcome.NOT_APPLIED, excess)
@@ -53,20 +52,20 @@ class Admission:
         return denied_by(full, Reason.NO_SPACE, retry_after_ms=0)
 
     def full(self, machine: StateMachine) -> Problem | None:
-        """Return why no member can hold more, or None."""
+        """Return a warning if the store has reached its size limit or memory limit, else None."""
         if machine.state_bytes < self.state_limit:
             return self.memory.shortage(machine)
         return Code.STATE_LIMIT.of(used_bytes=machine.state_bytes, limit_bytes=self.state_limit)
 
     def problems_of_follower(self) -> list[Problem]:
-        """Return why this node must not lead now, and could end soon."""
+        """Return a warning if this follower's disk is too full for it to lead."""
         if self._has_disk:
             return []
         free, least = ((each or 0) >> 20 for each in (self.free_disk_bytes, self._least_free))
         return [Code.DISK_LOW.of(free_mib=free, needed_mib=least)]
 
     def problems(self, machine: StateMachine) -> list[Problem]:
-        """Return which writes a leader refuses now, and why."""
+        """Return a warning for each limit at which the leader currently rejects requests."""
         full = self.full(machine)
         if full is None and not self._has_disk:
             full = self._lack_of_disk
@@ -90,7 +89,7 @@ class Admission:
 
 
 def too_low(command: SetLimits, machine: StateMachine) -> str | None:
-    """Return why keys and values cannot be limited to so little, or None: all writes would end."""
+    """Return an error if a new `state_bytes` limit would leave the store full, else None."""
     for limit in command.limits:
         if limit.name == "state_bytes" and limit.value <= machine.state_bytes:
             return f"state_bytes={limit.value}: the store holds {machine.state_bytes} bytes"
@@ -99,46 +98,46 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 
 # -- Memory: whether the smallest member can hold the state
 #
-# Every member holds everything, so the smallest one decides. Counted is its highest need: while it
-# runs, writes a snapshot, or loads one at the start. (A member without room for two states restarts
-# to install a snapshot; see `housekeeping`.)
+# Every member holds the whole state, so the member with the least memory sets the limit. The
+# estimate covers the peak of normal operation, writing a snapshot, and loading one at startup. A
+# member that cannot hold two states restarts to install a snapshot (see `housekeeping`).
 
 
 PROCESS_BYTES = 64 << 20
-"""Memory of an empty node with some connections; 58 MiB were measured without any."""
+"""Memory of an empty node with some connections. Without connections, 58 MiB were measured."""
 KEY_BYTES = 280
-"""Memory of a key besides itself and its value; 250 to 300 were measured."""
+"""Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 EVENT_MEMORY_BYTES = 255
-"""Memory of an event in the history besides the value it replaced. `EVENT_BYTES` are accounted for
-it, besides both values."""
+"""Memory of a history event, excluding the value that it replaced. The history's own size limit
+counts `EVENT_BYTES` plus the old and the new value instead.
+"""
 USUAL_BYTES = 256
-"""Assumed bytes of a key and its value, while there are none."""
+"""Assumed average size of a key and its value while the store is empty."""
 LEASE_BYTES, PLACE_BYTES, ENDING_BYTES = 300, 1_500, 250
 SMALL_ENTRY_FACTOR = 5
-"""A log entry with one small command takes this many times its payload, which is all that is
-counted."""
+"""A log entry with one small command takes this many times its payload size in memory."""
 SPARE_SHARE = 16
-"""This part (one in 16) of the memory is left for the kernel's share and for fragmentation."""
+"""1/16 of the memory limit is reserved for kernel overhead and fragmentation."""
 
 
 class MemoryMonitor:
-    """The memory limits of the members, and what their state needs."""
+    """Compares the estimated memory needed for the state with the members' memory limits."""
 
     def __init__(self, limits: ReplicaLimits) -> None:
         self._limits = limits
         self._index = -1
         self._shortage: Problem | None = None
         self.smallest: tuple[int, str] | None = None
-        """Bytes and name of the member with the lowest limit; None: unknown, refuses nothing."""
+        """The lowest memory limit and that member's name. While it is None, the check passes."""
 
     def update(self, limits: Mapping[str, int]) -> None:
-        """Update the members' limits in bytes, as far as they are known."""
+        """Set the known memory limits of the members, in bytes."""
         smallest = min([(limit, name) for name, limit in limits.items()], default=None)
         if smallest != self.smallest:
             self.smallest, self._index = smallest, -1
 
     def shortage(self, machine: StateMachine) -> Problem | None:
-        """Return why the state must not grow, or None; computed once an entry."""
+        """Return a warning if the state exceeds a member's memory. Cached per log index."""
         if self.smallest is not None and machine.index != self._index:
             self._index, (allowed, name) = machine.index, self.smallest
             needed = self.needed_bytes(machine, allowed)
@@ -152,14 +151,14 @@ class MemoryMonitor:
         return None if self.smallest is None else self._shortage
 
     def too_small(self, machine: StateMachine, allowed: int) -> str | None:
-        """Return why a node that may use so many bytes (0: unknown) cannot hold the state."""
+        """Return an explanation if the state exceeds a memory limit of `allowed` (0: unknown)."""
         needed = self.needed_bytes(machine, allowed)
         if not allowed or needed <= allowed:
             return None
         return f"it needs {(needed >> 20) + 1} MiB, and may use {allowed >> 20} MiB"
 
     def excess(self, command: SetLimits, machine: StateMachine) -> str | None:
-        """Return why a longer history has no room, or None: it would end all growth at once."""
+        """Return an error if a larger history limit would exceed a member's memory, else None."""
         values = {each.name: each.value for each in command.limits}
         changed = machine.limits.changed(values, machine.version)
         if self.smallest is None or isinstance(changed, str):
@@ -174,9 +173,9 @@ class MemoryMonitor:
         )
 
     def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:
-        """Return the bytes needed by a member that may use `allowed` bytes (0: unknown).
+        """Estimate the peak memory of a member whose memory limit is `allowed` (0 if unknown).
 
-        `history`: another limit of the history than the present one.
+        `history` overrides the current limit on the history's size.
         """
         amounts = machine.amounts()
         log = max(self._limits.snapshot_log_bytes, amounts.state_bytes // 2)
@@ -184,7 +183,7 @@ class MemoryMonitor:
             PROCESS_BYTES
             + allowed // SPARE_SHARE
             + log
-            + log // 2  # the log that grows while a snapshot is written (measured)
+            + log // 2  # log growth while a snapshot is being written (measured)
             + SMALL_ENTRY_FACTOR * log_tail_bytes(allowed)
             + amounts.state_bytes
             + KEY_BYTES * amounts.keys
@@ -197,15 +196,15 @@ class MemoryMonitor:
 
 
 def history_bytes(amounts: Amounts, limit: int) -> int:
-    """Return the memory of the history once it is full, as overwriting will make it.
+    """Estimate the memory of the history once overwrites have filled it to its limit.
 
-    Otherwise a store would accept more data than it can overwrite, and deleting would not help, as
-    the history keeps what is deleted. Events are assumed to be as large as the keys are now, unless
-    the history shows otherwise.
+    Without this reserve, a store would accept more data than it can overwrite. Deleting would not
+    help, because the history keeps deleted values. Events are assumed to have the average size of
+    the current keys, unless the existing history is larger.
     """
     keys, events = amounts.keys, amounts.events
     usual = amounts.state_bytes // keys if keys else USUAL_BYTES
     full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + 2 * usual)
     values = amounts.history_bytes - EVENT_BYTES * events
     replaced = EVENT_MEMORY_BYTES * events + values // 2
-    return max(full, replaced * 3 // 4)  # events that replaced nothing take little
+    return max(full, replaced * 3 // 4)  # events without an old value use less memory

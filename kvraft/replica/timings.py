@@ -1,4 +1,4 @@
-"""How long this node's writes, entries and reads take, and where the time of a single one went."""
+"""Latency histograms of log writes, commits and reads, and the breakdown of slow requests."""
 
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 from kvraft.replica.contention import Histogram
 
 BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
-"""Upper bounds of the buckets, from a write on a fast disk to a request that is given up."""
+"""Upper bounds of the latency buckets, from a write on a fast disk to a request that times out."""
 RECENT: Final = 256
-"""Writes, entries and reads that are remembered one by one: those of the last second under load."""
+"""Number of recent log writes, entries and read barriers kept: about one second under load."""
 PARTS: Final = ("queue", "fsync", "peers", "apply")
-"""Where the time of a request goes."""
+"""The phases into which the latency of a slow request is broken down."""
 
 
 class _Span(NamedTuple):
@@ -20,40 +20,39 @@ class _Span(NamedTuple):
 
 
 class _Applied(NamedTuple):
-    """An entry that this leader has proposed and applied."""
+    """The timestamps of a log entry that this node proposed and applied as leader."""
 
     log_index: int
     proposed: float
     begun: float
-    """When it was committed, and applying it began."""
+    """Time at which applying the committed entry started."""
     ended: float
 
 
 class Timings:
-    """Histograms since the node started, with one measurement for each entry or round of reads."""
+    """Latency histograms since the node started, with one sample per log entry or read barrier."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """`now` returns monotonic seconds."""
         self.now = now
         self.write = Histogram(BOUNDS_S)
-        """Writing and syncing the log."""
+        """Time to write and fsync the log."""
         self.commit = Histogram(BOUNDS_S)
-        """From proposing an entry to having applied it; only on the leader."""
+        """Time from proposing an entry to having applied it; measured only on the leader."""
         self.apply = Histogram(BOUNDS_S)
         self.barrier = Histogram(BOUNDS_S)
-        """Rounds that confirm reads."""
+        """Duration of read barriers (ReadIndex rounds)."""
         self._writes: deque[_Span] = deque(maxlen=RECENT)
         self._entries: deque[_Applied] = deque(maxlen=RECENT)
         self._barriers: deque[_Span] = deque(maxlen=RECENT)
 
     def on_written(self, seconds: float) -> None:
-        """Note a write of the log that has just ended."""
+        """Record a log write that has just finished."""
         ended = self.now()
         self.write.add(seconds)
         self._writes.append(_Span(ended - seconds, ended))
 
     def on_applied(self, log_index: int, begun: float, proposed: float | None) -> None:
-        """Note an entry that is applied now; `proposed`: when, if this node did."""
+        """Record an applied entry. `proposed` is None unless this node proposed the entry."""
         ended = self.now()
         self.apply.add(ended - begun)
         if proposed is not None:
@@ -61,13 +60,13 @@ class Timings:
             self._entries.append(_Applied(log_index, proposed, begun, ended))
 
     def on_confirmed(self, began: float) -> None:
-        """Note a round of reads that is confirmed now."""
+        """Record a read barrier that has just succeeded."""
         ended = self.now()
         self.barrier.add(ended - began)
         self._barriers.append(_Span(began, ended))
 
     def of_command(self, began: float, log_index: int) -> Mapping[str, float] | None:
-        """Return the parts of a command's time; None if its entry is not one of the last here."""
+        """Break down a command's latency; return None if its entry is not among the recent ones."""
         for entry in reversed(self._entries):
             if entry.log_index == log_index:
                 written = sum(
@@ -83,7 +82,7 @@ class Timings:
         return None
 
     def of_read(self, began: float) -> Mapping[str, float] | None:
-        """Return the parts of a read's time: it was confirmed by the first round after `began`."""
+        """Break down a read's latency, using the first read barrier that started after `began`."""
         for each in self._barriers:
             if each.began >= began:
                 return {"queue": each.began - began, "peers": each.ended - each.began}

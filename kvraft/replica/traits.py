@@ -1,4 +1,4 @@
-"""What each command is to a leader: its work, whether it takes space, and when it may queue."""
+"""Properties of each command type for the leader: its cost, its use of space, and its priority."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -40,39 +40,39 @@ from kvraft.core.commands import (
 from kvraft.core.conditions import Condition, Target, clauses_of
 from kvraft.core.machine import StateMachine
 
-# -- Estimated cost of a command, in ordinary commands (0.2 ms each): bounds an entry's `apply`
+# -- Cost estimates, which bound the time to apply an entry; one unit is a put (0.2 ms)
 
 
 JSON_BYTES_A_COST = 4_096
-"""Bytes of JSON that take as long to read and write as an ordinary command takes to apply."""
+"""Bytes of JSON that can be parsed and serialized in one cost unit (0.2 ms)."""
 COPIED_BYTES_A_COST = 65_536
-"""Bytes copied into a new value in that time (a new megabyte takes 3 ms)."""
+"""Bytes that can be copied into a new value in one cost unit. One megabyte takes 3 ms."""
 ENTRIES_A_COST = 40
-"""Keys of a range that are read in that time."""
+"""Keys of a range that can be read in one cost unit."""
 CLAUSES_A_COST = 4
-"""Clauses of a condition that are evaluated in that time, except for JSON."""
+"""Clauses of a condition that can be evaluated in one cost unit, excluding JSON parsing."""
 NAMES_A_COST = 16
-"""Lock queues that are entered or left in that time."""
+"""Lock queues that a request can enter or leave in one cost unit."""
 PLACES_A_COST = 40
-"""Places whose deadline is extended in that time."""
+"""Lock requests whose keepalive deadline can be extended in one cost unit."""
 STEPS_A_COST = 200
-"""Places that the deadlock search visits in that time."""
+"""Lock requests that deadlock detection can visit in one cost unit."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
 
 class EntryCosts:
-    """The estimated cost of the commands of one entry, in order.
+    """Estimates the cost of applying each command of one log entry, in order.
 
-    `wide` is the cost of a command that may touch thousands of keys. A value counts together with
-    what the entry has already written to its key, so that 255 updates of a new document are not
-    taken for updates of nothing.
+    `wide` is the cost of a command that may touch thousands of keys. A value's size includes
+    earlier writes to its key in the same entry, so that updates of a new, large document are not
+    underestimated.
     """
 
     def __init__(self, machine: StateMachine, wide: int) -> None:
         self._machine = machine
         self._wide = wide
         self._given: dict[bytes, int] = {}
-        """Bytes that this entry has written to each key so far."""
+        """Bytes that earlier commands of this entry write to each key."""
 
     def of(self, command: Command | Operation) -> int:
         """Return the estimated cost of the entry's next command."""
@@ -82,7 +82,7 @@ class EntryCosts:
                 condition = self._condition(command.condition)
             command = command.mutation
         match command:
-            case Put() | CompareAndSet():  # the hot path
+            case Put() | CompareAndSet():  # fast path
                 key = command.key
                 self._given[key] = self._given.get(key, 0) + len(command.value)
                 return condition + 1
@@ -91,12 +91,12 @@ class EntryCosts:
                 return condition + (1 if cost is None else cost(self, command))
 
     def txn(self, command: Txn) -> int:
-        """With all operations, as it is not known which branch will run."""
+        """Count the operations of both branches, because either branch may run."""
         operations = (*command.then, *command.orelse)
         return self._condition(command.condition) + sum(map(self.of, operations))
 
     def update(self, command: Update) -> int:
-        """By the size of the value that it reads or copies."""
+        """The cost of an update grows with the size of the value that it parses or copies."""
         given, is_json, copies = 0, False, False
         for action in command.actions:
             if isinstance(action.operand, bytes):
@@ -110,32 +110,29 @@ class EntryCosts:
         return 1 + (self._value_bytes(command.key) // COPIED_BYTES_A_COST if copies else 0)
 
     def get_range(self, command: GetRange) -> int:
-        """By the most keys that it may read."""
         return 1 + min(self._wide, command.limit // ENTRIES_A_COST)
 
     def delete_range(self, _command: DeleteRange) -> int:
-        """As it may touch thousands of keys."""
         return self._wide
 
     def end_lease(self, command: LeaseRevoke | Release) -> int:
-        """By what ends with the lease; new grants are bounded per entry."""
+        """The cost grows with the lease's keys and locks; new grants are limited per entry."""
         if isinstance(command, Release) and not command.end_lease:
             return 1
         return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_A_COST)
 
     def acquire(self, command: Acquire) -> int:
-        """With the deadlock search, which only an owner with another place needs."""
+        """Include deadlock detection, which runs only if the owner has other lock requests."""
         machine, cost = self._machine, 1 + len(command.names) // NAMES_A_COST
         if not command.owner or not machine.has_places(command.owner):
             return cost
         return cost + min(machine.place_count, machine.limits.deadlock_steps) // STEPS_A_COST
 
     def attach(self, command: Attach) -> int:
-        """By the number of places."""
         return 1 + len(command.places) // PLACES_A_COST
 
     def _condition(self, condition: Condition | None) -> int:
-        """Return the cost of a condition; each value is parsed as JSON once."""
+        """Return the cost of a condition. Each value is parsed as JSON at most once."""
         clauses = clauses_of(condition)
         as_json = {each.key for each in clauses if each.pointer or each.target is Target.JSON}
         read = sum(self._value_bytes(key) // JSON_BYTES_A_COST for key in as_json)
@@ -146,18 +143,18 @@ class EntryCosts:
         return self._given.get(key, 0) + (0 if found is None else len(found.value))
 
 
-# -- Space: whether a command may leave more data behind than it found
+# -- Commands that add data
 #
-# Sessions, stored outcomes and lock places have limits of their own. So a delete may be sent with
-# an identity, or under a lock, even if there is no space left.
+# Sessions, stored outcomes and lock requests have their own limits, and do not count as data here.
+# A delete with a request ID or under a lock therefore works even when the store is full.
 
 
 FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
-"""Actions that never leave a larger value."""
+"""Update actions that never make a value larger."""
 
 
 def takes_space(command: Command | Operation) -> bool:
-    """Return whether a command may leave more data behind than it found."""
+    """Return whether a command can increase the amount of stored data."""
     takes = TRAITS[command.__class__].takes_space
     return takes if isinstance(takes, bool) else takes(command)
 
@@ -175,7 +172,7 @@ def _is_set(command: GuardPrefix | SetInvariant) -> bool:
 
 
 def may_pass(command: Command) -> bool:
-    """Return whether a command may queue where new work is refused."""
+    """Return whether a command is accepted even when the leader is overloaded."""
     mutation = command.mutation if isinstance(command, Request) else command
     return TRAITS[mutation.__class__].passes
 
@@ -184,18 +181,19 @@ def may_pass(command: Command) -> bool:
 
 
 class Traits(NamedTuple):
-    """What a command is."""
+    """How the leader admits, orders and batches one type of command."""
 
     call: str = ""
-    """The name of its call in a pipeline, if it has one."""
+    """The command's field name in `PipelineCall`, if it can be pipelined."""
     passes: bool = False
-    """Whether a full queue accepts it: it keeps something alive, or releases it. Most keep their
-    place in the queue, as an earlier command may need what they release."""
+    """Whether an overloaded leader still accepts the command, as it does keepalives and releases.
+    Releases stay in order, because an earlier command may need the lock or lease.
+    """
     is_urgent: bool = False
-    """Whether it goes first, if that changes nothing for what its caller sent before."""
+    """Whether the command may skip the queue, provided that `goes_first` allows it."""
     takes_space: bool | Callable[[Any], bool] = False
     cost: Callable[[EntryCosts, Any], int] | None = None
-    """Returns its cost; None: that of an ordinary command."""
+    """Returns the command's estimated cost. None means a cost of 1."""
 
 
 TRAITS: dict[type[Command | Operation], Traits] = {

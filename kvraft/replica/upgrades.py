@@ -1,4 +1,4 @@
-"""How a cluster comes to use a newer version, once every member knows it (`core.versions`)."""
+"""Switches the cluster to a newer version once every member supports it (`core.versions`)."""
 
 from collections.abc import Callable, Mapping
 
@@ -14,11 +14,11 @@ Submit = Callable[[MemberDisk | Upgrade, Callable[[Answer | Denied], None]], Non
 
 
 class Upgrades:
-    """Keeps the versions in the member table, and proposes the newest one that all know.
+    """Records each member's version in the member table, and proposes the newest common version.
 
-    A row gets the version of the process that runs with its disk, which may also be an older one:
-    until the switch, members can go back. Only the leader does this, one step at a time, and never
-    while a new disk joins: a row that was read before would undo that.
+    The recorded version follows the running process, so members can be downgraded until the cluster
+    switches. The leader proposes one change at a time, and none while a new disk ID is being
+    proposed, because a stale row would overwrite the new disk ID.
     """
 
     def __init__(
@@ -35,15 +35,15 @@ class Upgrades:
         self._membership = membership
         self._submitted = False
         self._hold: bool | None = None
-        """Whether an operator wants it held; None: as the table says."""
+        """An operator's pending request to hold (True) or allow (False) the upgrade, or None."""
         self.poll_at = 0.0
-        """When to look at the members again."""
+        """Time of the next call to `step`."""
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
-        """Callers who wait until the table says what they want."""
+        """Callers that wait for their hold request to be recorded in the member table."""
         self._holders: list[Caller[Denied | None]] = []
 
     def step(self, machine: StateMachine, now: float) -> None:
-        """Take the next step, if there is one; called on the leader of a cluster."""
+        """Propose the next change of a member's version, or the upgrade itself, if one is due."""
         self.poll_at = now + self._pause_s
         if self._submitted or self._membership.is_joining:
             return
@@ -55,7 +55,7 @@ class Upgrades:
         for member in machine.members.values():
             version = self._version(member, hellos) | (HELD if held else 0)
             if member.disk_id != EMPTY_SLOT and member.command_version != version:
-                # With the disk of the table, never with that of a HELLO.
+                # Keep the table's disk ID. A disk ID from a handshake may not be committed.
                 self._propose(MemberDisk(Member(member.name, member.disk_id, version)))
                 return
         self._settle(None)
@@ -68,7 +68,7 @@ class Upgrades:
     def hold(
         self, machine: StateMachine, deadline: float, done: BarrierDone, *, held: bool
     ) -> None:
-        """Keep the cluster from using a newer version, or let it; for an operator."""
+        """Handle an operator's request to prevent or allow the switch to a newer version."""
         too_late = self._too_late(machine) if held else None
         if too_late is not None:
             done(too_late)
@@ -85,14 +85,13 @@ class Upgrades:
         self.poll_at = 0.0
 
     def stop(self) -> None:
-        """Answer the waiting callers, because this node steps down."""
+        """Fail the waiting callers as UNKNOWN, because this node is stepping down."""
         text = "this node does not lead any more"
         self._settle(
             Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
         )
 
     def expire(self, now: float) -> None:
-        """Answer the callers whose deadline has passed."""
         for caller in self.deadlines.take_due(now):
             text = "the deadline passed before it was stored"
             caller.finish(
@@ -100,7 +99,7 @@ class Upgrades:
             )
 
     def _settle(self, outcome: Denied | None) -> None:
-        """Answer all who wait; from now on, the table says whether it is held."""
+        """Finish the pending hold request, and pass `outcome` to all callers that wait for it."""
         self._hold = None
         for caller in self._holders:
             self.deadlines.discard(caller)
@@ -108,7 +107,9 @@ class Upgrades:
         self._holders.clear()
 
     def _too_late(self, machine: StateMachine) -> Denied | None:
-        """Return the refusal to hold an upgrade that is over, or None."""
+        """Return an error if the cluster already uses the newest version that any member
+        supports.
+        """
         known = [known_version(each.command_version) for each in machine.members.values()]
         known += [hello.command_version for hello in present(self._consensus).values()]
         if machine.version < max(known):
@@ -132,7 +133,7 @@ class Upgrades:
 
 
 def waits_for(consensus: Consensus, machine: StateMachine, version: int) -> list[str]:
-    """Return why the cluster does not use a version yet; on any node."""
+    """Return the reasons why the cluster does not use `version` yet. Works on any node."""
     if machine.version >= version or not machine.cluster_id:
         return []
     heard = {name: hello.command_version for name, hello in present(consensus).items()}
@@ -142,23 +143,23 @@ def waits_for(consensus: Consensus, machine: StateMachine, version: int) -> list
 
 
 def present(consensus: Consensus) -> dict[str, Hello]:
-    """Return what the members say that are there now, this node included."""
+    """Return the handshake data of the connected members, including this node."""
     status = consensus.status()
     there = {status.name, *(peer.name for peer in status.peers if peer.connected)}
     return {name: hello for name, hello in consensus.known_peers().items() if name in there}
 
 
 def is_held(members: Mapping[str, Member]) -> bool:
-    """Return whether an operator holds the upgrade."""
+    """Return whether an operator has put the upgrade on hold."""
     return any(member.command_version & HELD for member in members.values())
 
 
 def obstacles(
     members: Mapping[str, Member], version: int, heard: Mapping[str, int] | None = None
 ) -> list[str]:
-    """Return why the cluster does not use a version yet, one line of text each.
+    """Return the reasons why the cluster cannot switch to `version`, one line each.
 
-    `heard`: versions that members say they know, which may be newer than their rows.
+    `heard` has the versions from the members' handshakes, which may be newer than the member table.
     """
     found = ["an operator holds it (`kvraft upgrade go`)"] if is_held(members) else []
     for name, member in sorted(members.items()):

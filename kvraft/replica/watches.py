@@ -1,4 +1,4 @@
-"""Watches: which events each one gets, from which buffer, and when it is woken."""
+"""Watches: matches events to watches, buffers the events, and wakes the watches' streams."""
 
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
@@ -16,16 +16,14 @@ from kvraft.replica.outcomes import Deadlines, Denied
 
 # -- Topics: watches of the same keys share one buffer of events
 #
-# An event finds its topics by dictionary look-ups, so watches of other keys cost nothing.
+# Topics are found by dictionary lookups, so an event costs nothing for watches of other keys.
 
 
 EVENT_OVERHEAD_BYTES = 200
-"""Memory of a buffered event besides its key and values."""
+"""Memory of a buffered event, excluding its key and values."""
 
 
 class Kind(Enum):
-    """How the watched keys are chosen."""
-
     KEY = "key"
     PREFIX = "prefix"
     RANGE = "range"
@@ -33,19 +31,18 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class WatchSpec:
-    """What a watch wants; `start` is the key, the prefix or the first key of a range."""
+    """The keys and event types of a watch. `start` is the key, the prefix or the range start."""
 
     kind: Kind
     start: bytes
     end: bytes | None = None
-    """The first key behind the range; None: no upper bound."""
+    """The exclusive end of a range; None if the range has no upper bound."""
     previous: bool = False
     """Whether events include the key's previous entry."""
     no_puts: bool = False
     no_deletes: bool = False
 
     def has(self, key: bytes) -> bool:
-        """Return whether the key is watched."""
         match self.kind:
             case Kind.KEY:
                 return key == self.start
@@ -55,12 +52,12 @@ class WatchSpec:
                 return self.start <= key and (self.end is None or key < self.end)
 
     def wants(self, event: Event) -> bool:
-        """Return whether an event of a watched key is of a wanted kind."""
+        """Return whether an event passes the `no_puts` and `no_deletes` filters."""
         return not (self.no_deletes if event.record is None else self.no_puts)
 
 
 class Change:
-    """One event with its encodings, which all watches share."""
+    """One event with its cached encodings, shared by all watches."""
 
     __slots__ = ("encoded", "event", "revision")
 
@@ -68,10 +65,10 @@ class Change:
         self.revision = revision
         self.event = event
         self.encoded: list[bytes | None] = [None, None]
-        """The encodings without and with the previous entry; None: not made yet."""
+        """The encodings without and with the previous entry; None until first needed."""
 
     def size(self, *, previous: bool) -> int:
-        """Return the bytes that it counts for in a buffer and in a message."""
+        """Return the event's size for the limits on watch buffers and messages."""
         event = self.event
         size = len(event.key) + EVENT_OVERHEAD_BYTES
         if event.record is not None:
@@ -82,7 +79,7 @@ class Change:
 
 
 class Chunk:
-    """The events of one revision that a topic wants; they are delivered together."""
+    """The events of one revision that match a topic. They are delivered together."""
 
     __slots__ = ("changes", "revision", "size")
 
@@ -93,14 +90,14 @@ class Chunk:
 
 
 class Topic:
-    """One set of watched keys, its watches, and the events that not all of them have taken."""
+    """The watches with the same `WatchSpec`, and the events that some of them have yet to send."""
 
     __slots__ = ("_chunks", "_first", "members", "readers", "size_bytes", "spec")
 
     def __init__(self, spec: WatchSpec) -> None:
         self.spec = spec
         self.members = 0
-        """Number of its watches, including those that read the history."""
+        """Number of watches of this topic, including those that are reading the history."""
         self.readers: dict[Watcher, None] = {}
         self.size_bytes = 0
         self._chunks: deque[Chunk] = deque()
@@ -111,24 +108,24 @@ class Topic:
 
     @property
     def end(self) -> int:
-        """Number of the next chunk."""
+        """Sequence number that the next chunk will get."""
         return self._first + len(self._chunks)
 
     def add(self, chunk: Chunk) -> None:
-        """Buffer one revision."""
         self._chunks.append(chunk)
         self.size_bytes += chunk.size
 
     def chunks_from(self, number: int) -> Iterator[Chunk]:
-        """Return the buffered chunks from this number on."""
         return islice(self._chunks, number - self._first, None)
 
     def trim(self) -> None:
-        """Drop what every reader has taken."""
+        """Drop the chunks that every watch has taken."""
         self._drop(min((reader.next_chunk for reader in self.readers), default=self.end))
 
     def cut(self, keep: int) -> None:
-        """Keep only the newest `keep` chunks; readers further back continue in the history."""
+        """Keep only the newest `keep` chunks. Watches that need older ones switch to the
+        history.
+        """
         begin = max(self._first, self.end - keep)
         for reader in [each for each in self.readers if each.next_chunk < begin]:
             del self.readers[reader]
@@ -136,7 +133,7 @@ class Topic:
         self._drop(begin)
 
     def clear(self, revision: int) -> None:
-        """Drop all chunks and readers; those who had taken all continue above `revision`."""
+        """Empty the buffer; all watches switch to the history, idle ones after `revision`."""
         self.cut(0)
         readers, self.readers = self.readers, {}
         for reader in readers:
@@ -149,15 +146,15 @@ class Topic:
 
 
 class Topics:
-    """All topics of a node, found by key."""
+    """All topics of a node, indexed by key, prefix and range."""
 
     def __init__(self) -> None:
         self._by_spec: dict[WatchSpec, Topic] = {}
         self._keys: dict[bytes, list[Topic]] = {}
         self._prefixes: dict[int, dict[bytes, list[Topic]]] = {}
-        """Topics by length of their prefix: an event is looked up once for each length in use."""
+        """Prefix topics by prefix length. An event needs one lookup for each length in use."""
         self._starts: list[bytes] = []
-        """First keys of the ranges, in order; `_ranges` holds their ends and topics."""
+        """Sorted start keys of the range topics. `_ranges` has their ends and topics."""
         self._ranges: list[tuple[bytes | None, Topic]] = []
 
     def __len__(self) -> int:
@@ -167,7 +164,7 @@ class Topics:
         return iter(self._by_spec.values())
 
     def join(self, spec: WatchSpec) -> Topic:
-        """Return the topic for a new watch."""
+        """Add a watch to the topic for `spec`, creating the topic if necessary."""
         topic = self._by_spec.get(spec)
         if topic is None:
             topic = self._by_spec[spec] = Topic(spec)
@@ -176,7 +173,7 @@ class Topics:
         return topic
 
     def leave(self, topic: Topic) -> None:
-        """Remove one watch from its topic, and the topic with the last one."""
+        """Remove a watch from its topic, and delete the topic if it has no watches left."""
         topic.members -= 1
         if topic.members:
             return
@@ -184,7 +181,7 @@ class Topics:
         self._remove(topic)
 
     def matching(self, event: Event) -> list[Topic]:
-        """Return the topics with readers that want an event."""
+        """Return the topics that match an event and have a watch reading from their buffer."""
         key = event.key
         found = list(self._keys.get(key, ()))
         for length, prefixes in self._prefixes.items():
@@ -231,36 +228,36 @@ def _drop(topics: dict[bytes, list[Topic]], start: bytes, topic: Topic) -> None:
 
 # -- One watch
 #
-# No event is skipped: a watch that is too slow for its topic's buffer reads the history, and one
-# that is too slow for that ends with the revision from which to resume.
+# A watch never skips an event. If it falls behind its topic's buffer, it reads the history. If it
+# also falls behind the history, it fails with the revision from which to resume.
 
 
 class Message(NamedTuple):
-    """One message to a watch."""
+    """One message on a watch stream."""
 
     changes: list[Change]
-    """The events of whole revisions up to `revision`, in order. Events above it are part of a
-    revision that is larger than a message: the rest follows, and after an interruption all of it
-    comes again."""
+    """The events in order, complete up to `revision`. Any later events belong to a revision that is
+    too large for one message. A client that resumes gets that revision again from its start.
+    """
     revision: int
-    """Revision up to which everything was sent."""
+    """Revision up to which all events have been sent."""
     is_mark: bool
-    """Whether it is the first message or a progress report, which have a header."""
+    """Whether this is the first message or a progress notification. Only those have a header."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEnd:
-    """Why a watch ended, and the first revision that was not sent completely."""
+    """Why a watch was closed, and the first revision that was not sent completely."""
 
     reason: Reason
     message: str
     resume_revision: int
     oldest_revision: int | None = None
-    """The oldest revision that a watch can start from, if the wanted one was dropped."""
+    """The oldest revision from which a watch can start, if the requested one was compacted."""
 
 
 class Watcher:
-    """One watch. Its owner calls `take` until it gets nothing, then waits for `on_news`."""
+    """One watch. Its owner calls `take` until it gets None, then waits for `on_news`."""
 
     __slots__ = (
         "_greeted",
@@ -288,9 +285,9 @@ class Watcher:
         progress_s: float,
         on_news: Callable[[], None],
     ) -> None:
-        """`position` is the revision before the first one wanted.
+        """`position` is the revision before the first revision to send.
 
-        `on_news` is only called in a turn of the hub, after `take` has returned None.
+        The hub calls `on_news` only after `take` has returned None.
         """
         self._hub = hub
         self._on_news = on_news
@@ -298,31 +295,31 @@ class Watcher:
         self.position = position
         self.progress_s = progress_s
         self.deadline = hub.now() + progress_s
-        """When to check whether a progress report is due."""
+        """Time of the next check whether a progress notification is due."""
         self.sent_revision = position
-        """The revision of the last message, and when that was taken."""
+        """The revision of the last message. `sent_at` is the time of that message."""
         self.sent_at = hub.now()
         self.next_chunk = -1
-        """Number of its next chunk in the topic's buffer; -1 if it reads the history."""
+        """Sequence number of the next chunk to send; -1 while the watch reads the history."""
         self.is_due = True
         self.ended: WatchEnd | None = None
-        self._part = 0  # number of events already sent of a revision larger than a message
-        self._greeted = False  # whether the first message was taken, which has no events
-        self._mark = False  # whether the next message reports progress
+        self._part = 0  # events already sent of a revision that spans several messages
+        self._greeted = False  # whether the initial message, which has no events, was taken
+        self._mark = False  # whether the next message is a progress notification
         self._waiting = False  # whether the owner waits for `on_news`
 
     @property
     def is_behind(self) -> bool:
-        """Whether it reads the history; then call `take` again in another turn, even after None."""
+        """Whether the watch is reading the history. If so, call `take` again even after None."""
         return self.next_chunk < 0 and self.ended is None
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has taken all there is."""
+        """Whether the watch has taken all buffered events."""
         return self.next_chunk == self.topic.end
 
     def take(self) -> Message | None:
-        """Return the next message; None: nothing now, or it has `ended`. Takes a bounded time."""
+        """Return the next message in bounded time, or None if there is none or the watch ended."""
         if self.ended is not None:
             return None
         if not self._greeted:
@@ -337,17 +334,17 @@ class Watcher:
         return None
 
     def wake(self) -> None:
-        """Call `on_news`, if the owner waits for it."""
+        """Call `on_news` if the watch's owner is waiting."""
         if self._waiting:
             self._waiting = False
             self._on_news()
 
     def mark(self) -> None:
-        """Have the next `take` return a progress report."""
+        """Make the next `take` return a progress notification."""
         self._mark = True
 
     def fall_behind(self, revision: int) -> None:
-        """Continue in the history, above `revision`."""
+        """Switch from the topic's buffer to the history, continuing after `revision`."""
         self.position = max(self.position, revision)
         self.next_chunk, self.is_due = -1, True
         self._hub.on_fallen_behind(self)
@@ -360,7 +357,7 @@ class Watcher:
         *,
         counted_as: str | None = None,
     ) -> None:
-        """End the watch, with the revision from which to resume."""
+        """Close the watch, and record the revision from which the client can resume."""
         if self.ended is None:
             self._hub.ends[counted_as or reason.value] += 1
             if self.is_idle:
@@ -370,7 +367,6 @@ class Watcher:
             self.wake()
 
     def close(self) -> None:
-        """Give the watch up."""
         self.end(Reason.SHUTTING_DOWN, "the watch was closed", counted_as=CLOSED)
 
     def _message(self, changes: list[Change]) -> Message:
@@ -404,7 +400,7 @@ class Watcher:
             changes, is_all = self._pack(self._chosen(revisions))
             if not is_all:
                 return changes
-            # More revisions may follow these; above the last event there is nothing at all.
+            # The history may continue after this slice. An empty slice means no more events.
             last = revisions[-1].revision if revisions else past.revision
             self.position = max(self.position, last)
         if self.position >= past.revision:
@@ -425,13 +421,13 @@ class Watcher:
                 yield Chunk(number, changes, previous=spec.previous)
 
     def _pack(self, chunks: Iterable[Chunk]) -> tuple[list[Change], bool]:
-        """Return the events that fit into a message, and whether that is all; move behind them."""
+        """Take the events that fit into one message; also return whether all chunks fitted."""
         limit = self._hub.limits.watch_message_bytes
         picked: list[Change] = []
         size = 0
         for chunk in chunks:
             if chunk.revision <= self.position:
-                continue  # older than the requested start
+                continue  # the chunk precedes the watch's start revision
             size += chunk.size
             if size > limit:
                 if picked:
@@ -446,7 +442,7 @@ class Watcher:
         return picked, True
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
-        """Return the next events, at least one, of a revision that is larger than a message."""
+        """Return the next events, at least one, of a revision that is too large for one message."""
         begin = end = self._part
         size = 0
         for change in chunk.changes[begin:]:
@@ -460,39 +456,39 @@ class Watcher:
 
 # -- All watches of one node
 #
-# The hub decides when a watch has news; its owner takes them when it can send. Waking is spread
-# over the turns of the loop, and the more streams there are, the longer events are gathered.
+# The hub wakes a watch when it has events, and the watch's owner takes them when it can send.
+# Wake-ups are spread over loop iterations. With more watches, events are batched for longer.
 
 
 class Alarm(Protocol):
-    """Clock and wake-up calls, as a hub uses them."""
+    """The clock and the timers that the watch and lock hubs use."""
 
     def now(self) -> float:
-        """Monotonic seconds."""
+        """Return the monotonic time in seconds."""
         ...
 
     def wake(self) -> None:
-        """Call `tick` soon."""
+        """Schedule a call of `tick` as soon as possible."""
         ...
 
     def wake_in(self, seconds: float) -> None:
-        """Call `tick` after about so many seconds, or sooner."""
+        """Schedule a call of `tick` within about `seconds`."""
         ...
 
 
 CLOSED = "CLOSED"
-"""Counted for a watch whose client has ended it, or gone."""
+"""Metric label for a watch whose client cancelled it or disconnected."""
 WATCH_ENDS = (CLOSED, Reason.COMPACTED.value, Reason.NO_QUORUM.value, Reason.SHUTTING_DOWN.value)
-"""All reasons for which watches end."""
+"""All reasons for which a watch can be closed."""
 
 
 class WatchHub:
-    """All watches of a node: gives them events, and wakes them."""
+    """Distributes events to the watches of a node, and wakes their streams."""
 
     def __init__(
         self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
     ) -> None:
-        """`past` returns the current state, which a snapshot may replace."""
+        """`past` returns the current state machine, which a snapshot may replace."""
         self.limits = limits
         self.past = past
         self.now = alarm.now
@@ -505,19 +501,19 @@ class WatchHub:
         self._flush_at = 0.0
         self._alarm_at = 0.0
         self._led_at = alarm.now()
-        self._known = 1  # newest revision whose events were taken
+        self._known = 1  # newest revision whose events were distributed
         self._size_bytes = 0
         self._marked_behind = 1
         self._stopped: str | None = None
         self.fell_behind = 0
         self.ends = Counter(dict.fromkeys(WATCH_ENDS, 0))
-        """Why watches ended, and how many."""
+        """Number of closed watches, by reason."""
 
     def __len__(self) -> int:
         return len(self._watchers)
 
     def lag(self) -> int:
-        """Return how many revisions the slowest watch has still to look through."""
+        """Return the number of revisions by which the slowest watch lags behind the store."""
         newest = self.past().revision
         behind = (newest - each.position for each in self._watchers if not each.is_idle)
         return max(behind, default=0)
@@ -525,9 +521,9 @@ class WatchHub:
     def open(
         self, spec: WatchSpec, start: int | None, progress_ms: int, on_news: Callable[[], None]
     ) -> Watcher | WatchEnd | Denied:
-        """Begin a watch at revision `start`, or behind what is applied now if it is None.
+        """Open a watch at revision `start`, or after the current revision if `start` is None.
 
-        With None, call this in the turn in which a read barrier was confirmed.
+        If `start` is None, call this in the loop iteration in which a read barrier succeeded.
         """
         past = self.past()
         # Revision 1 is the empty store, which has no events.
@@ -547,7 +543,7 @@ class WatchHub:
         return watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
-        """Take the changes of the last entry; called after each apply, in the same turn."""
+        """Buffer the events of the last entry. Call this right after applying each entry."""
         if not self._watchers:
             return
         past = self.past()
@@ -560,7 +556,7 @@ class WatchHub:
             self._alarm.wake()
 
     def replaced(self) -> None:
-        """Continue after the state was replaced: all watches read its history."""
+        """Switch all watches to the history after a snapshot has replaced the state."""
         known, self._known = self._known, self.past().revision
         for topic in self._topics:
             topic.clear(known)
@@ -569,7 +565,7 @@ class WatchHub:
         self._alarm.wake()
 
     def tick(self, now: float, *, is_led: bool) -> None:
-        """Do one turn; `is_led`: this node knows a leader."""
+        """Do the work of one loop iteration. `is_led` means that this node knows a leader."""
         if is_led:
             self._led_at = now
         if not self._watchers:
@@ -586,14 +582,13 @@ class WatchHub:
             self._wake_some(now)
 
     def stop(self, message: str) -> None:
-        """End all watches, and refuse new ones: the node is stopping."""
+        """Close all watches and reject new ones, because the node is shutting down."""
         self._stopped = message
         self._end_all(Reason.SHUTTING_DOWN, message)
 
-    # -- for the watches
+    # -- called by the watches
 
     def on_closed(self, watcher: Watcher) -> None:
-        """Forget a watch."""
         del self._watchers[watcher]
         self._marks.discard(watcher)
         watcher.topic.readers.pop(watcher, None)
@@ -603,11 +598,11 @@ class WatchHub:
             self._size_bytes -= watcher.topic.size_bytes
 
     def on_fallen_behind(self, watcher: Watcher) -> None:
-        """Wake a watch that must read the history."""
+        """Wake a watch that has switched to reading the history."""
         self.fell_behind += 1
         self._to_wake.append(watcher)
 
-    # -- inside
+    # -- internal methods
 
     def _denied(self) -> Denied | None:
         if self._stopped is not None:
@@ -664,7 +659,7 @@ class WatchHub:
             self._size_bytes -= before - topic.size_bytes
 
     def _mark_before_compaction(self, past: StateMachine) -> None:
-        """Have watches report their progress before the history behind it is dropped."""
+        """Notify idle watches of their progress, before their last revision is compacted."""
         self._marked_behind = (past.compacted_revision + past.revision) // 2
         for watcher in self._watchers:
             if watcher.sent_revision < self._marked_behind and watcher.is_idle:
@@ -672,7 +667,7 @@ class WatchHub:
         self._alarm.wake()
 
     def _check_progress(self, watcher: Watcher, now: float, *, is_led: bool) -> None:
-        """Make a progress report due, unless there is no leader: it says that the node has one."""
+        """Send a progress notification if one is due. Clients take it as proof of a leader."""
         if is_led and watcher.is_idle and now >= watcher.sent_at + watcher.progress_s:
             self._mark(watcher)
         next_at = watcher.sent_at + watcher.progress_s
@@ -684,7 +679,7 @@ class WatchHub:
         self._to_wake.append(watcher)
 
     def _flush(self, now: float) -> None:
-        """Wake the watches of all topics with news; then pause, the longer the more there are."""
+        """Wake the watches that have new events, then pause in proportion to their number."""
         limits = self.limits
         woken = 0
         for topic in self._news:

@@ -1,4 +1,4 @@
-"""Methods of the API as grpcio handlers: its context becomes ours, and a CallError a status."""
+"""Adapts API methods to grpcio: builds the request context, and turns CallError into a status."""
 
 from typing import Any, Never, TypeAlias
 
@@ -14,7 +14,6 @@ Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
 
 
 def handler_of(services: Services, method: Method) -> Handler:
-    """Return the grpcio handler of a method."""
 
     async def serve(request: Any, rpc: Rpc) -> Any:
         try:
@@ -26,8 +25,8 @@ def handler_of(services: Services, method: Method) -> Handler:
                 await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
             return await method.handler(request, context, rpc.write)
         except CallError as error:
-            # grpcio keeps the exception that ends a call, and with it all that its frames refer
-            # to: hundreds of requests of 4 MiB would stay in memory until the next collection.
+            # grpcio keeps a reference to the exception that aborts a call. Its traceback would keep
+            # hundreds of 4 MiB requests in memory until the next garbage collection.
             del request
             await abort(services, rpc, error.with_traceback(None))
 
@@ -41,6 +40,6 @@ def handler_of(services: Services, method: Method) -> Handler:
 
 
 async def abort(services: Services, rpc: Rpc, error: CallError) -> Never:
-    """End a call with the status and the details of an error."""
+    """Abort a call with the status code and the details of an error."""
     code = grpc.StatusCode[STATUS[error.reason].name]
     await rpc.abort(code, error.message, trailer_of(services, error))

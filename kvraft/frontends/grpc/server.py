@@ -1,4 +1,4 @@
-"""The port for clients: all services of a node on one grpc.aio server."""
+"""The gRPC frontend: serves all services of a node on one grpc.aio server."""
 
 import asyncio
 import inspect
@@ -18,18 +18,17 @@ from kvraft.frontends.grpc.standard import HealthService, serve_reflection
 from kvraft.net.listener import BindError
 from kvraft.net.tls import Certificates, TlsPem
 
-# -- Accepting unary calls, many at a time
+# -- Accepting unary calls concurrently
 #
-# gRPC's asyncio server asks for the next call of a method only once it has the last one, which
-# takes several turns of the loop and two changes of thread. On a busy leader that was one call a
-# millisecond, so that entries held two commands of 64 callers: 660 puts a second, and 2,100 with
-# this (measured).
+# gRPC's asyncio server accepts the calls of a method one at a time, and each takes several event
+# loop iterations and two thread switches. A busy leader accepted one call per millisecond, which
+# prevented batching: 64 callers got 660 puts per second, against 2,100 with concurrent accepts.
 #
-# The server's own limit does not count these calls, so they are limited here, from the moment they
-# are accepted: a call's request may never arrive.
+# gRPC's limit on concurrent calls does not cover the calls accepted here. They are counted from the
+# moment they are accepted, because a call's request message may never arrive.
 #
-# gRPC has no public way to do this (1.85), so its internal functions are used, but only if they
-# have the parameters that were tested. Otherwise the server accepts calls as it always did.
+# gRPC 1.85 has no public API for concurrent accepts. This module uses gRPC's internal functions if
+# their signatures match the tested ones, and otherwise leaves accepting to gRPC.
 
 
 logger = logging.getLogger("kvraft")
@@ -41,9 +40,9 @@ _TESTED: Final[Mapping[str, tuple[str, ...]]] = {
     "_handle_unary_unary_rpc": ("method_handler", "rpc_state", "loop"),
     "_schedule_rpc_coro": ("rpc_coro", "rpc_state", "loop", "method_name"),
 }
-"""gRPC's internal functions that are used, with their parameters."""
+"""The internal gRPC functions that this module uses, with their expected parameters."""
 _RAISED: Final = ("_RequestCallError", "InternalError")
-"""The internal exceptions that they raise."""
+"""The internal gRPC exceptions that this module catches."""
 
 
 def is_possible() -> bool:
@@ -63,24 +62,25 @@ def _parameters(path: str) -> tuple[str, ...] | None:
 
 
 class Acceptors:
-    """Accepts many calls of each unary method at a time, beside gRPC's own single one."""
+    """Accepts several calls of each unary method concurrently, in addition to gRPC's own loop."""
 
     def __init__(
         self, server: grpc.aio.Server, methods: Mapping[str, Handler], services: Services
     ) -> None:
-        """`methods`: the registered handlers, by full name."""
+        """`methods` maps full method names to the registered handlers."""
         self._core: Any = server._server  # type: ignore[attr-defined]  # noqa: SLF001 - see above
         self._methods = methods
         self._services, self._limits = services, services.limits
-        # A handler for streams does not wait for the request.
+        # A streaming handler can reject a call without waiting for its request message.
         self._refusing: Handler = grpc.stream_unary_rpc_method_handler(self._refuse)
         self._answering: set[asyncio.Task[None]] = set()
         self._others: set[asyncio.Task[None]] = set()
-        """Tasks that accept or refuse calls. They do not count towards the limit, or clients that
-        keep trying would leave no room for others."""
+        """Tasks that accept or reject calls. They do not count towards the call limit, because the
+        rejected retries of some clients would otherwise block all other clients.
+        """
 
     def start(self) -> None:
-        """Start to accept calls, if gRPC allows it; called once the server has started."""
+        """Start accepting calls, if this gRPC version allows it. The server must be running."""
         if not is_possible():
             return
         for name, handler in self._methods.items():
@@ -95,11 +95,11 @@ class Acceptors:
 
     def _begin(self, work: Any, tasks: set[asyncio.Task[None]]) -> None:
         task = asyncio.create_task(work)
-        tasks.add(task)  # the loop keeps only weak references
+        tasks.add(task)  # the event loop keeps only weak references to tasks
         task.add_done_callback(tasks.discard)
 
     async def _accept(self, name: str, handler: Handler) -> None:
-        """Accept calls of one method until the server stops; after an error, gRPC does it alone."""
+        """Accept calls of one method until the server stops or gRPC reports an internal error."""
         core, method, loop = self._core, name.encode(), asyncio.get_running_loop()
         request: Callable[[bytes], Any] = core._request_registered_call  # noqa: SLF001
         while core.is_running():
@@ -124,20 +124,20 @@ class Acceptors:
 
 
 def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
-    """Return gRPC's settings for the port; `ServiceLimits` has the reasons."""
+    """Return the gRPC server options. `ServiceLimits` explains the values."""
     return (
-        # Two servers on one port would share its connections silently (grpc#10755).
+        # With SO_REUSEPORT, a second server could silently share the port (grpc#10755).
         ("grpc.so_reuseport", 0),
         ("grpc.max_receive_message_length", limits.message_bytes),
         ("grpc.max_send_message_length", limits.message_bytes),
-        # No compression: 4 MiB could expand to 4 GiB, and older gRPC (1.71) unpacks before it
-        # checks the size.
+        # Disable compression: 4 MiB could expand to 4 GiB, and gRPC 1.71 decompresses a message
+        # before it checks the size.
         ("grpc.compression_enabled_algorithms_bitset", 1),
         ("grpc.max_allowed_incoming_connections", limits.connections),
         ("grpc.max_concurrent_streams", limits.streams),
         ("grpc.keepalive_time_ms", limits.keepalive_ms),
         ("grpc.keepalive_timeout_ms", limits.keepalive_timeout_ms),
-        # Only this one notices a client that is suspended, not gone (kvraft_client.config).
+        # Only the ping timeout detects a suspended client (see kvraft_client.config).
         ("grpc.http2.ping_timeout_ms", limits.keepalive_timeout_ms),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
@@ -147,10 +147,10 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
 
 
 class GrpcServer:
-    """The gRPC frontend of a node; `address` has the port that was opened."""
+    """The gRPC frontend of a node. `address` contains the port that was actually bound."""
 
     def __init__(self, services: Services, address: str, tls: Certificates | None = None) -> None:
-        """Open HOST:PORT (port 0: any free one) without serving yet; BindError if that fails."""
+        """Bind HOST:PORT (port 0 picks a free port) without serving yet, or raise BindError."""
         self.services, limits = services, services.limits
         self._server = server = grpc.aio.server(
             options=server_options(limits), maximum_concurrent_rpcs=limits.calls
@@ -166,20 +166,19 @@ class GrpcServer:
         self._acceptors = Acceptors(server, handlers, services)
 
     async def start(self) -> None:
-        """Start to serve."""
         await self._server.start()
         self._acceptors.start()
 
     async def stop(self, grace_s: float) -> None:
-        """End the streams, finish calls for `grace_s`, then close."""
+        """Close the streams, give open calls `grace_s` seconds to finish, and stop the server."""
         self.services.stop()
         await self._server.stop(grace_s)
 
 
 def _credentials(tls: Certificates) -> grpc.ServerCredentials:
-    """Return TLS credentials that demand a certificate from every client.
+    """Return TLS credentials that require a certificate from every client.
 
-    gRPC asks before each handshake whether there is a newer one.
+    Before each handshake, gRPC checks whether the server's certificate has been reloaded.
     """
     given = tls.pem
 
@@ -204,9 +203,9 @@ def _configuration(pem: TlsPem) -> grpc.ServerCertificateConfiguration:
 
 
 def _bind(server: grpc.aio.Server, address: str, tls: Certificates | None) -> str:
-    """Return `address` with the port that was opened.
+    """Bind `address` and return it with the actual port, or raise BindError.
 
-    If the port cannot be opened, gRPC raises or, before 1.60, returns 0.
+    On failure, gRPC raises an exception; versions before 1.60 return 0 instead.
     """
     try:
         if tls is None:

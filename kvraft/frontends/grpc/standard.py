@@ -18,30 +18,31 @@ from kvraft.v1 import error_pb2
 
 # -- Health
 #
-# The reference servicer (grpcio-health-checking 1.71 to 1.85, `_async.py`) forgets the other
-# watchers of a service when one of them leaves, so this is our own.
+# kvraft implements the health service itself. The servicer in grpcio-health-checking (1.71 to 1.85,
+# `_async.py`) drops all watchers of a service when one watcher disconnects.
 
 
 SERVICE_NAME = health_pb2.DESCRIPTOR.services_by_name["Health"].full_name
 LIVENESS = "liveness"
-"""The name that Kubernetes suggests for "need not be restarted". A node that waits for its majority
-is healthy in this sense: a restart would only set it back."""
+"""The service name that Kubernetes suggests for liveness probes. A node that waits for a quorum
+counts as alive, because a restart would not help.
+"""
 NAMES = frozenset(("", LIVENESS, *SERVICES))
-"""The services whose health is known; the empty name stands for the whole server."""
+"""The service names that health checks accept. The empty name means the whole server."""
 SHOWN_CHARACTERS = 100
-"""Characters of an unknown service's name in an error."""
+"""Maximum length of an unknown service name in an error message."""
 
 _Response = health_pb2.HealthCheckResponse
 
 
 class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # untyped package
-    """The servicer of `grpc.health.v1.Health`; all services of a node have the node's health."""
+    """Implements `grpc.health.v1.Health`. Every kvraft service reports the node's health."""
 
     def __init__(self, services: Services) -> None:
         self._services, self._health = services, services.health
 
     def add_to(self, server: grpc.aio.Server) -> None:
-        """Register the service, with `List` also where the installed package is older than it."""
+        """Register the service, and add `List` if the installed package predates that method."""
         health_pb2_grpc.add_HealthServicer_to_server(self, server)
         if not hasattr(health_pb2, "HealthListResponse"):
             method: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_unary_rpc_method_handler(
@@ -54,7 +55,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
     async def Check(
         self, request: health_pb2.HealthCheckRequest, context: Rpc
     ) -> health_pb2.HealthCheckResponse:
-        """Return whether a service can serve now; NOT_FOUND if it does not exist."""
+        """Return a service's status; fail with NOT_FOUND if the service does not exist."""
         if request.service not in NAMES:
             name = request.service[:SHOWN_CHARACTERS]
             await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no service {name!r}")
@@ -64,23 +65,22 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
 
     async def List(
         self,
-        # Only newer packages have this message and call this method.
+        # Only newer versions of grpcio-health-checking define this message.
         request: "health_pb2.HealthListRequest",
         context: Rpc,
     ) -> "health_pb2.HealthListResponse":
-        """Return for every service whether it can serve now."""
         del request, context
         await self._health.check()
         statuses = {service: self._response(service) for service in NAMES}
         return health_pb2.HealthListResponse(statuses=statuses)
 
     async def _encoded_list(self, request: bytes, context: Rpc) -> bytes:
-        """Return the encoding of what `List` returns: a map, whose entries have the fields 1, 2."""
+        """Return the response of `List`, encoded by hand as a protobuf map."""
         del request, context
         await self._health.check()
 
         def field(number: int, content: bytes) -> bytes:
-            return bytes((number << 3 | 2, len(content))) + content  # all are below 128 bytes
+            return bytes((number << 3 | 2, len(content))) + content  # lengths are below 128
 
         return b"".join(
             field(1, field(1, name.encode()) + field(2, self._response(name).SerializeToString()))
@@ -104,16 +104,16 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
         return _Response(status=_Response.SERVING if serving else _Response.NOT_SERVING)
 
 
-# -- Reflection, including the type of our errors
+# -- Reflection, including the ErrorInfo type
 
 
 ERROR_INFO: Final = "google.rpc.ErrorInfo"
 
 
 class _Pool:
-    """The default descriptor pool plus ErrorInfo.
+    """The default descriptor pool, extended by ErrorInfo.
 
-    ErrorInfo is kept apart from the default pool, where it would clash with the copy in
+    ErrorInfo is not added to the default pool, because it would clash with the definition in
     googleapis-common-protos.
     """
 
@@ -139,6 +139,5 @@ class _Pool:
 
 
 def serve_reflection(server: grpc.aio.Server, services: Sequence[str]) -> None:
-    """Add the reflection service."""
     names = (*services, reflection.SERVICE_NAME)
     reflection.enable_server_reflection(names, server, pool=_Pool())

@@ -1,4 +1,4 @@
-"""Requests by HTTP reach the same handlers as those by gRPC, and get the same errors, as JSON."""
+"""Maps HTTP requests to the handlers that gRPC uses, and renders their errors as JSON."""
 
 import asyncio
 import difflib
@@ -26,9 +26,9 @@ from kvraft.v1 import kv_pb2
 JSON_TYPE: Final = "application/json"
 T = TypeVar("T")
 
-# -- What a browser may do with an answer
+# -- Browser security headers
 #
-# A stored value must never run as a page, and a foreign page must neither read nor write.
+# A browser must never execute a stored value, and other sites must not read or write the store.
 
 
 SAFE: Final[Headers] = (
@@ -41,7 +41,7 @@ FOR_DATA: Final[Headers] = (
     ("Cache-Control", "no-store"),
 )
 
-# -- Problems: errors as RFC 9457 has them
+# -- Errors as problem details (RFC 9457)
 
 
 STATUS: Final[Mapping[Reason, int]] = {
@@ -51,7 +51,7 @@ STATUS: Final[Mapping[Reason, int]] = {
     Reason.OTHER_CLUSTER: 421,
     Reason.NO_SPACE: 507,
 }
-"""Reasons whose status differs from that of their status code."""
+"""Reasons whose HTTP status is not derived from their gRPC status code."""
 STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.INVALID_ARGUMENT: 400,
     StatusCode.DEADLINE_EXCEEDED: 504,
@@ -65,11 +65,11 @@ STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.DATA_LOSS: 500,
 }
 UNKNOWN_STATUS: Final = 504
-"""Status of every error whose outcome is unknown, whatever caused it."""
+"""HTTP status of every error whose outcome is unknown, regardless of its cause."""
 
 
 class ProblemError(Exception):
-    """An error as the client gets it."""
+    """An HTTP error response in the format of RFC 9457 (problem details)."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class ProblemError(Exception):
         more: Mapping[str, Any] | None = None,
         headers: Headers = (),
     ) -> None:
-        """`more`: further members of the JSON object."""
+        """`more` holds additional members of the JSON object."""
         super().__init__(detail)
         self.status = status
         self.members = {
@@ -95,7 +95,6 @@ class ProblemError(Exception):
         self.headers = headers
 
     def response(self) -> Response:
-        """Return it as an answer."""
         headers = [("Content-Type", "application/problem+json"), *self.headers]
         retry_ms = self.members.get("retry_after_ms")
         if retry_ms and self.status in (429, 503):
@@ -104,12 +103,12 @@ class ProblemError(Exception):
 
 
 def invalid(detail: str, status: int = 400) -> ProblemError:
-    """Return the error for a request that cannot be understood."""
+    """Return the error for a malformed request."""
     return ProblemError(status, Reason.INVALID.value, detail)
 
 
 def require_method(request: Request, *allowed: str) -> None:
-    """Raise a ProblemError if a request has another method."""
+    """Raise ProblemError (405) unless the request uses one of the allowed HTTP methods."""
     if request.method not in allowed:
         text = f"{request.method}: {' or '.join(allowed)} is expected here (curl: -X {allowed[-1]})"
         headers = [("Allow", ", ".join(allowed))]
@@ -117,14 +116,14 @@ def require_method(request: Request, *allowed: str) -> None:
 
 
 def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
-    """Refuse headers that would be ignored, though the client counts on them; `ignored`: why."""
+    """Reject headers that would otherwise be ignored; `ignored` maps each to an explanation."""
     for name, why in ignored.items():
         if name in request.headers:
             raise invalid(f"{name.title()}: {why}")
 
 
 def problem_of(error: CallError | ProblemError, services: Services) -> ProblemError:
-    """Return an error as an HTTP client gets it."""
+    """Convert an API error into an HTTP error."""
     if isinstance(error, ProblemError):
         return error
     reason, metadata = details_of(error, services.gateway.endpoints())
@@ -139,21 +138,21 @@ def problem_of(error: CallError | ProblemError, services: Services) -> ProblemEr
     return ProblemError(status, reason.value, error.message, outcome=outcome, more=more)
 
 
-# -- Which cluster it is: one that was set up anew begins at revision 1 again
+# -- Cluster ID checks: a recreated cluster starts at revision 1 again
 
 
 CLUSTER_HEADER: Final = "Kvraft-Cluster-Id"
 NAME_HEADER: Final = "Kvraft-Cluster"
-"""Names the cluster for which a request is meant, as programs do by gRPC."""
+"""Request header with the name of the cluster that the client expects."""
 
 
 def of_cluster(cluster_id: int) -> Headers:
-    """Return the header that names the node's cluster by its random id."""
+    """Return the response header with the cluster ID, or no header before bootstrap."""
     return ((CLUSTER_HEADER, f"{cluster_id:016x}"),) if cluster_id else ()
 
 
 def require_id(cluster_id: int, given: str | None) -> None:
-    """Refuse what was meant for another cluster, whose numbers mean nothing here."""
+    """Reject a request that names another cluster ID, as its revisions are not valid here."""
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
         text = f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}"
@@ -161,20 +160,19 @@ def require_id(cluster_id: int, given: str | None) -> None:
         raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text, advice=advice)
 
 
-# -- JSON of our own: what is not UTF-8 is in base64, and 64-bit ids are strings
+# -- JSON output: bytes that are not UTF-8 use base64, and 64-bit IDs are strings
 
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
-"""`json.dumps` would make an encoder for each call."""
+"""A shared JSON encoder; `json.dumps` would create a new one for each call."""
 
 
 def to_json(content: object) -> bytes:
-    """Encode a JSON text of one line."""
     return _encode(content).encode()
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str]:
-    """Return a member with a key or a value."""
+    """Return a JSON member for bytes: as text if they are UTF-8, otherwise as base64."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -182,7 +180,7 @@ def bytes_json(name: str, data: bytes) -> dict[str, str]:
 
 
 def entry_json(entry: kv_pb2.Entry, *, with_value: bool = True) -> dict[str, Any]:
-    """Return an entry; of a deleted one only its key and the revision of the delete."""
+    """Return an entry as JSON. A deleted entry has only its key and the deletion's revision."""
     found: dict[str, Any] = bytes_json("key", entry.key)
     if with_value and entry.version and not entry.value_omitted:
         found |= bytes_json("value", entry.value)
@@ -203,13 +201,15 @@ IN_JSON: Final = {
     "if-none-match": "only for /v1/kv; here it is `condition` in the body",
     "kvraft-fence": "only for /v1/kv; here it is `fences` in the body",
 }
-"""Headers that a call would ignore."""
+"""Headers that JSON method calls reject, each with the explanation for the client."""
 ENDING: Final = ("/kvraft.v1.LockService/Acquire", "/kvraft.v1.LeaseService/KeepAlive")
-"""The streams that end by themselves after one request: their last message is the answer."""
+"""Streaming methods that HTTP can serve. They finish by themselves after one request, and their
+last message becomes the HTTP response.
+"""
 
 
 def idempotency_key(request: Request) -> bytes | None:
-    """Return the name under which a change is applied once."""
+    """Return the value of the Idempotency-Key header, without surrounding quotes."""
     once = request.headers.get("idempotency-key")
     if once is not None and len(once) > 1 and once[0] == once[-1] == '"':
         once = once[1:-1]
@@ -217,18 +217,17 @@ def idempotency_key(request: Request) -> bytes | None:
 
 
 def _identify(request: Request, given: Any) -> None:
-    """Give a change the identity of its request's header, unless its body has one.
+    """Use the Idempotency-Key header as a mutation's request ID, unless the body has an ID.
 
-    A proxy may add the header to every request. Those that take no identity can be repeated.
+    Other methods ignore the header: they are safe to repeat, and a proxy may add it to any request.
     """
     once, fields = idempotency_key(request), given.DESCRIPTOR.fields_by_name
-    is_change = "identity" in fields and "fences" in fields  # `Resolve` only asks for one
+    is_change = "identity" in fields and "fences" in fields  # `Resolve` is not a mutation
     if once is not None and is_change and not given.HasField("identity"):
         given.identity.idempotency_key = once
 
 
 async def _alone(request: Message) -> AsyncIterator[Message]:
-    """Yield the one request of a stream."""
     yield request
 
 
@@ -239,18 +238,18 @@ class Rpcs:
         self._gateway, self._methods = services.gateway, services.methods
 
     def context(self, request: Request, seconds: float | None = None) -> RequestContext:
-        """Return the context of a call that starts now; CallError if it names another cluster."""
+        """Create the context of a new call; raise CallError if it names another cluster."""
         cluster = request.headers.get(NAME_HEADER.lower())
         return self._gateway.context(request.connection.peer, cluster, seconds)
 
     async def call(
         self, request: Request, name: str, message: Message, seconds: float | None = None
     ) -> Any:
-        """Return the response of a unary method; CallError if it fails."""
+        """Call a unary method and return its response; raise CallError on failure."""
         return await self._methods[name].handler(message, self.context(request, seconds))
 
     async def call_json(self, request: Request, query: "Query") -> Response:
-        """Answer a POST whose path names a method, with messages in protobuf's JSON form."""
+        """Serve a POST to a method's path. Request and response use protobuf's JSON mapping."""
         name = request.path
         method = self._methods.get(name)
         seconds = query.seconds("timeout")
@@ -278,7 +277,7 @@ class Rpcs:
 
 
 async def _last_response(method: Method, request: Message, context: RequestContext) -> Any:
-    """Return the last response of a stream."""
+    """Run a streaming method with a single request, and return its last response."""
     last: Any = None
 
     async def see(response: Any) -> None:
@@ -296,17 +295,18 @@ async def _last_response(method: Method, request: Message, context: RequestConte
 
 
 LARGE_BYTES: Final = 64 << 10
-"""Size from which a message is converted on a worker thread: a page of 10,000 entries takes 0.1 s,
-for which the node would not answer its peers."""
+"""Larger messages are converted to or from JSON on a worker thread. A page of 10,000 entries takes
+0.1 s, during which the event loop could not serve the node's peers.
+"""
 
 
 async def converted(size: int, convert: Callable[[], T]) -> T:
-    """Return the result of a conversion from or to JSON of so many bytes."""
+    """Run a JSON conversion, on a worker thread if `size` exceeds `LARGE_BYTES`."""
     return await asyncio.to_thread(convert) if size > LARGE_BYTES else convert()
 
 
 def _parsed(request: Message, body: bytes) -> Message:
-    """Fill a request from its JSON form, in any encoding of Unicode."""
+    """Fill a protobuf request from a JSON body in UTF-8, UTF-16 or UTF-32."""
     content = json.loads(body, object_pairs_hook=_object)
     if not isinstance(content, dict):
         raise TypeError(f"an object is expected, got {type(content).__name__}")
@@ -322,13 +322,13 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]*+={0,2}\s*+")
-"""Many programs break its lines. `*+` never goes back, which would take hours for many blanks."""
+"""Base64 with optional line breaks. The possessive `*+` prevents catastrophic backtracking."""
 
 
 def _require_base64(kind: Any, content: object) -> None:
-    """Refuse plain text in the place of bytes, of which protobuf would decode some characters.
+    """Reject plain text in a bytes field, which protobuf would decode into garbage.
 
-    `kind`: the descriptor of the message.
+    `kind` is the descriptor of the message.
     """
     for name, given in content.items() if isinstance(content, dict) else ():
         field = kind.fields_by_camelcase_name.get(name) or kind.fields_by_name.get(name)
@@ -342,24 +342,24 @@ def _require_base64(kind: Any, content: object) -> None:
                 raise ValueError(f"{name}: base64 is expected, {meant:.99} for {each!r:.99}")
 
 
-# -- Parameters
+# -- Query parameters
 
 
 INTEGER_MAX: Final = (1 << 63) - 2
-"""Largest number of a request; the next one still has 64 bits."""
+"""Largest integer allowed in a request, chosen so that its successor still fits into int64."""
 DURATION: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h|)")
 UNITS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def whole_number(name: str, text: str) -> int:
-    """Read a number from 0 on; the error names the parameter or header."""
+    """Parse a non-negative integer. `name` identifies the parameter or header in errors."""
     if not re.fullmatch("[0-9]{1,19}", text) or int(text) > INTEGER_MAX:
         raise invalid(f"{name}: a whole number is expected, got {text!r:.99}")
     return int(text)
 
 
 class Query:
-    """The parameters behind the `?`. Each one is taken once; what remains is refused by `end`."""
+    """The query parameters of a request. Each getter consumes one; `end` rejects any others."""
 
     def __init__(self, text: str) -> None:
         self._values: dict[str, bytes] = {}
@@ -371,22 +371,19 @@ class Query:
             self._values[name] = unquote_to_bytes(value.replace("+", " "))
 
     def data(self, name: str) -> bytes | None:
-        """Take a key or another value of any bytes."""
         self._known.append(name)
         return self._values.pop(name, None)
 
     def text(self, name: str) -> str | None:
-        """Take a text."""
         given = self.data(name)
         return None if given is None else given.decode(errors="backslashreplace")
 
     def integer(self, name: str) -> int | None:
-        """Take a number from 0 on."""
         given = self.text(name)
         return None if given is None else whole_number(name, given)
 
     def flag(self, name: str) -> bool:
-        """Take `true` or `false`, in any case, as Python writes `True`; a name alone is true."""
+        """Consume a boolean parameter, ignoring case. A name without a value means true."""
         given = self.text(name)
         given = given and given.lower()
         if given not in (None, "", "true", "false", "1", "0"):
@@ -394,7 +391,7 @@ class Query:
         return given in ("", "true", "1")
 
     def seconds(self, name: str) -> float | None:
-        """Take a duration such as 10s, 500ms or 2m; a number alone means seconds."""
+        """Consume a duration such as 10s, 500ms or 2m. A number without a unit means seconds."""
         given = self.text(name)
         if given is None:
             return None
@@ -404,7 +401,7 @@ class Query:
         return float(found[1]) * UNITS[found[2]]
 
     def end(self) -> None:
-        """Refuse what nobody has taken: it is misspelt, or means nothing here."""
+        """Reject any parameter that no handler has consumed, such as a misspelled one."""
         for name in self._values:
             meant = difflib.get_close_matches(name, self._known, n=1)
             hint = f"did you mean {meant[0]}? " if meant else ""

@@ -1,8 +1,8 @@
-"""HTTP/1.1 on asyncio: h11 reads and writes the messages, and a task answers each request.
+"""HTTP/1.1 on asyncio: h11 parses and writes the messages, and one task serves each request.
 
-A connection serves one request at a time, and begins the next one when the client has read the
-answer. What arrives meanwhile waits, in bounded memory. If the client goes away, the task is
-cancelled, which stops waiting but no command that was submitted.
+A connection serves one request at a time, and starts the next after the client has read the
+response. Data that arrives meanwhile is buffered, up to a limit. If the client disconnects, the
+request's task is cancelled, but a command that was already submitted may still be applied.
 """
 
 import asyncio
@@ -20,90 +20,89 @@ logger = logging.getLogger("kvraft")
 
 Headers = Sequence[tuple[str, str]]
 NO_LINE = "no request line received"
-"""What h11 says of an empty line before a request."""
+"""The error message of h11 for an empty line before a request."""
 
 
 @dataclass(frozen=True, slots=True)
 class HttpLimits:
-    """Sizes and times of HTTP connections."""
+    """Size limits and timeouts of HTTP connections."""
 
     head_bytes: int = 64 << 10
-    """Largest request line and headers together: a key of 2 KiB needs 6 KiB, and proxies add
-    cookies."""
+    """Maximum size of an HTTP request line and headers together. A 2 KiB key needs up to 6 KiB when
+    percent-encoded, and proxies add cookies.
+    """
     body_bytes: int = 3 << 19
-    """Largest body (1.5 MiB): the largest value, or a value in base64 in JSON."""
+    """Maximum size of an HTTP request body. It fits the largest value, even as base64 in JSON."""
     head_s: float = 5.0
-    """Time for the headers, from their first byte or a new connection on."""
+    """Time allowed for an HTTP request's headers, from their first byte or from connecting."""
     body_s: float = 30.0
-    """Time for the body."""
+    """Time allowed for receiving the body of an HTTP request."""
     idle_s: float = 650.0
-    """Time that a connection may wait for its next request. A load balancer that uses it for longer
-    would send one into a closed connection; Google's do for 600 s."""
+    """Idle time after which a node closes an HTTP connection. It must exceed the idle timeout of
+    load balancers (600 s at Google Cloud), which would otherwise reuse a closed connection.
+    """
     stall_s: float = 30.0
-    """Time after which a client that does not read its answer is disconnected."""
+    """A node disconnects an HTTP client that has read nothing of its response for this long."""
     gone_s: float = 1.0
-    """Time for the answer after the client has closed its side, as `nc` does."""
+    """Time allowed for an HTTP response after the client has half-closed the connection."""
     connections: int = 1 << 14
-    """Most connections; one more is closed at once."""
+    """Maximum number of HTTP connections. Further connections are closed at once. `kvraft serve`
+    replaces this default by the node's limit on client connections.
+    """
 
 
 class Response(NamedTuple):
-    """A whole answer."""
-
     status: int
     headers: Headers = ()
     body: bytes = b""
 
 
 class ClientGoneError(ConnectionError):
-    """The client has closed the connection, or does not read."""
+    """The client has closed the connection, or has stopped reading."""
 
 
 @dataclass(slots=True)
 class Request:
-    """One request; a long answer is written through `begin` and `write`."""
+    """An HTTP request. A handler streams a response by calling `begin` and `write`."""
 
     method: str
     target: str
-    """Path and query as they were sent: percent-encoded ASCII."""
+    """Path and query as received, still percent-encoded."""
     headers: Mapping[str, str]
-    """By name in lower case; repeated ones are joined by a comma."""
+    """Headers by lower-case name. The values of a repeated header are joined with commas."""
     body: bytes
     connection: "Connection" = field(repr=False)
     is_begun: bool = False
-    """Whether the head of the answer is sent."""
+    """Whether the status line and headers of the response have been sent."""
 
     @property
     def path(self) -> str:
-        """The target without its query."""
         return self.target.partition("?")[0]
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Send the head of an answer of unknown length."""
+        """Send the status line and headers of a streamed response."""
         self.is_begun = True
         lines = [*headers, ("Date", formatdate(usegmt=True))]
         head = h11.Response(status_code=status, headers=lines, reason=_phrase(status))
         self.connection.send(head)
 
     async def write(self, data: bytes) -> None:
-        """Send a part of it; ClientGoneError if the client does not read."""
+        """Send part of a streamed response; raise ClientGoneError if the client stops reading."""
         self.connection.send(h11.Data(data=data))
         await self.connection.drain()
 
 
 Answer = Callable[[Request], Awaitable[Response | None]]
-"""Returns the whole answer, or None if it was written through the request."""
+"""A request handler. It returns the response, or None if it has streamed the response itself."""
 Refusal = Callable[[int, str], Response]
-"""Returns the answer to what is no request, from a status and the reason."""
+"""Builds the error response to malformed HTTP, given a status and an explanation."""
 
 
 class Connection(asyncio.Protocol):
-    """One client's connection."""
-
     def __init__(
         self, answer: Answer, refusal: Refusal, others: set["Connection"], limits: HttpLimits
     ) -> None:
-        """`others`: all open connections, this one included while it is open."""
+        """`others` is the set of open connections, to which this connection adds itself."""
         self._answer = answer
         self._refusal = refusal
         self._others = others
@@ -117,14 +116,13 @@ class Connection(asyncio.Protocol):
         self._room.set()
         self._is_idle = False
         self._is_last = False
-        """Whether the connection ends with the answer under way."""
+        """Whether the connection closes after the current response."""
         self._is_refused = False
-        """Whether nothing is read any more."""
+        """Whether a malformed request was rejected, so that further input is discarded."""
 
-    # -- called by the loop
+    # -- asyncio callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin to read, if there is room for another connection."""
         self._transport = cast("asyncio.Transport", transport)
         self.peer = "{}:{}".format(*transport.get_extra_info("peername") or ("", ""))
         self._is_secure = transport.get_extra_info("sslcontext") is not None
@@ -135,7 +133,7 @@ class Connection(asyncio.Protocol):
         self._end_after(self._limits.head_s)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Stop the task that answers nobody now."""
+        """Cancel the task of the current request, whose response can no longer be sent."""
         del exc
         self._others.discard(self)
         self._end_after(None)
@@ -144,7 +142,7 @@ class Connection(asyncio.Protocol):
             self._task.cancel()
 
     def eof_received(self) -> bool:
-        """Leave an answer under way a moment: some clients close their side first."""
+        """Allow a short time for the pending response: some clients half-close after sending."""
         self._http.receive_data(b"")
         if self._is_refused:
             return False
@@ -152,10 +150,10 @@ class Connection(asyncio.Protocol):
             self._read()
         elif self._http.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
             self._end_after(self._limits.gone_s)
-        return not self._is_secure  # TLS closes both sides at once
+        return not self._is_secure  # TLS does not support half-closed connections
 
     def data_received(self, data: bytes) -> None:
-        """Read on, or keep what arrives during a request for later."""
+        """Parse the received data, or buffer it while a request is being served."""
         if self._is_refused:
             return
         self._http.receive_data(data)
@@ -168,33 +166,30 @@ class Connection(asyncio.Protocol):
         self._read()
 
     def pause_writing(self) -> None:
-        """Make writers wait: the client reads slowly."""
         self._room.clear()
 
     def resume_writing(self) -> None:
-        """Let them go on."""
         self._room.set()
 
     def finish(self) -> "asyncio.Task[None] | None":
-        """Close the connection, after the answer under way if there is one; return its task."""
+        """Close the connection after the current response; return that response's task, if any."""
         self._is_last = True
         if self._task is None:
             self._close()
         return self._task
 
     def retire(self) -> None:
-        """Close the connection soon, also if its answer has no end."""
+        """Close the connection within `stall_s`, even if it is streaming an endless response."""
         if self.finish() is not None:
             self._end_after(self._limits.stall_s)
 
     def abort(self) -> None:
-        """Drop the connection."""
         self._transport.abort()
 
     # -- reading
 
     def _read(self) -> None:
-        """Take what has arrived, up to the end of a request."""
+        """Parse the received data, up to the end of one request."""
         while True:
             try:
                 event = self._http.next_event()
@@ -219,12 +214,12 @@ class Connection(asyncio.Protocol):
                 case h11.ConnectionClosed():
                     self._close()
                     return
-                case _:  # more must arrive
+                case _:  # more data is needed
                     self._transport.resume_reading()
                     return
 
     def _go_on_behind(self, error: h11.RemoteProtocolError) -> None:
-        """Skip empty lines before a request (RFC 9112, 2.2), as of `echo`; refuse all else."""
+        """Skip empty lines before a request (RFC 9112, 2.2); reject any other protocol error."""
         if str(error) != NO_LINE:
             self._refuse(error.error_status_hint, str(error))
             return
@@ -240,7 +235,7 @@ class Connection(asyncio.Protocol):
         return h11.Connection(h11.SERVER, max_incomplete_event_size=self._limits.head_bytes)
 
     def _takes(self, body_bytes: int) -> bool:
-        """Return whether a body may be so long; else refuse the request."""
+        """Return whether a body of this size is allowed, and reject the request if it is not."""
         limit = self._limits.body_bytes
         if body_bytes > limit:
             self._refuse(413, f"the body may have {limit} bytes, got {body_bytes} or more")
@@ -256,23 +251,23 @@ class Connection(asyncio.Protocol):
             name, text = raw.decode("ascii"), value.decode("latin-1")
             headers[name] = f"{headers[name]}, {text}" if name in headers else text
         method, target = head.method.decode("ascii"), head.target.decode("ascii")
-        if target.lower().startswith(("http://", "https://")):  # as to a proxy
+        if target.lower().startswith(("http://", "https://")):  # absolute form, as sent to proxies
             headers["host"], _, path = target.partition("://")[2].partition("/")
             target = f"/{path}"
         request = Request(method, target, headers, body, self)
         self._task = asyncio.create_task(self._respond(request))
 
     def _refuse(self, status: int, why: str) -> None:
-        """Answer what is no request, and close: nobody knows where the next one begins."""
+        """Reject malformed HTTP and close the connection: the next request cannot be located."""
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             self._is_last = True
             self._write_whole(self._refusal(status, why))
-        # Closing while the client still sends would take the answer from it.
+        # Closing at once while the client is still sending could discard the error response.
         self._is_refused = True
         self._end_after(self._limits.gone_s)
 
     def _end_after(self, seconds: float | None) -> None:
-        """Drop the connection after so many seconds, unless this is called again."""
+        """Set the timer that aborts the connection, replacing any earlier one; None cancels it."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -282,13 +277,12 @@ class Connection(asyncio.Protocol):
     # -- writing
 
     def send(self, event: h11.Event) -> None:
-        """Send a part of an answer."""
         data = self._http.send(event)
         if data:
             self._transport.write(data)
 
     async def drain(self) -> None:
-        """Wait until the client has read enough; ClientGoneError if it does not."""
+        """Wait for the write buffer to drain; raise ClientGoneError if the client stalls."""
         while not self._room.is_set():
             unread = self._transport.get_write_buffer_size()
             try:
@@ -309,17 +303,17 @@ class Connection(asyncio.Protocol):
             await self.drain()
         except ClientGoneError:
             self._transport.abort()
-        except Exception:  # one client's, not the node's
+        except Exception:  # a failed request must not stop the node
             logger.exception("HTTP: an answer failed")
             self._transport.abort()
         else:
             self._go_on()
 
     def _write_whole(self, response: Response, *, with_body: bool = True) -> None:
-        """Send an answer in one piece."""
+        """Send a complete response with a single write."""
         status, headers, body = response
         lines = [*headers, ("Date", formatdate(usegmt=True))]
-        if status not in (204, 304):  # which have no body, nor the length of one
+        if status not in (204, 304):  # these statuses have neither a body nor a Content-Length
             lines.append(("Content-Length", str(len(body))))
         if self._is_last:
             lines.append(("Connection", "close"))
@@ -331,7 +325,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(b"".join(part for part in parts if part))
 
     def _go_on(self) -> None:
-        """Wait for the next request, or close."""
+        """Wait for the next request, or close the connection if it cannot be reused."""
         self._task = None
         is_over = self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE
         if is_over or self._is_last:
@@ -344,14 +338,14 @@ class Connection(asyncio.Protocol):
             self._read()
 
     def _close(self) -> None:
-        """Close the connection, once the client has read the rest."""
-        if not self._transport.is_closing():  # TLS forgets its state at the second call
+        """Close the connection after the buffered data has been sent."""
+        if not self._transport.is_closing():  # a second close() would discard the TLS state
             self._transport.close()
         self._end_after(self._limits.stall_s)
 
 
 def _declared(head: h11.Request) -> int:
-    """Return the length of the body that a head promises; 0 if it does not."""
+    """Return the Content-Length of a request, or 0 if the header is absent."""
     return next((int(value) for name, value in head.headers if name == b"content-length"), 0)
 
 

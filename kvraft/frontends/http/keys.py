@@ -1,4 +1,4 @@
-"""Keys as resources: the value is the body, and its revision the ETag."""
+"""Keys as HTTP resources: the body is the value, and the ETag is the key's last revision."""
 
 import asyncio
 import re
@@ -31,29 +31,30 @@ from kvraft.v1 import kv_pb2
 SERVICE: Final = "/kvraft.v1.KVService"
 PATH: Final = "/v1/kv"
 PAGE_BYTES: Final = 1 << 20
-"""Size from which a page of a list takes no more keys."""
+"""Size at which a page of a key listing is complete, even if its limit allows more keys."""
 WAIT_MAX_S: Final = 300.0
-"""Longest wait of a long poll; few proxies leave a connection silent for so long."""
+"""Maximum duration of a long poll. Few proxies keep an idle connection open for longer."""
 
-# -- Preconditions (RFC 9110, 13): a tag is the revision in which the key was last written
+# -- Preconditions (RFC 9110, 13): a key's ETag is the revision of its last write
 #
-# Proxies that compress an answer change its tag: they add the name of the coding, or `W/`. A
-# revision names the value however it was packed, so such tags mean the same, also in If-Match.
+# A proxy that compresses a response changes its ETag, by adding `W/` or the name of the encoding.
+# The revision identifies the value in any encoding, so such ETags are accepted, even in If-Match.
 
 
 _CODING: Final = r"(?:[-;:+]{1,2}(?:x-)?(?:gzip|gz|br|zstd|deflate|compress|bzip2|dcb|dcz))"
 CODINGS: Final = re.compile(f"{_CODING}+$")
-"""What Apache, Caddy, lighttpd and others add to a tag."""
+"""The suffixes that Apache, Caddy, lighttpd and other proxies add to an ETag."""
 TAG: Final = re.compile(rf'[\s,]*(?:(?:W/)?"([^"]*)"|(\d+{_CODING}*))\s*(?:,[\s,]*|$)')
-"""An entity tag and the commas around it, between which nothing need stand. A revision without
-quotes is one too: they are easily lost in a shell."""
+"""One ETag in a comma-separated list, which may have empty elements. A revision without quotes is
+accepted too, because shells often strip the quotes.
+"""
 ABSENT: Final = 0
-"""The revision of a key that does not exist."""
+"""The revision in the ETag of a key that does not exist."""
 NO_REVISION: Final = -1
 
 
 def tags_of(text: str) -> list[str]:
-    """Return the tags in a header, as they were before a proxy changed them."""
+    """Return the ETags in a header, without the changes that proxies make to them."""
     found, place = [], 0
     while tag := TAG.match(text, place):
         found.append(CODINGS.sub("", tag[1] if tag[2] is None else tag[2]))
@@ -62,18 +63,18 @@ def tags_of(text: str) -> list[str]:
 
 
 def _revisions(header: str, text: str) -> list[int]:
-    """Return the revisions that the tags of a header name."""
-    if '"*"' in text:  # would match nothing, so that a create replaces what is there
+    """Return the revisions in the ETags of a header."""
+    if '"*"' in text:  # a quoted * matches nothing, so a create would overwrite the key
         raise invalid(f"{header}: * stands without quotes")
     tags = tags_of(text)
-    if not tags:  # an empty header is a mistake too
+    if not tags:  # an empty header is an error too
         raise invalid(f'{header}: * or the ETag of an answer is expected, such as "812"')
-    # A tag that was never ours matches nothing.
+    # An ETag that is not a revision matches nothing.
     return [NO_REVISION, *(int(tag) for tag in tags if re.fullmatch("[0-9]{1,18}", tag))]
 
 
 def _condition(key: bytes, request: Request) -> kv_pb2.Condition | None:
-    """Return the condition that a request's headers set for a write; None: there is none."""
+    """Return the condition for a write from If-Match and If-None-Match, or None without them."""
     if "if-unmodified-since" in request.headers and "if-match" not in request.headers:
         raise invalid("If-Unmodified-Since: changes have a revision, and no date; send If-Match")
     parts = []
@@ -88,7 +89,7 @@ def _condition(key: bytes, request: Request) -> kv_pb2.Condition | None:
 
 
 def _names_present(key: bytes, header: str, text: str) -> kv_pb2.Condition:
-    """Return the condition that a header names what is stored."""
+    """Return a condition that is true if one of the header's ETags matches the key."""
     exists = kv_pb2.Clause(key=key, target=kv_pb2.TARGET_EXISTS, operator=kv_pb2.OPERATOR_EQUAL)
     exists.operands.add(flag=True)
     if text.strip() == "*":
@@ -116,14 +117,14 @@ IGNORED: Final = {
     "etag": "is for answers; If-Match makes a write conditional",
     "x-idempotency-key": "the header is called Idempotency-Key",
 }
-"""Headers that a write would ignore."""
+"""Headers that writes reject, each with the explanation for the client."""
 
 
 FOR_WRITES: Final = ("kvraft-fence", CLUSTER_HEADER.lower(), NAME_HEADER.lower())
 
 
 def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteRequest) -> None:
-    """Give a mutation the identity and the fences of its request's headers."""
+    """Set a mutation's request ID and fencing tokens from the HTTP headers."""
     refuse_headers(request, IGNORED)
     for name in request.headers:
         if name.startswith("kvraft-") and name not in FOR_WRITES:
@@ -139,7 +140,7 @@ def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteReque
         mutation.fences.add(lock=unquote_to_bytes(lock.encode("latin-1")), token=int(token))
 
 
-# -- Answers
+# -- Responses
 
 
 def _tag(revision: int) -> tuple[str, str]:
@@ -154,13 +155,13 @@ def _at(header: kv_pb2.ResponseHeader) -> list[tuple[str, str]]:
 
 
 def _no_such_key(key: bytes, header: kv_pb2.ResponseHeader) -> ProblemError:
-    """Return the answer for an absent key, with a tag, so that the first write is conditional."""
+    """Return the 404 for a missing key. Its ETag lets the client create the key conditionally."""
     text = f"there is no key {key.decode(errors='backslashreplace')!r}"
     return ProblemError(404, "KEY_NOT_FOUND", text, headers=[*_at(header), _tag(ABSENT)])
 
 
 def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> ProblemError:
-    """Return the answer to a write whose condition was false, with the present entry."""
+    """Return the 412 error for a failed precondition, with the key's current entry."""
     revision, entry, text = ABSENT, None, "there is no such key"
     if unmet.entries:
         revision, entry = unmet.entries[0].mod_revision, entry_json(unmet.entries[0])
@@ -170,14 +171,13 @@ def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> ProblemError
 
 
 class Keys:
-    """What stands at /v1/kv and below."""
+    """Serves /v1/kv and the paths below it."""
 
     def __init__(self, rpcs: Rpcs, watches: Watches) -> None:
         self._rpcs = rpcs
         self._watches = watches
 
     async def answer(self, request: Request, query: Query) -> Response:
-        """Answer any request for a key, or for a list of keys."""
         path = request.path
         named = query.data("key")
         if named is not None and path.rstrip("/") != PATH:
@@ -228,7 +228,7 @@ class Keys:
             raise invalid(text, 415)
         if request.headers.keys().isdisjoint(("content-length", "transfer-encoding")):
             text = "Content-Length: a write needs a body, also for an empty value (curl: -d '')"
-            raise invalid(text, 411)  # what follows would be ignored
+            raise invalid(text, 411)  # otherwise the data after the headers would be ignored
         given = kv_pb2.PutRequest(
             key=key, value=request.body, keep_lease=query.flag("keep_lease"),
             condition=_condition(key, request),
@@ -267,17 +267,17 @@ class Keys:
         return Response(204, [*_at(done.header), _tag(ABSENT)])
 
     async def _list(self, request: Request, query: Query) -> Response:
-        """Answer with a page of names, and a link to the next one, at the same revision."""
+        """Return a page of keys, with a link that reads the next page at the same revision."""
         page = _Page(query, request.headers.get("x-forwarded-prefix", "").rstrip("/"))
         while not page.is_complete:
             page.add(await self._rpcs.call(request, f"{SERVICE}/List", page.request, page.seconds))
-            await asyncio.sleep(0)  # each folder is a read, and other tasks run between two of them
+            await asyncio.sleep(0)  # each folder costs a read; let other tasks run in between
         text = await converted(page.bytes, lambda: to_json(page.content()))
         return Response(200, [("Content-Type", JSON_TYPE)], text + b"\n")
 
 
 def _demand(given: kv_pb2.GetRequest | kv_pb2.ListRequest, query: Query) -> None:
-    """Set the revision and the consistency of a read."""
+    """Set the revision and the consistency of a read from the query parameters."""
     revision = query.integer("revision")
     if revision is not None:
         given.revision = revision
@@ -286,7 +286,7 @@ def _demand(given: kv_pb2.GetRequest | kv_pb2.ListRequest, query: Query) -> None
 
 
 def _wait(given: kv_pb2.GetRequest, query: Query, timeout: float | None) -> float | None:
-    """Return how long a read waits for a change."""
+    """Return the duration of a long poll, or None if the read does not wait for a change."""
     wait = query.seconds("wait")
     if wait is None:
         return None
@@ -302,7 +302,7 @@ def _revision(found: kv_pb2.GetResponse) -> int:
 
 
 def _is_named(request: Request, header: str, found: kv_pb2.GetResponse) -> bool:
-    """Return whether a header names what is stored now by its tag."""
+    """Return whether one of the ETags in a request header matches the stored entry."""
     text = request.headers.get(header.lower())
     if text is None:
         return False
@@ -312,7 +312,7 @@ def _is_named(request: Request, header: str, found: kv_pb2.GetResponse) -> bool:
 
 
 def _about(found: kv_pb2.GetResponse) -> Iterator[tuple[str, str]]:
-    """Yield the headers that describe a value."""
+    """Yield the response headers that describe a value."""
     yield "Content-Type", _type_of(found.entry.value)
     if found.entry.lease_id:
         yield "Kvraft-Lease", str(found.entry.lease_id)
@@ -321,7 +321,7 @@ def _about(found: kv_pb2.GetResponse) -> Iterator[tuple[str, str]]:
 
 
 def _type_of(value: bytes) -> str:
-    """Return the type of a value; never one that a browser would run."""
+    """Return the Content-Type for a value: text or binary, never a type that browsers execute."""
     try:
         value.decode()
     except UnicodeDecodeError:
@@ -335,14 +335,14 @@ def _type_of(value: bytes) -> str:
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000
 FOLDER_CHUNK: Final = 10
-"""Keys that are read at a time to find folders: the others of a folder are skipped unread."""
+"""Number of keys per read when listing folders. The remaining keys of a folder are skipped."""
 
 
 class _Page:
-    """Names below a prefix; those that are alike up to the next delimiter make one folder."""
+    """One page of a key listing. Keys that are equal up to the next delimiter form one folder."""
 
     def __init__(self, query: Query, front: str = "") -> None:
-        """`front`: the path below which a proxy has put the node."""
+        """`front` is the path prefix under which a reverse proxy serves the node."""
         self._front = front
         self._prefix = query.data("prefix") or b""
         self._delimiter = query.data("delimiter") or b""
@@ -350,7 +350,7 @@ class _Page:
         self._values = query.flag("values")
         self.seconds = query.seconds("timeout")
         self._last = query.data("after")
-        """The last name that was taken."""
+        """The last key or folder that was listed."""
         self.request = kv_pb2.ListRequest(keys_only=not self._values)
         _demand(self.request, query)
         query.end()
@@ -360,12 +360,12 @@ class _Page:
         self._keys: list[dict[str, Any]] = []
         self._folders: list[str | dict[str, str]] = []
         self.bytes = 0
-        """Size of what was read."""
+        """Total size of the List responses read for this page."""
         self.is_complete = not self._go_on()
         self._more = False
 
     def add(self, response: kv_pb2.ListResponse) -> None:
-        """Take the names of a part."""
+        """Add the keys and folders of one List response to the page."""
         if not self.request.revision:
             self.request.revision = response.header.revision
             if response.header.HasField("age_ms"):
@@ -383,7 +383,6 @@ class _Page:
         self.is_complete = not self._more or self._left <= 0 or self.bytes >= PAGE_BYTES
 
     def content(self) -> dict[str, Any]:
-        """Return the JSON of the page."""
         content: dict[str, Any] = {
             "revision": self.request.revision, **self._age, "keys": self._keys,
             "folders": self._folders,
@@ -397,12 +396,12 @@ class _Page:
         return self._limit - len(self._keys) - len(self._folders)
 
     def _folder_of(self, key: bytes) -> bytes | None:
-        """Return the folder below the prefix in which a key is."""
+        """Return the folder that contains a key, or None if no delimiter follows the prefix."""
         end = key.find(self._delimiter, len(self._prefix)) if self._delimiter else -1
         return None if end < 0 else key[: end + len(self._delimiter)]
 
     def _go_on(self) -> bool:
-        """Ask for what comes behind the last name; return False if nothing can."""
+        """Advance the List request past the last key or folder; return False at the range's end."""
         start: bytes | None = self._prefix
         self.request.ClearField("after")
         if self._last is not None:
@@ -420,7 +419,7 @@ class _Page:
         return True
 
     def _next(self) -> str:
-        """Return the address of the next page."""
+        """Return the URL of the next page."""
         assert self._last is not None, "a page that is not the last one has names"
         parts = {"prefix": self._prefix, "delimiter": self._delimiter, "after": self._last}
         texts = {name: quote(data, safe="/") for name, data in parts.items() if data}
@@ -431,6 +430,6 @@ class _Page:
 
 
 def _text(folder: bytes) -> str | dict[str, str]:
-    """Return a folder's name: an object if it is no text."""
+    """Return a folder's name for JSON: a string, or an object with base64 if it is not UTF-8."""
     found = bytes_json("name", folder)
     return found.get("name", found)

@@ -1,4 +1,4 @@
-"""One address that is listened on for HTTP, with or without TLS."""
+"""The listener for one HTTP address, with or without TLS."""
 
 import asyncio
 import logging
@@ -17,19 +17,18 @@ from kvraft.net.tls import Certificates
 logger = logging.getLogger("kvraft")
 
 REVIEW_S: Final = 5.0
-"""Pause between two looks at the certificates of clients that are connected."""
+"""Interval between checks of the certificates of connected clients."""
 
 
 class _ClientCertificate(NamedTuple):
-    """By what a client was let in."""
+    """The CAs that were trusted when a client connected, and the expiry of its certificate."""
 
     authorities: frozenset[bytes]
     end: float
-    """When its certificate ends, in seconds since 1970."""
 
 
 class HttpListener:
-    """Accepts connections, each with the newest TLS context."""
+    """Accepts HTTP connections. Each TLS handshake uses the most recently loaded certificates."""
 
     def __init__(
         self,
@@ -39,12 +38,12 @@ class HttpListener:
         limits: HttpLimits,
         tls: Certificates | None = None,
     ) -> None:
-        """`connections`: those that are open, each from its handshake on."""
+        """`connections` is the set to which each connection is added after its handshake."""
         self._connections = connections
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
-        """Connections whose TLS handshake is under way: they take files too."""
+        """Connections in the TLS handshake. They count towards the connection limit."""
         self._is_rejecting = False
-        """Whether the last connection could not be accepted."""
+        """Whether the last connection was rejected."""
         self._certificates: WeakKeyDictionary[Connection, _ClientCertificate] = WeakKeyDictionary()
         self._reviewing: asyncio.Task[None] | None = None
         self._limits = limits
@@ -52,7 +51,7 @@ class HttpListener:
         self._connect = partial(Connection, answer, refusal, connections, limits)
 
     async def open(self, host: str, port: int) -> str:
-        """Listen, and return the address with the port that was opened; else BindError."""
+        """Start listening and return the address with the actual port, or raise BindError."""
         try:
             sockets = await open_sockets(host, port)
         except OSError as error:
@@ -64,7 +63,7 @@ class HttpListener:
         return f"{shown}:{sockets[0].getsockname()[1]}"
 
     async def close(self, grace_s: float) -> None:
-        """Accept nothing more, and give the answers under way some time."""
+        """Stop accepting connections, and give pending responses `grace_s` seconds to finish."""
         self._listener.close()
         if self._reviewing is not None:
             self._reviewing.cancel()
@@ -72,7 +71,8 @@ class HttpListener:
             for each in greeting:
                 each.cancel()
             await asyncio.wait(greeting)
-            for sock in greeting.values():  # of a task that had not begun
+            # a task that was cancelled before it started leaves its socket open
+            for sock in greeting.values():
                 sock.close()
         under_way = [task for each in list(self._connections) if (task := each.finish())]
         if under_way:
@@ -81,7 +81,7 @@ class HttpListener:
             connection.abort()
 
     def _admit(self, sock: socket.socket) -> None:
-        """Begin with a connection, or close it if there are too many."""
+        """Start the handshake of a new connection, or close it if there are too many."""
         if len(self._connections) + len(self._handshakes) >= self._limits.connections:
             sock.close()
             self._refuses(f"{self._limits.connections} are open, which is the limit")
@@ -92,9 +92,9 @@ class HttpListener:
         greeting.add_done_callback(self._handshakes.pop)
 
     async def _handshake(self, sock: socket.socket) -> None:
-        """Hand a connection to its protocol, once a client has shown its certificate."""
+        """Perform the TLS handshake, if any, and start serving HTTP on the connection."""
         tls, connect = self._tls, asyncio.get_running_loop().connect_accepted_socket
-        with suppress(OSError):  # it has left, or is not let in
+        with suppress(OSError):  # the client disconnected, or its certificate was rejected
             if tls is None:
                 await connect(self._connect, sock)
                 return
@@ -106,7 +106,7 @@ class HttpListener:
             self._certificates[connection] = _ClientCertificate(_authorities(context), end)
 
     async def _review(self, tls: Certificates) -> None:
-        """End connections of clients that would not be let in again, or perhaps not."""
+        """Close a connection if its client certificate expires or a CA is no longer trusted."""
         while True:
             await asyncio.sleep(REVIEW_S)
             now, authorities = time.time(), _authorities(tls.server)
@@ -119,7 +119,7 @@ class HttpListener:
         self._refuses(str(error.strerror))
 
     def _refuses(self, why: str) -> None:
-        """Tell once that connections are not accepted."""
+        """Log that connections are being rejected, once per series of rejections."""
         if not self._is_rejecting:
             logger.warning("cannot accept HTTP connections: %s", why)
         self._is_rejecting = True

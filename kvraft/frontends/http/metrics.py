@@ -1,4 +1,4 @@
-"""What Prometheus reads: one table of metrics, from which the dashboard is made too."""
+"""Prometheus metrics, defined in one table from which the dashboard is also generated."""
 
 import asyncio
 import time
@@ -23,16 +23,17 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "kvraft_"
 ALERTING: Final = frozenset({Reason.NO_QUORUM, Reason.OVERLOAD, Reason.UNKNOWN_RESULT})
-"""Reasons that alerts are about: counted from 0 on, as rates need it. The others appear with their
-first request, because all of them for each method would be 1,400 time series a node."""
+"""Error reasons that alerts use. Their counters are exported from the start, so that `rate()` sees
+the first error. Other reasons appear on first use, which avoids 1,400 time series per node.
+"""
 
-# -- What is read from the node
+# -- Sampling the node
 #
-# All of it is read in one turn of the loop, and none of it takes longer in a larger store.
+# All values are read in one event loop iteration, at a cost independent of the store's size.
 
 
 class Kind(StrEnum):
-    """The types of metrics, in Prometheus' words."""
+    """The Prometheus metric types."""
 
     GAUGE = "gauge"
     COUNTER = "counter"
@@ -41,7 +42,7 @@ class Kind(StrEnum):
 
 
 class Buckets(NamedTuple):
-    """A histogram as it was at one moment."""
+    """An immutable copy of a histogram."""
 
     bounds: Sequence[float]
     counts: Sequence[int]
@@ -50,14 +51,14 @@ class Buckets(NamedTuple):
 
 Value = float | Buckets
 Values = Mapping[tuple[str, ...], Value]
-"""A value for each combination of the labels' values."""
+"""A metric's value for each combination of label values."""
 
 
 class NodeSample:
-    """One look at a node."""
+    """The node's state at one moment, from which all metrics are computed."""
 
     def __init__(self, services: Services, http: Sized) -> None:
-        """`http`: the open HTTP connections."""
+        """`http` is the set of open HTTP connections."""
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
@@ -66,34 +67,31 @@ class NodeSample:
 
     @property
     def leads(self) -> bool:
-        """Whether the node leads."""
         return self.consensus.role is Role.LEADER
 
     def counter(self, name: str) -> int:
-        """Return one of the counters that `status` shows."""
+        """Return one of the counters in the node's status."""
         return self.status.counters.get(name, 0)
 
     def peers(self, of: Callable[[PeerStatus], float | None]) -> Values:
-        """Return a figure of each peer for which it is known."""
+        """Return `of(peer)` for each peer, omitting the peers for which it is None."""
         found = {(peer.name,): of(peer) for peer in self.consensus.peers}
         return {peer: value for peer, value in found.items() if value is not None}
 
     def members(self, names: Sized) -> int | None:
-        """Return the number of some members, if the node knows the members."""
+        """Return `len(names)`, or None while the node does not know the membership."""
         return len(names) if self.consensus.voters else None
 
     def info(self) -> Values:
-        """Return who the node is."""
         cluster = f"{self.status.cluster_id:016x}" if self.status.cluster_id else ""
         return {(self.consensus.name, self.status.version, cluster): 1}
 
     def lag(self) -> Values:
-        """Return how far each follower is behind; only the leader knows."""
+        """Return each follower's replication lag in entries. Only the leader reports it."""
         last = self.consensus.last_index
         return self.peers(lambda peer: last - peer.match_index if self.leads else None)
 
     def requests(self) -> Values:
-        """Return how requests ended, by method."""
         return {
             (method.name, end): count
             for method in self.traffic.methods
@@ -102,17 +100,14 @@ class NodeSample:
         }
 
     def request_seconds(self) -> Values:
-        """Return how long requests took, by method."""
         return {(each.name,): buckets(each.seconds) for each in self.traffic.methods}
 
     def certificates(self) -> Values:
-        """Return when each certificate ends."""
         ends = self.host.certificate_ends()
         return {(use,): end.timestamp() for use, end in ends.items()}
 
 
 def buckets(histogram: Histogram) -> Buckets:
-    """Copy a histogram."""
     return Buckets(histogram.bounds, tuple(histogram.counts), histogram.sum)
 
 
@@ -120,16 +115,16 @@ def buckets(histogram: Histogram) -> Buckets:
 
 
 class Metric(NamedTuple):
-    """One metric, without the prefix in its name."""
+    """The definition of one metric. `name` lacks the `kvraft_` prefix."""
 
     name: str
     kind: Kind
     help: str
     read: Callable[[NodeSample], Value | Values | None]
-    """Returns its value, or one for each combination of labels; None: unknown here and now."""
+    """Returns the value, or a value per label combination. None omits the metric."""
     labels: tuple[str, ...] = ()
     alerts: bool = False
-    """Whether an alert depends on it (monitoring/alerts.yml)."""
+    """Whether an alert in monitoring/alerts.yml uses the metric."""
 
 
 GAUGE, COUNTER, HISTOGRAM = Kind.GAUGE, Kind.COUNTER, Kind.HISTOGRAM
@@ -559,44 +554,45 @@ TABLE: Final[Mapping[str, tuple[Metric, ...]]] = {
         ),
     ),
 }
-"""All metrics, as the dashboard groups them."""
+"""All metrics, grouped as on the dashboard."""
 METRICS: Final = tuple(metric for group in TABLE.values() for metric in group)
 
 
-# -- Writing them as text
+# -- Rendering the metrics
 #
-# The client library of Prometheus is loaded at the first scrape: it takes 0.2 s and 5 MiB. It
-# writes on a thread of its own, and lets the loop go on often.
+# The Prometheus client library is imported at the first scrape, because it costs 0.2 s and 5 MiB.
+# Rendering runs on a separate thread, which often yields the GIL to the event loop.
 
 
 FRESH_S: Final = 1.0
-"""Time for which a look at the node is used again."""
+"""Time for which scrapes reuse the last sample of the metrics."""
 LINES_AT_ONCE: Final = 50
 GIVE_WAY_S: Final = 50e-6
-"""Pause before each metric and after so many lines: without it, the loop could wait 5 ms for the
-interpreter."""
+"""The rendering thread sleeps this long before each metric and every `LINES_AT_ONCE` lines.
+Otherwise the event loop could wait 5 ms for the GIL.
+"""
 SUFFIXES: Final = {Kind.COUNTER: "_total", Kind.INFO: "_info", Kind.GAUGE: "", Kind.HISTOGRAM: ""}
-"""Parts of names that the library adds by itself."""
+"""Name suffixes that the Prometheus client library adds by itself."""
 
 
 class _Seen(NamedTuple):
-    """What one look has found."""
+    """One sample of all metrics."""
 
     at: float
     values: Mapping[str, Values]
     texts: dict[str, bytes]
-    """What was written of it, by type of content."""
+    """The rendered sample, cached by content type."""
 
 
 class _Writer:
-    """Writes what was seen of one node; used on one worker thread."""
+    """Renders the metrics of one node. Only the rendering thread uses it."""
 
     def __init__(self) -> None:
         self._registry: CollectorRegistry | None = None
         self._values: Mapping[str, Values] = {}
 
     def write(self, seen: _Seen, accept: str) -> tuple[str, bytes]:
-        """Return the type of content that fits best, and the text."""
+        """Return the best content type for the Accept header, and the metrics in that format."""
         from prometheus_client.exposition import choose_encoder  # noqa: PLC0415 - see above
 
         if self._registry is None:
@@ -608,7 +604,7 @@ class _Writer:
         return kind, seen.texts[kind]
 
     def _new_registry(self) -> "CollectorRegistry":
-        """Return a registry for this node alone, with the process and its interpreter."""
+        """Return a new registry with the metrics of this node, its process and Python."""
         from prometheus_client import (  # noqa: PLC0415 - see above
             CollectorRegistry,
             GCCollector,
@@ -624,7 +620,6 @@ class _Writer:
         return registry
 
     def collect(self) -> "Iterator[Family]":
-        """Yield the metrics, for the registry."""
         from prometheus_client.core import Metric as Family  # noqa: PLC0415 - see above
 
         for metric in METRICS:
@@ -636,7 +631,7 @@ class _Writer:
 
 
 class Samples:
-    """The lines of one metric."""
+    """The output lines of one metric."""
 
     def __init__(self, name: str, labels: Sequence[str], values: Values) -> None:
         self._name = name
@@ -644,7 +639,7 @@ class Samples:
         self._values = values
 
     def __iter__(self) -> "Iterator[Sample]":
-        """Yield them, with a pause now and then for the loop."""
+        """Yield the samples, and sleep regularly so that the event loop gets the GIL."""
         from prometheus_client.samples import Sample  # noqa: PLC0415 - see above
 
         for number, (name, labels, value) in enumerate(self._lines()):
@@ -667,10 +662,10 @@ class Samples:
 
 
 class Metrics:
-    """The metrics of one node, and its slow requests, over HTTP."""
+    """Serves a node's metrics and its slow requests over HTTP."""
 
     def __init__(self, services: Services, http: Sized) -> None:
-        """`http`: the open HTTP connections."""
+        """`http` is the set of open HTTP connections."""
         self._services = services
         self._http = http
         self._seen: _Seen | None = None
@@ -678,7 +673,7 @@ class Metrics:
         self._thread = ThreadPoolExecutor(1, "kvraft-metrics")
 
     async def render(self, accept: str) -> tuple[str, bytes]:
-        """Return the type of content and the text of all metrics."""
+        """Return the content type and the text of all metrics."""
         now, seen = self._services.gateway.now(), self._seen
         if seen is None or now - seen.at >= FRESH_S:
             seen = self._seen = _Seen(now, self._sample(), {})
@@ -695,12 +690,12 @@ class Metrics:
         return found
 
     async def answer(self, request: Request, _query: Query) -> Response:
-        """Answer `GET /metrics`."""
+        """Serve `GET /metrics`."""
         kind, text = await self.render(request.headers.get("accept", ""))
         return Response(200, [("Content-Type", kind)], text)
 
     async def slow(self, _request: Request, query: Query) -> Response:
-        """Answer `GET /v1/slow`: the last slow requests, the newest first."""
+        """Serve `GET /v1/slow`: the recent slow requests, newest first."""
         query.end()
         found = [
             {"at": each.at.isoformat(), "seconds": each.seconds, "method": each.method}

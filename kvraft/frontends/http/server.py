@@ -1,4 +1,4 @@
-"""The port for HTTP: which requests are let in, and who answers them."""
+"""The HTTP frontend: checks the Host and Origin headers, and routes requests to handlers."""
 
 import asyncio
 import logging
@@ -45,19 +45,19 @@ from kvraft.net.tls import Certificates
 
 logger = logging.getLogger("kvraft")
 
-# -- Who may ask
+# -- Host and Origin checks
 
 
 HEALTH: Final = ("/livez", "/readyz")
-"""Paths for load balancers, some of which ask by OPTIONS, as HAProxy does unless told otherwise."""
+"""Health check paths. They also accept OPTIONS, which HAProxy sends by default."""
 OPEN_PATHS: Final = (*HEALTH, "/metrics")
-"""Paths that tell nothing that is stored."""
+"""Paths that reveal no stored data."""
 USUAL_PORTS: Final = ("", "80", "443")
-"""Ports that browsers leave out, and proxies may add: also the other one, as behind TLS."""
+"""Default ports, treated as equal: browsers omit them, and TLS proxies may add either one."""
 
 
 def host_of(address: str) -> tuple[str, str]:
-    """Return the host of a Host header, without brackets and in lower case, and its port or ""."""
+    """Split a Host header into the lower-case host without brackets, and the port or ""."""
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdigit():
         host, port = address, ""
@@ -66,16 +66,16 @@ def host_of(address: str) -> tuple[str, str]:
 
 
 def is_own(origin: str, host: str) -> bool:
-    """Return whether a page of `origin` and a request's Host header are of one server."""
+    """Return whether an Origin header and a Host header name the same server."""
     (name, port), (known, its_port) = host_of(origin), host_of(host)
     if name != known or not name:
         return False
     is_usual = {port, its_port} <= {*USUAL_PORTS}
-    return not its_port or is_usual or port == its_port  # `$host` of nginx has no port
+    return not its_port or is_usual or port == its_port  # nginx's `$host` has no port
 
 
 def is_address(host: str) -> bool:
-    """Return whether a host is an address or localhost, which no foreign DNS can change."""
+    """Return whether a host is an IP address or localhost, and thus safe from DNS rebinding."""
     try:
         ip_address(host)
     except ValueError:
@@ -83,11 +83,11 @@ def is_address(host: str) -> bool:
     return True
 
 
-# -- The console, whose files a browser keeps and asks about again
+# -- The web console's static files
 
 
 CONSOLE: Final = "kvraft_console"
-"""Its package, a client of the HTTP API, which the server only hands out."""
+"""The package with the web console's static files. The console is a client of the HTTP API."""
 FOR_PAGES: Final = (
     (
         "Content-Security-Policy",
@@ -105,7 +105,7 @@ TYPES: Final = {
 
 @cache
 def pages() -> Mapping[str, Response]:
-    """Return the files by path; none if the package is not installed."""
+    """Return the console's files by URL path; empty if the console is not installed."""
     found: dict[str, Response] = {}
     try:
         folder = files(CONSOLE)
@@ -113,18 +113,18 @@ def pages() -> Mapping[str, Response]:
         return found
     for file in folder.iterdir():
         kind = TYPES.get(PurePath(file.name).suffix)
-        if kind is None:  # what makes the folder a package
+        if kind is None:  # skip the package's Python files
             continue
         data = file.read_bytes()
         tag = ("ETag", f'"{blake2b(data, digest_size=8).hexdigest()}"')
         headers = [("Content-Type", kind), tag, *FOR_PAGES]
         found[f"/console/{file.name}"] = Response(200, headers, data)
-    index = found.pop("/console/index.html", None)  # it finds the others from the root
+    index = found.pop("/console/index.html", None)  # its links are relative to the root path
     return found if index is None else {"/": index, **found}
 
 
 def page(request: Request, path: str) -> Response | None:
-    """Return the file at a path, or that the browser has it; None if there is none."""
+    """Return a console file, or 304 if the browser has cached it; None for an unknown path."""
     found = pages().get(path)
     known = request.headers.get("if-none-match", "")
     if found is None:
@@ -140,12 +140,10 @@ Route = Callable[[Request, Query], Awaitable[Response | None]]
 
 
 class HttpServer:
-    """The HTTP frontend of a node."""
-
     def __init__(
         self, services: Services, names: Collection[str], limits: HttpLimits | None = None
     ) -> None:
-        """`names`: the host names under which clients may reach this node."""
+        """`names` are the host names that clients may use to reach this node."""
         self._services, self._gateway = services, services.gateway
         self._names = frozenset(name.lower() for name in names)
         self._limits = limits or HttpLimits(connections=services.limits.connections)
@@ -165,11 +163,11 @@ class HttpServer:
         }
 
     async def start(self, host: str, port: int, tls: Certificates | None = None) -> str:
-        """Listen on an address, and return it with the port that was opened; else BindError."""
+        """Start listening and return the address with the actual port, or raise BindError."""
         return await self._open(self._serve, self._connections, (host, port), tls)
 
     async def start_monitoring(self, host: str, port: int) -> str:
-        """Listen for monitoring and probes, without TLS; nothing else is served there."""
+        """Start a listener without TLS that serves only metrics and health probes."""
         return await self._open(self._serve_monitoring, set(), (host, port), None)
 
     async def _open(
@@ -186,22 +184,22 @@ class HttpServer:
         return address
 
     def drain(self) -> None:
-        """Say that the node is not ready any more: it is about to stop."""
+        """Make /readyz fail from now on, because the node is shutting down."""
         self._is_stopping = True
 
     async def stop(self, grace_s: float) -> None:
-        """Accept nothing more, and give the answers under way some time."""
+        """Stop accepting connections, and give pending responses `grace_s` seconds to finish."""
         await asyncio.gather(*(each.close(grace_s) for each in self._listeners))
 
     async def _answer(self, serve: Route, request: Request) -> Response | None:
-        """Return the answer, or what went wrong."""
+        """Serve a request, and convert any error into an HTTP response."""
         try:
             response = await serve(request, Query(request.target.partition("?")[2]))
         except (CallError, ProblemError) as error:
             response = problem_of(error, self._services).response()
         except ClientGoneError:
             raise
-        except Exception as error:  # a bug that concerns this request
+        except Exception as error:  # a bug in a handler fails only this request
             logger.exception("HTTP: %s %.200r failed", request.method, request.path)
             if request.is_begun:
                 raise ClientGoneError from error
@@ -218,7 +216,7 @@ class HttpServer:
         path = request.path
         self._check_origin(request, path)
         require_id(self._gateway.cluster_id, request.headers.get(CLUSTER_HEADER.lower()))
-        self._rpcs.context(request)  # probes and pages refuse another cluster's name too
+        self._rpcs.context(request)  # checks the cluster name, also for probes and the console
         return await self._route(request, path)(request, query)
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
@@ -229,9 +227,9 @@ class HttpServer:
         return await self._route(request, path)(request, query)
 
     def _check_origin(self, request: Request, path: str) -> None:
-        """Refuse requests of foreign pages, also if their DNS name points to this machine."""
+        """Reject cross-origin requests from browsers, including DNS rebinding attacks."""
         headers = request.headers
-        # Browsers send this only where DNS cannot lie: by HTTPS, and to this machine.
+        # Browsers send Sec-Fetch-Site only over HTTPS or to localhost, where DNS rebinding fails.
         if path in OPEN_PATHS or path in pages() or headers.get("sec-fetch-site") == "same-origin":
             return
         host = headers.get("host", "")
@@ -267,15 +265,15 @@ class HttpServer:
         return self._call if path.startswith("/kvraft.") else self._page
 
     async def _capabilities(self, request: Request, _query: Query) -> Response:
-        """Answer `OPTIONS *`, by which a client asks whether somebody is there."""
+        """Serve `OPTIONS *`, which clients use as a ping."""
         del request
         return Response(204, [("Allow", "GET, HEAD, PUT, DELETE, POST, OPTIONS")])
 
     async def _call(self, request: Request, query: Query) -> Response:
-        """Answer a unary method of gRPC."""
+        """Serve a gRPC method that is called with a JSON body."""
         require_method(request, "POST")
         kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        if kind != JSON_TYPE:  # what a foreign page can send without asking first is another type
+        if kind != JSON_TYPE:  # a JSON body forces a CORS preflight for cross-origin requests
             raise invalid(f"Content-Type: {JSON_TYPE} is expected, got {kind!r}", 415)
         return await self._rpcs.call_json(request, query)
 
@@ -291,11 +289,11 @@ class HttpServer:
         return found
 
     async def _livez(self, _request: Request, _query: Query) -> Response:
-        """Answer as long as the node need not be restarted, also while it waits for others."""
+        """Report that the node is alive, even while it waits for a quorum."""
         return _text(200, "alive")
 
     async def _readyz(self, _request: Request, _query: Query) -> Response:
-        """Tell whether requests that need a majority can succeed here, or why not."""
+        """Report whether requests that need a quorum can succeed on this node, or why not."""
         why = "it is stopping" if self._is_stopping else await self._services.health.check()
         if why is not None:
             return _text(503, f"not ready: {why}")
@@ -304,7 +302,7 @@ class HttpServer:
 
 
 def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
-    """Yield what shows that a change of members is not finished."""
+    """Yield signs of an unfinished membership change: learners, or an even number of voters."""
     voters = len(seen.voters)
     if voters and voters % 2 == 0:
         yield f"{voters} voters survive no more failures than {voters - 1}"
@@ -313,13 +311,13 @@ def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
 
 
 def _safe(response: Response) -> Response:
-    """Add what a browser must know of an answer."""
+    """Add the browser security headers to a response."""
     is_page = FOR_PAGES[0] in response.headers
     return response._replace(headers=(*response.headers, *(() if is_page else FOR_DATA), *SAFE))
 
 
 def _refusal(status: int, why: str) -> Response:
-    """Return the answer to what is no request."""
+    """Return the error response to malformed HTTP."""
     if why.startswith("illegal request line"):
         why = (
             "illegal request line; blanks and what is not ASCII must be percent-encoded, "

@@ -1,4 +1,4 @@
-"""Watches by HTTP: server-sent events, and the change that a long poll waits for."""
+"""Watches over HTTP: server-sent events and long polls."""
 
 import asyncio
 from collections.abc import Iterator
@@ -36,27 +36,27 @@ CAUSES: Final = {
     watch_pb2.CAUSE_FENCED: "fenced",
 }
 EVENT_STREAM: Final = "text/event-stream"
-"""The type of the answer; only an `EventSource` accepts no other."""
+"""The content type of server-sent events. A browser's `EventSource` sends it in Accept."""
 PASSING: Final = (429, 503, 504)
-"""Statuses of errors after which the same request can succeed later."""
+"""HTTP statuses of transient errors, after which a retry can succeed."""
 HEADERS: Final = (
     *SAFE,
     *FOR_DATA,
     ("Content-Type", EVENT_STREAM),
-    ("X-Accel-Buffering", "no"),  # a proxy that collects events would delay them
+    ("X-Accel-Buffering", "no"),  # stop nginx from buffering and delaying events
 )
 AGAIN_MS: Final = 1_000
-"""How long a browser waits before it connects again."""
+"""Delay before a browser reconnects a watch."""
 GIVE_UP_MS: Final = 60_000
-"""The same after an error that stays, for pages that do not hear it."""
+"""Reconnection delay after a permanent error, for pages that ignore the `end` event."""
 
 
 class _ChangedError(Exception):
-    """The watched key has changed; ends the watch of a long poll."""
+    """Raised to close the watch of a long poll when the watched key changes."""
 
 
 class Watches:
-    """Serves watches through the API's method `Watch`."""
+    """Serves HTTP watches by calling the API's `Watch` method."""
 
     def __init__(self, services: Services, rpcs: Rpcs) -> None:
         self._services, self._watch = services, services.methods[WATCH].handler
@@ -64,17 +64,18 @@ class Watches:
         self._converting = asyncio.Lock()
 
     async def _require_seen(self, request: Request, revision: int) -> None:
-        """Refuse a revision that the store has not reached.
+        """Reject a revision that the store has not reached.
 
-        The client saw it in another cluster, and would miss all changes up to there.
+        The client must have got that revision from another cluster, and would miss all changes up
+        to it.
         """
-        if revision > self._services.gateway.revision:  # others may be ahead of this node
+        if revision > self._services.gateway.revision:  # this node may be lagging
             await self._rpcs.call(request, GET, kv_pb2.GetRequest(key=b"any", revision=revision))
 
     async def changed(self, request: Request, key: bytes, after: int, seconds: float) -> int | None:
-        """Wait for a change of a key above revision `after`.
+        """Wait for a key to change after revision `after`, and return None when it does.
 
-        After `seconds` without one, return the revision up to which there was none.
+        If `seconds` pass without a change, return the revision up to which the key is unchanged.
         """
         await self._require_seen(request, after)
         through = after
@@ -97,7 +98,7 @@ class Watches:
         raise AssertionError("a watch ends with an error")
 
     async def stream(self, request: Request, query: Query) -> Response | None:
-        """Answer GET /v1/watch."""
+        """Serve `GET /v1/watch`."""
         require_method(request, "GET")
         gateway = self._services.gateway
 
@@ -108,20 +109,21 @@ class Watches:
             await request.write(lines)
 
         async def tell(data: bytes) -> None:
-            async with self._converting:  # who watches the same then finds it done
+            async with self._converting:  # other watches of the same keys then find the text cached
                 text = await converted(len(data), lambda: _text(data))
             await write(text)
 
         try:
             require_id(
                 gateway.cluster_id, query.text("cluster_id")
-            )  # an `EventSource` sends no headers
+            )  # an `EventSource` cannot send headers
             wanted = _wanted(request, query)
             query.end()
             await self._require_seen(request, wanted.start_revision - 1)
             await self._watch(wanted, self._rpcs.context(request), tell)
         except (CallError, ProblemError) as error:
-            # At any status but 200 an `EventSource` gives up, and its page is not told why.
+            # An `EventSource` treats any status but 200 as fatal, and hides the error from its
+            # page.
             if not request.is_begun and EVENT_STREAM not in request.headers.get("accept", ""):
                 raise
             problem = problem_of(error, self._services)
@@ -131,7 +133,7 @@ class Watches:
 
 
 def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
-    """Return what a client wants to watch, and from where."""
+    """Build a watch request from the query parameters and the Last-Event-ID header."""
     key, prefix = query.data("key"), query.data("prefix")
     if key is not None and prefix is not None:
         raise invalid("key, prefix: at most one of them")
@@ -142,7 +144,7 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
         wanted.prefix = prefix or b""
     after = query.integer("after")
     last = request.headers.get("last-event-id")
-    if last:  # a browser that connects again repeats the address that it was given
+    if last:  # a reconnecting browser repeats the original URL, so the header takes precedence
         after = whole_number("Last-Event-ID", last)
     if after is not None:
         wanted.start_revision = after + 1
@@ -151,15 +153,16 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
 
 @lru_cache(maxsize=16)
 def _text(data: bytes) -> bytes:
-    """Return a message as events; watches of the same keys share it, as they do the message."""
+    """Render a watch response as server-sent events, cached for watches of the same keys."""
     return b"".join(_lines(watch_pb2.WatchResponse.FromString(data)))
 
 
 def _lines(response: watch_pb2.WatchResponse) -> Iterator[bytes]:
-    """Yield the events of a message.
+    """Yield the lines of the server-sent events for one watch response.
 
-    Only the last one of a complete revision has an id, so that a client which saw half of it gets
-    all of it again. Without events, an id alone moves the place from which it would go on.
+    Only the last event of a complete revision has an ID, so a client that reconnects in the middle
+    of a revision gets the whole revision again. An ID without data advances the client's resume
+    position.
     """
     events, through = response.events, response.revision
     for index, event in enumerate(events, 1):
