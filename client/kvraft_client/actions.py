@@ -160,7 +160,7 @@ def _bytes(given: object) -> bytes:
     if plain is not None:
         return plain
     way = way_to_text(given)
-    raise TypeError(f"an action takes bytes or str here, not {type(given).__name__}{way}")
+    raise TypeError(f"the action's operand must be bytes or str, not {type(given).__name__}{way}")
 
 
 def int64(given: object) -> int:
@@ -171,7 +171,7 @@ def int64(given: object) -> int:
     """
     plain = plain_int(given)
     if plain is None:
-        raise TypeError(f"an action takes an int here, not {type(given).__name__}")
+        raise TypeError(f"the action's operand must be an int, not {type(given).__name__}")
     if not INT64_MIN <= plain <= INT64_MAX:
         raise InvalidRequest(f"{shown(plain)} does not fit int64")
     return plain

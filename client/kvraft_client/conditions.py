@@ -138,7 +138,9 @@ class Not(Condition):
 
 def _condition(given: object) -> Condition:
     if not isinstance(given, Condition):
-        raise TypeError(f"a condition can be joined with a condition, not {type(given).__name__}")
+        raise TypeError(
+            f"a condition can be combined only with another condition, not {type(given).__name__}"
+        )
     return given
 
 
@@ -172,7 +174,9 @@ class Place(Generic[Operand]):
         if asks_for_zero(self._target, operator, checked):
             warn(f"{NO_ZERO}exists(key), or ~exists(key)")
         if self._target is Target.VALUE and operator in _ORDERS and any(map(_is_number, checked)):
-            warn('values are compared as text, where "9" is above "10": write number(key)')
+            warn(
+                'value(key) is compared as text, where "9" is greater than "10": write number(key)'
+            )
         return Clause(self._key, self._target, operator, checked, self._pointer)
 
     def __eq__(self, other: Operand) -> Clause:  # type: ignore[override]
@@ -200,7 +204,9 @@ class Place(Generic[Operand]):
             operands: One or more values to compare with.
         """
         if isinstance(operands, str | bytes):
-            raise TypeError(f"isin() takes several, not a {type(operands).__name__}")
+            raise TypeError(
+                f"isin() takes a collection of operands, not a {type(operands).__name__}"
+            )
         found = tuple(operands)
         if not found:
             raise InvalidRequest("isin() needs at least one operand")
@@ -215,11 +221,11 @@ class Place(Generic[Operand]):
         """
         clause = self._clause(Operator.BETWEEN, low, high)
         if is_above(*clause.operands):
-            warn(f"between({low!r}, {high!r}) is never true, because the smaller one comes first")
+            warn(f"between({low!r}, {high!r}) is never true: the lower bound must come first")
         return clause
 
 
-NO_ZERO = "a version or revision is never 0, and an absent key has none: write "
+NO_ZERO = "a version or revision is never 0, not even for an absent key: write "
 """Start of the warning about comparing a version or revision with 0; the correct condition is
 appended. In etcd, an absent key has version 0. In kvraft, `!= 0` is true for an absent key.
 """
@@ -387,10 +393,12 @@ def as_pointer(pointer: str) -> str:
         pointer: The JSON pointer to validate.
     """
     if not isinstance(pointer, str):
-        raise TypeError(f"a JSON pointer is a str such as '/a/0', not {type(pointer).__name__}")
+        raise TypeError(
+            f"a JSON pointer must be a str such as '/a/0', not {type(pointer).__name__}"
+        )
     if re.search(r"\[[0-9]+\]", pointer):
         plain = pointer.replace("[", "/").replace("]", "")
-        warn(f"in a JSON pointer, brackets are part of a name: for an item write {plain!r}")
+        warn(f"brackets do not index an array in a JSON pointer: write {plain!r}")
     return pointer
 
 
@@ -405,7 +413,7 @@ def _bytes(given: object) -> bytes:
     plain = plain_bytes(given)
     if plain is not None:
         return plain
-    raise TypeError(f"bytes or str is compared here, not {type(given).__name__}")
+    raise TypeError(f"expected bytes or str in a condition, not {type(given).__name__}")
 
 
 def _value(given: object) -> bytes:
@@ -415,14 +423,16 @@ def _value(given: object) -> bytes:
     if given is None:
         raise TypeError("a value is never None: for an absent key write ~exists(key)")
     if plain_number(given) is not None:
-        raise TypeError("a value is compared with bytes or str: for integers write number(key)")
+        raise TypeError(
+            "value(key) must be compared with bytes or str: for integers write number(key)"
+        )
     return _bytes(given)
 
 
 def _integer(given: object) -> int:
     plain = plain_int(given)
     if plain is None:
-        raise TypeError(f"an int is compared here, not {type(given).__name__}")
+        raise TypeError(f"expected an int in this condition, not {type(given).__name__}")
     if not INT64_MIN <= plain <= INT64_MAX:
         raise InvalidRequest(f"{shown(plain)} does not fit int64")
     return plain

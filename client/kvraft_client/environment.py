@@ -56,8 +56,8 @@ def offset_s() -> float:
         return offset if abs(offset) > 1 else 0.0
     except (TypeError, StopIteration) as error:
         raise InvalidRequest(
-            "a test has replaced time.time by something that tells no time, which gRPC needs: "
-            "give it a return_value, or replace it only in the module that is tested"
+            "a test has replaced time.time with a mock that returns no number, but gRPC needs the "
+            "time: give the mock a return_value, or patch only the module under test"
         ) from error
 
 
@@ -159,7 +159,7 @@ gevent's greenlets cannot exchange items.
 def check_python() -> None:
     """Raise ClientClosed if the interpreter is shutting down."""
     if sys.is_finalizing():
-        raise ClientClosed("the program has ended, and the threads that make its calls with it")
+        raise ClientClosed("cannot make a call: the Python interpreter is shutting down")
 
 
 def check_threads() -> None:
@@ -170,7 +170,7 @@ def check_threads() -> None:
         if queue.SimpleQueue is not _QUEUE:
             raise InvalidRequest(
                 "gevent has replaced Python's threads after kvraft_client was imported, and calls "
-                "would hang: let the program begin with monkey.patch_all()"
+                "would hang: call monkey.patch_all() at the very start of the program"
             )
         if _INIT not in sys.modules:
             raise InvalidRequest(
@@ -184,8 +184,8 @@ def check_thread_class() -> None:
     """Raise InvalidRequest if a test has mocked `threading.Thread`."""
     if not isinstance(threading.Thread, type):
         raise InvalidRequest(
-            "a test has replaced threading.Thread, and gRPC would hang: replace it only in the "
-            "module that is tested, or make a call before"
+            "a test has replaced threading.Thread, and gRPC would hang: patch only the module "
+            "under test, or connect the client before patching"
         )
 
 
@@ -225,11 +225,11 @@ class SnapshotFile:
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Open the partial file."""
         if not os.fspath(path):
-            raise InvalidRequest("the backup has no name: give the path of a file")
+            raise InvalidRequest("the backup path is empty: pass the path of a file")
         self.path = Path(path)
         # Check the original string, because `Path` drops a trailing separator.
         if os.fspath(path).endswith(os.sep):
-            raise InvalidRequest(f"cannot write {path}: it names a directory, and no file in it")
+            raise InvalidRequest(f"cannot write {path}: the path names a directory, not a file")
         if not self.path.name or (self.path.exists() and not self.path.is_file()):
             # Renaming would replace a device such as /dev/null with the backup.
             raise InvalidRequest(f"cannot write {self.path}: it exists and is not an ordinary file")
@@ -244,7 +244,7 @@ class SnapshotFile:
             private = os.open(self._partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             self._file: BinaryIO = os.fdopen(private, "wb")
         except FileNotFoundError as error:
-            text = f"cannot write {self.path}: there is no folder {self._target.parent}"
+            text = f"cannot write {self.path}: directory {self._target.parent} does not exist"
             raise InvalidRequest(text) from error
         except OSError as error:
             raise InvalidRequest(f"cannot write {self._partial}: {error.strerror}") from error

@@ -77,9 +77,9 @@ def fence_of(name: Data, token: int) -> Fence:
     """Validate a lock name and a token, and return them as a Fence."""
     plain = plain_int(token)
     if plain is None:
-        raise TypeError(f"a token is an int, not {type(token).__name__}")
+        raise TypeError(f"a fencing token must be an int, not {type(token).__name__}")
     if not 0 < plain <= TOKEN_MAX:
-        raise InvalidRequest(f"a token is a positive int64, not {shown(plain)}")
+        raise InvalidRequest(f"a fencing token must be a positive int64, not {shown(plain)}")
     return Fence(as_lock_name(name), plain)
 
 

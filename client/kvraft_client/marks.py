@@ -103,7 +103,7 @@ def _plain(value: Any) -> Any:
         return plain_json(value)
     found = value.model_dump(mode="json", by_alias=True)
     if type(value).model_validate(found).model_dump(mode="json", by_alias=True) != found:
-        raise TypeError(f"{type(value).__name__} does not read what it writes")
+        raise TypeError(f"{type(value).__name__} changes when it is converted to JSON and back")
     return found
 
 
@@ -114,7 +114,9 @@ def mark_from(marker: Entry) -> Mark:
         known = {name: found[name] for name in Mark.__slots__ if name in found}
         return Mark(**{"token": 0, **known, "state": found["state"]})
     except (ValueError, TypeError, LookupError) as error:
-        raise InvalidRequest(f"{marker.key!r} is no marker of a job: {error}") from error
+        raise InvalidRequest(
+            f"the value of {marker.key!r} is not a valid run record: {error}"
+        ) from error
 
 
 class Digests(NamedTuple):
@@ -139,7 +141,7 @@ class Digests(NamedTuple):
             )
         has_equal_arguments = self.arguments and self.arguments == recorded.arguments
         if self.request != recorded.request and not has_equal_arguments:
-            raise KeyReused(f"{marker!r}: the key was used for another request")
+            raise KeyReused(f"{marker!r}: the key was already used for another request")
 
 
 def new_mark(token: int, by: bytes, *, lock: str = "", run: int = 0, request: str = "") -> Mark:
@@ -211,10 +213,10 @@ def unfinished(marker: bytes, mark: Mark, state: JobState) -> Unfinished:
     """Create the error that describes a failed or crashed run."""
     name, key = (each.decode(errors="replace") for each in names_of(marker))
     how = f"has failed ({mark.error})" if state == "failed" else f"has {state}"
-    begun = f". It was begun by {mark.by} at {mark.at}" if mark.by else ""
+    begun = f". It was started by {mark.by} at {mark.at}" if mark.by else ""
     error = Unfinished(
-        f"the call of {name!r} with the key {key!r} {how}, and may have had an effect: it is not "
-        f"repeated before somebody settles it{begun}"
+        f"the call of {name!r} with the key {key!r} {how}, and may have had an effect: it will not "
+        f"be repeated until you settle it{begun}"
     )
     error.state = state
     return error
@@ -243,7 +245,8 @@ def as_keep(keep: float | None) -> float | None:
     keep_s = None if keep is None else check_timeout(keep, "keep")
     if keep_s is not None and not KEEP_MIN_S <= keep_s <= KEEP_S:
         raise InvalidRequest(
-            f"keep must be {KEEP_MIN_S} to {KEEP_S:.0f} seconds, or None for good, not {keep!r}"
+            f"keep must be {KEEP_MIN_S} to {KEEP_S:.0f} seconds, or None for no expiry, not "
+            f"{keep!r}"
         )
     return keep_s
 
@@ -265,9 +268,9 @@ def ended(begun: Mark, answer: object) -> Mark:
     try:
         text = done.text
     except TypeError as error:
-        return replace(begun, state="done", lacks=f"it is no JSON: {error}")
+        return replace(begun, state="done", lacks=f"the result is not JSON-serializable: {error}")
     if len(text) > ANSWER_MAX_BYTES:
-        return replace(begun, state="done", lacks=f"it has {len(text)} bytes")
+        return replace(begun, state="done", lacks=f"the result is too large ({len(text)} bytes)")
     return replace(done, answer=json.loads(text).get("answer"))
 
 
@@ -278,8 +281,8 @@ def answer_of(marker: bytes, done: Mark) -> Any:
     if done.lacks:
         name, key = (each.decode(errors="replace") for each in names_of(marker))
         raise AnswerNotKept(
-            f"the call of {name!r} with the key {key!r} was done before, and nothing was done now. "
-            f"Its answer was not kept: {done.lacks}"
+            f"the call of {name!r} with the key {key!r} already succeeded and was not repeated, "
+            f"but its result was not kept: {done.lacks}"
         )
     return done.answer
 
@@ -353,10 +356,14 @@ def text_of(what: str, given: object) -> str:
     plain = plain_bytes(given)
     found = str(given) if plain is None else plain.decode(errors="surrogateescape")
     if given is None or not found:
-        raise InvalidRequest(f"{what} is {given!r}: all such calls would count as one")
+        raise InvalidRequest(
+            f"{what} is {given!r}, so unrelated calls would share one idempotency key"
+        )
     # The default repr of functions, objects and requests.
     is_shown = " at 0x" in found or found.startswith("<")
     if plain is None and (is_shown or isinstance(given, dict | set | frozenset)):
         kind = type(given).__name__
-        raise InvalidRequest(f"{what} is a {kind}, which has no text of its own: give its ID")
+        raise InvalidRequest(
+            f"{what} is a {kind}, which has no stable text form for a key: use its ID"
+        )
     return found

@@ -19,7 +19,9 @@ class NamedValues(Values):
 
     def __init__(self, given: Values | None) -> None:
         if given is not None and not isinstance(given, Mapping):
-            raise TypeError(f"values are given by name, as a dict, not {type(given).__name__}")
+            raise TypeError(
+                f"values must be a dict of names and values, not {type(given).__name__}"
+            )
         self._given = given or {}
         self._unused = set(self._given)
 
@@ -38,4 +40,4 @@ class NamedValues(Values):
         """Reject values without a matching placeholder, which usually indicate a misspelt name."""
         if self._unused:
             names = ", ".join(f":{each}" for each in sorted(map(str, self._unused)))
-            raise InvalidRequest(f"no text has a place for these values: {names}")
+            raise InvalidRequest(f"no condition or action uses these values: {names}")

@@ -203,7 +203,8 @@ def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
     for each in given:
         if not isinstance(each, Operation):
             raise TypeError(
-                f"an operation is one of kvraft_client.operations, not {type(each).__name__}"
+                "an operation must be built with kvraft_client.operations, not "
+                f"{type(each).__name__}"
             )
     return [each.message for each in given]
 
@@ -217,7 +218,7 @@ def key_range(prefix: Data, start: Data | None, end: Data | None) -> kv_pb2.KeyR
         end: The exclusive upper bound, or None.
     """
     if as_bytes("prefix", prefix):
-        raise InvalidRequest("give a prefix, or start= and end=, not both")
+        raise InvalidRequest("pass either a prefix, or start= and end=, not both")
     return as_range(start, end)
 
 

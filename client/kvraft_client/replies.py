@@ -120,7 +120,7 @@ def failure_from(error: grpc.RpcError, endpoint: str, *, sent: bool) -> Failure:
             refused = Outcome.NOT_APPLIED
             return Failure(code, message, endpoint, sent, reason="OVERLOAD", outcome=refused)
         if code == "UNIMPLEMENTED":
-            text = "the node runs an older kvraft, which does not know this"
+            text = "the node runs an older kvraft version that does not support this request"
             refused = Outcome.NOT_APPLIED
             return Failure(code, text, endpoint, sent, reason=OLDER_NODE, outcome=refused)
         return Failure(code, message, endpoint, sent)
@@ -330,7 +330,7 @@ def condition_failed(unmet: Unmet, key: bytes) -> ConditionFailed:
     if unmet.entries:
         text += f"; {found(unmet.entries)}"
     elif not unmet.entries_omitted:
-        text += "; no key of it exists"
+        text += "; none of its keys exists"
     return ConditionFailed(text, current=unmet.entry(key), unmet=unmet)
 
 

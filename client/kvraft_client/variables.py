@@ -42,7 +42,9 @@ def find_endpoints(given: str | Sequence[str] | None) -> tuple[str, ...]:
     # A program may read a setting while pytest imports it, before any fixture can provide a store.
     if getattr(sys.modules.get("kvraft.pytest_plugin"), "is_collecting", False):
         return (MEMORY,)
-    raise InvalidRequest("no endpoints: set KVRAFT_ENDPOINTS to HOST:PORT,..., or give them")
+    raise InvalidRequest(
+        "no endpoints: set KVRAFT_ENDPOINTS to HOST:PORT,..., or pass them as an argument"
+    )
 
 
 def find_options(endpoints: Sequence[str]) -> dict[str, str]:

@@ -49,7 +49,9 @@ class AsyncAnnouncement(ProcessLocal):
 
     async def __aenter__(self) -> Self:
         if self._is_entered:
-            raise InvalidRequest(f"{self.key!r} was announced before: create a new announcement")
+            raise InvalidRequest(
+                f"the announcement of {self.key!r} was already used: create a new announcement"
+            )
         self._is_entered = True
         await self._announce()
         return self
@@ -87,8 +89,8 @@ class AsyncAnnouncement(ProcessLocal):
     async def _write(self, lease: AsyncLease) -> None:
         if not await self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):
             _LOG.warning(
-                "%r is there already, from the last run of this program or from another one, and "
-                "is replaced: programs that run at the same time need a key each",
+                "announced key %r already exists and is overwritten. It belongs to an earlier run "
+                "or to another process; each running process needs its own key",
                 self.key,
             )
             await self._client.put(self.key, self.value, lease=lease)
@@ -112,11 +114,18 @@ class AsyncAnnouncement(ProcessLocal):
             except ClientClosed:
                 return
             except KvraftError as failed:
-                _LOG.log(level, "%r had ended with its lease, and is missing: %s", self.key, failed)
+                _LOG.log(
+                    level,
+                    "announced key %r expired with its lease and could not be written again: %s",
+                    self.key,
+                    failed,
+                )
                 level = logging.DEBUG
                 await backend.wait(self._stopping, LOOK_S)
             else:
-                _LOG.warning("%r had ended with its lease, and is announced again", self.key)
+                _LOG.warning(
+                    "announced key %r expired with its lease and was announced again", self.key
+                )
                 return
 
 

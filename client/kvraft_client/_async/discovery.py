@@ -103,7 +103,7 @@ class Discovery:
         try:
             await self._look(caller)
         except Exception as failed:  # noqa: BLE001 - the next poll may succeed
-            _LOG.debug("the members were not looked up: %s", failed)
+            _LOG.debug("could not refresh the member list: %s", failed)
         return not caller.is_closed
 
     async def _look(self, caller: Connections) -> None:

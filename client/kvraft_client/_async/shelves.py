@@ -37,7 +37,7 @@ class AsyncShelves:
     async def lease_for(self, keep: float) -> int:
         """Return the ID of a lease for one more key that should be kept for `keep` seconds."""
         if not await self._gate.acquire(keep):
-            raise Unavailable("no lease was granted in time")
+            raise Unavailable("timed out waiting for a lease for the run record")
         try:
             full = self._shelves.get(keep)
             if full is not None and full.left > 0 and boot_time() < full.until:

@@ -142,7 +142,11 @@ class Standby:
                 thread.start()
             # The process cannot start more threads. The next lease will try again.
             except RuntimeError as error:
-                _LOG.debug("nothing renews leases while the event loop is blocked: %s", error)
+                _LOG.debug(
+                    "could not start the thread that renews leases while the event loop is "
+                    "blocked: %s",
+                    error,
+                )
             else:
                 self._is_watching = True
 
@@ -198,7 +202,8 @@ class Standby:
                 if turned.wait(pause_s):
                     return
         _LOG.warning(
-            "the event loop has been blocked for %g s: its leases and locks end", self._limit_s
+            "the event loop has been blocked for %g s: its leases and locks are no longer renewed",
+            self._limit_s,
         )
         while (pause_s := self._pause_s()) and not turned.wait(pause_s):
             pass

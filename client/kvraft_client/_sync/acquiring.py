@@ -47,7 +47,7 @@ from kvraft_client.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 
 
 _LOG = logging.getLogger("kvraft_client")
-_NOT_RELEASED = "a lock was not released, it ends with its lease: %s"
+_NOT_RELEASED = "could not release a lock; it will be released when its lease expires: %s"
 
 
 class Releases:
@@ -75,7 +75,7 @@ class Releases:
         except ClientClosed as failed:
             _LOG.warning(_NOT_RELEASED, failed)
         except KvraftError as failed:
-            _LOG.info("a release is tried again in the background: %s", failed)
+            _LOG.info("could not release a lock, retrying in the background: %s", failed)
             self.later(key, owns_lease=owns_lease, lease=lease)
         finally:
             self._closed(number)
@@ -237,7 +237,7 @@ class Acquiring:
                 # The holder may be this client itself, with a release that is still being retried.
                 if has_settled or not releasing:
                     if who := self.taker.stands_still():
-                        error.args = (f"{error}; if not this task, then {who}",)
+                        error.args = (f"{error}; the holder is either this task or {who}",)
                     raise
                 has_settled = self._releases.settled(self._wanted.patience_s)
                 if not has_settled:
@@ -291,7 +291,9 @@ class Acquiring:
         if step is Step.LEASE_OVER:
             if self._wanted.shared_lease is not None:
                 self._wanted.shared_lease.ended()
-            raise LeaseNotFound(f"the lease for {self._wanted.label} has ended")
+            raise LeaseNotFound(
+                f"the lease for lock {self._wanted.label} has expired or was revoked"
+            )
         return step
 
     def _made(self, owner: bytes) -> lock_pb2.AcquireRequest:
@@ -371,7 +373,7 @@ class Acquiring:
             if holder is None or not holder.has_block or not holder.policy.is_held:
                 continue
             if who := holder.taker.stands_still():
-                raise Deadlock(f"{self._wanted.label} is held by {who}")
+                raise Deadlock(f"lock {self._wanted.label} is held by {who}")
 
     def _adopt(self, lease_id: int, sent_at: float) -> bool:
         """Start renewing the lock's own lease at the first response, even while the request is
@@ -402,7 +404,7 @@ class Acquiring:
                 return self._listen(attempts)
             except AttemptError as failed:
                 if self._caller.is_closed:
-                    raise ClientClosed("the client was closed while it waited") from failed
+                    raise ClientClosed("the client was closed while waiting for a lock") from failed
                 if failed.failure.code == "DEADLINE_EXCEEDED" and failed.failure.reason is None:
                     # The client's own wait limit has expired; the server sets no deadline on the
                     # stream.
@@ -456,7 +458,7 @@ class Acquiring:
         except grpc.RpcError as error:
             raise AttemptError(failure_from(error, address, sent=True)) from error
         if response is None:
-            text = "the stream ended in good order"
+            text = "the node closed the stream"
             raise AttemptError(Failure("UNAVAILABLE", text, address, sent=True))
         self._heard = True
         self._caller.learn(address, response.header)

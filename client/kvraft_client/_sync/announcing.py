@@ -50,7 +50,9 @@ class Announcement(ProcessLocal):
 
     def __enter__(self) -> Self:
         if self._is_entered:
-            raise InvalidRequest(f"{self.key!r} was announced before: create a new announcement")
+            raise InvalidRequest(
+                f"the announcement of {self.key!r} was already used: create a new announcement"
+            )
         self._is_entered = True
         self._announce()
         return self
@@ -88,8 +90,8 @@ class Announcement(ProcessLocal):
     def _write(self, lease: Lease) -> None:
         if not self._client.try_cas(self.key, self.value, expect_absent=True, lease=lease):
             _LOG.warning(
-                "%r is there already, from the last run of this program or from another one, and "
-                "is replaced: programs that run at the same time need a key each",
+                "announced key %r already exists and is overwritten. It belongs to an earlier run "
+                "or to another process; each running process needs its own key",
                 self.key,
             )
             self._client.put(self.key, self.value, lease=lease)
@@ -113,11 +115,18 @@ class Announcement(ProcessLocal):
             except ClientClosed:
                 return
             except KvraftError as failed:
-                _LOG.log(level, "%r had ended with its lease, and is missing: %s", self.key, failed)
+                _LOG.log(
+                    level,
+                    "announced key %r expired with its lease and could not be written again: %s",
+                    self.key,
+                    failed,
+                )
                 level = logging.DEBUG
                 backend.wait(self._stopping, LOOK_S)
             else:
-                _LOG.warning("%r had ended with its lease, and is announced again", self.key)
+                _LOG.warning(
+                    "announced key %r expired with its lease and was announced again", self.key
+                )
                 return
 
 

@@ -66,7 +66,7 @@ def session_is_over(address: str) -> AttemptError:
     The request must not be sent, because the new cluster may give the same session ID to another
     client.
     """
-    text = "the session is of a cluster that was here before"
+    text = "the session belongs to a cluster that has since been restored or recreated"
     return AttemptError(
         Failure(
             "FAILED_PRECONDITION",
@@ -127,7 +127,7 @@ class Probes:
 
     def _listen(self, question: _Question, address: str, limit_s: float) -> bool:
         if not backend.wait(question.over, limit_s):
-            text = "no node answered in time"
+            text = "no node responded in time"
             raise AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))
         error = question.error
         if error is None or question.limit_s < limit_s / 2:
@@ -446,7 +446,10 @@ class Caller:
         wanted = self.config.cluster
         # The node is too old to check cluster names; a newer node would have rejected the call.
         if wanted and status.cluster_name != wanted:
-            text = f"{address} cannot say if it is of the cluster {wanted}: upgrade that node first"
+            text = (
+                f"cannot verify that {address} belongs to cluster {wanted}, because the node is "
+                "too old to report its cluster name: upgrade that node first"
+            )
             older = Failure("FAILED_PRECONDITION", text, address, sent=False, reason=OLDER_NODE)
             raise AttemptError(older)
         self.learn(address, status.header, sent=False)
@@ -497,8 +500,11 @@ class Caller:
             strangers, before = self._endpoints.strangers(), self._strangers
             self._strangers = strangers
         if strangers != before:
-            _LOG.warning("%s: not used", strangers)
-        text = f"{strangers}: name one cluster's only. If it was recreated, make a new client"
+            _LOG.warning("ignoring endpoints: %s", strangers)
+        text = (
+            f"{strangers}: list the endpoints of only one cluster. If the cluster was recreated, "
+            "create a new client"
+        )
         failure = Failure("UNAVAILABLE", text, address, sent=sent, reason=OTHER_CLUSTER)
         raise AttemptError(failure)
 
@@ -539,7 +545,7 @@ class Caller:
         """Close the connections to all addresses not in `kept`. Calls on those connections fail
         over.
         """
-        why = CallFailed(grpc.StatusCode.UNAVAILABLE, "no member is there", sent=False)
+        why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the endpoint was removed", sent=False)
         with self.lock:
             unused = [address for address in self._channels if address not in kept]
         for address in unused:

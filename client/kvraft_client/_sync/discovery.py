@@ -104,7 +104,7 @@ class Discovery:
         try:
             self._look(caller)
         except Exception as failed:  # noqa: BLE001 - the next poll may succeed
-            _LOG.debug("the members were not looked up: %s", failed)
+            _LOG.debug("could not refresh the member list: %s", failed)
         return not caller.is_closed
 
     def _look(self, caller: Connections) -> None:

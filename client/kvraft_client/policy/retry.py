@@ -298,7 +298,7 @@ class Endpoints:
         if not own or not others:
             return ""
         verb = "is" if len(others) == 1 else "are"
-        return f"{', '.join(others)} {verb} of another cluster than {own[0]}"
+        return f"{', '.join(others)} {verb} in a different cluster than {own[0]}"
 
     def recall(self, other: "Endpoints") -> None:
         """Copy the endpoints in use and their cluster IDs from another instance."""

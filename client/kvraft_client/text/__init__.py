@@ -105,9 +105,9 @@ def _parser() -> Lark:
 
 def _tree(text: str, start: str) -> Node:
     if not text.strip():
-        raise TextError(f"an empty {start}", text or " ", 0)
+        raise TextError(f"the {start} is empty", text or " ", 0)
     if len(text) > MAX_CHARACTERS:
-        problem = f"the {start} is {len(text)} characters long, at most {MAX_CHARACTERS}"
+        problem = f"the {start} is {len(text)} characters long; the limit is {MAX_CHARACTERS}"
         raise TextError(problem, text, MAX_CHARACTERS)
     try:
         return _parser().parse(text, start=start)
@@ -119,15 +119,15 @@ def _tree(text: str, start: str) -> Node:
         if getattr(getattr(error, "token", None), "type", "") == "$END":
             raise TextError(f"the {start} ends too early", text, len(text)) from error
         word = text[position : position + 20].split()
-        problem = f"{word[0] if word else 'this'!r} cannot stand here{_instead(text, position)}"
+        problem = f"unexpected {(word[0] if word else 'this')!r}{_instead(text, position)}"
         if start == "condition" and _is_literal_first(text, position):
-            problem = "what is compared comes first, such as value"
+            problem = "a comparison must start with its target, such as value"
         elif text.startswith(_QUOTES, position) or _is_bare_text(error, word):
-            problem = "a text stands in double quotes"
+            problem = "a string must be in double quotes"
         if member := _MEMBER.match(text, position):
-            problem = f"a place in a JSON value is written ./{member[0].replace('.', '/')}"
+            problem = f"write a JSON member as ./{member[0].replace('.', '/')}"
         if text.startswith(('"', 'b"'), position) and '"' not in text[position:].partition('"')[2]:
-            problem = "a string that is not closed"
+            problem = "the string has no closing quote"
         raise TextError(problem, text, position) from error
 
 
@@ -199,7 +199,7 @@ class _Reading:
 
     def condition(self, tree: Node, depth: int = 0) -> Condition:  # noqa: PLR0911 - one per rule
         if depth > MAX_NESTING:
-            self._fail(f"more than {MAX_NESTING} levels of and, or, not", tree)
+            self._fail(f"and, or and not are nested more than {MAX_NESTING} levels deep", tree)
         parts = tree.children
         match tree.data:
             case "all":
@@ -227,14 +227,14 @@ class _Reading:
         if operator is Operator.BETWEEN and conditions.is_above(*operands):
             # Keyword literals such as `true` have no position in the parse tree.
             first = literals[0] if literals[0].children else tree
-            self._warn("never true, because the smaller one comes first", first)
+            self._warn("this range is never true: the lower bound must come first", first)
         has_pointer = self._has_pointer(tree.children[1])
         if word != "value":
             if has_pointer:
-                self._fail(f"only value and exists take a pointer, not {word}", tree)
-            self._demand(int, operands, literals, f"{word} is compared with integers")
+                self._fail(f"only value and exists take a JSON pointer, not {word}", tree)
+            self._demand(int, operands, literals, f"{word} must be compared with integers")
             if word == "fence" and operator not in (Operator.EQ, Operator.NE):
-                self._fail("fence is compared with = or != only", tree)
+                self._fail("fence can be compared only with = or !=", tree)
             if conditions.asks_for_zero(_TARGETS[word], operator, operands):
                 warn(f"{conditions.NO_ZERO}exists, or not exists")
             return Clause(key, _TARGETS[word], operator, operands)
@@ -245,12 +245,12 @@ class _Reading:
             )
             return Clause(key, Target.JSON, operator, texts, pointer)
         kind = bytes if isinstance(operands[0], bytes) else int
-        problem = "a value without a pointer is compared with integers or with strings"
+        problem = "without a JSON pointer, value must be compared with integers or with strings"
         if operands[0] is None:
             problem = "a value is never null: write exists, or not exists"
         self._demand(kind, operands, literals, problem)
         if operator is Operator.BEGINS_WITH and kind is int:
-            self._fail("a value begins with a string", literals[0])
+            self._fail("'begins with' needs a string", literals[0])
         return Clause(key, Target.VALUE if kind is bytes else Target.NUMBER, operator, operands)
 
     def _demand(
@@ -273,7 +273,7 @@ class _Reading:
                 pointer = self._pointer(part)
         if key is None or (names_other and not self._has_key(place)):
             word = clause.children[0] if isinstance(clause.children[0], Token) else "exists"
-            self._fail(f'say of what: {word}("...")', clause)
+            self._fail(f'{word} needs an argument here: write {word}("...")', clause)
         return key, pointer
 
     @staticmethod
@@ -312,7 +312,9 @@ class _Reading:
         if isinstance(scalar, bytes):
             return actions.set(scalar)
         if type(scalar) is not int:
-            self._fail("a value without a pointer is set to a string or an integer", given)
+            self._fail(
+                "without a JSON pointer, value can be set only to a string or an integer", given
+            )
         return actions.set(str(scalar))
 
     def _add(self, tree: Node) -> Action:
@@ -323,7 +325,9 @@ class _Reading:
             number = named
         if number is not None:
             if not before:
-                self._fail("a value without a pointer is an integer", token)
+                self._fail(
+                    "without a JSON pointer, only an integer can be added or subtracted", token
+                )
             return actions.json_add(self._pointer(before[0]), sign * number)
         delta = self._integer(token, sign)
         return actions.json_add(self._pointer(before[0]), delta) if before else actions.add(delta)
@@ -345,7 +349,7 @@ class _Reading:
 
     def _json(self, tree: Node, depth: int = 0) -> object:
         if depth > MAX_NESTING:
-            self._fail(f"more than {MAX_NESTING} brackets in brackets", tree)
+            self._fail(f"the JSON value is nested more than {MAX_NESTING} levels deep", tree)
         if tree.data == "array":
             return [self._json(each, depth + 1) for each in tree.children if each is not None]
         if tree.data == "object":
@@ -374,7 +378,7 @@ class _Reading:
         try:
             scalar = plain_json(given)
         except TypeError:
-            self._fail(f"{token} is {type(given).__name__}, not a text or a number", token)
+            self._fail(f"{token} must be a string or a number, not {type(given).__name__}", token)
         if type(scalar) is int and not conditions.INT64_MIN <= scalar <= conditions.INT64_MAX:
             self._fail(f"{token} does not fit int64", token)
         return scalar
@@ -388,16 +392,19 @@ class _Reading:
         number = int(_plain(token[:40]))
         given = sign * number
         if len(token) > 20 or not conditions.INT64_MIN <= given <= conditions.INT64_MAX:
-            self._fail("this does not fit int64", token)
+            self._fail("this number does not fit int64", token)
         if re.match(r"\D?0[0-9]", token):
-            self._warn(f'a number has no zeros in front: {number}, or "{token}" for a text', token)
+            self._warn(
+                f'a number must not have leading zeros: write {number}, or "{token}" for a string',
+                token,
+            )
         return given
 
     def _string(self, token: Node) -> bytes:
         if token.type == "NAMED":
             named = self._named(token)
             if not isinstance(named, bytes):
-                self._fail(f"{token} is not a text", token)
+                self._fail(f"{token} is not a string", token)
             return named
         try:
             return unquote(token)
@@ -408,7 +415,7 @@ class _Reading:
         try:
             return given.decode()
         except UnicodeDecodeError:
-            self._fail("a JSON string is UTF-8", at)
+            self._fail("a JSON string must be valid UTF-8", at)
 
     def _pointer(self, tree: Node) -> str:
         token = tree.children[0]
@@ -416,9 +423,9 @@ class _Reading:
             token[1:] if token.type == "POINTER" else self._text_of(self._string(token), token)
         )
         if pointer and not pointer.startswith("/"):
-            self._fail('a JSON pointer begins with "/"', token)
+            self._fail('a JSON pointer must start with "/"', token)
         if "~" in pointer.replace("~0", "").replace("~1", ""):
-            self._fail("in a JSON pointer ~ stands only in ~0 and ~1", token)
+            self._fail("in a JSON pointer, ~ is allowed only in the escapes ~0 and ~1", token)
         return pointer
 
 
@@ -461,7 +468,7 @@ def format_condition(condition: Condition, key: bytes | None = None) -> str:
         case Not():
             return "not " + _part(condition.part, key)
         case _:
-            raise TypeError(f"no condition: {condition!r}")
+            raise TypeError(f"not a condition: {condition!r}")
 
 
 def _part(condition: Condition, key: bytes | None) -> str:

@@ -211,7 +211,7 @@ def test_missing_hashes_are_an_error(kvraft):
 def test_the_hash_names_an_endpoint_of_another_cluster(kvraft, node):
     other = FakeNode()
     other.store.cluster_id = 8
-    named = f"{other.endpoint} is of another cluster than {node.endpoint}"
+    named = f"{other.endpoint} is in a different cluster than {node.endpoint}"
     mixed = ("--endpoints", f"{node.endpoint},{other.endpoint}", "hash")
     try:
         told, shown = kvraft(*mixed), json.loads(kvraft(*mixed, "-o", "json").stdout)
@@ -312,7 +312,7 @@ def test_snapshot_save_where_it_cannot_be(kvraft, tmp_path):
     result = kvraft("snapshot", "save", str(tmp_path / "none" / "backup"))
 
     assert result.exit_code == 1
-    assert f"there is no folder {tmp_path / 'none'}" in result.stderr
+    assert f"directory {tmp_path / 'none'} does not exist" in result.stderr
     assert result.stderr.count("\n") == 1
 
 

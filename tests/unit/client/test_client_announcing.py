@@ -19,7 +19,7 @@ def test_a_key_lives_as_long_as_its_block(kv):
         entry = kv.get("workers/7")
         assert entry.value == b"up"
         assert [each.lease_id for each in kv.leases.list()] == [entry.lease_id]
-        with pytest.raises(InvalidRequest, match="was announced before"), me:
+        with pytest.raises(InvalidRequest, match="already used"), me:
             pass
     assert (kv.get("workers/7"), list(kv.leases.list())) == (None, [])
     with pytest.raises(InvalidRequest, match="ttl must be"):
@@ -32,7 +32,7 @@ def test_a_key_that_was_lost_is_announced_again(kv, kvraft_store, caplog):
         before = kv.get("workers/7")
         kvraft_store.end_lease(before.lease_id)  # the next renewal hears of it
         assert kv.get("workers/7") is None
-        until(lambda: "is announced again" in caplog.text, limit_s=20)
+        until(lambda: "announced again" in caplog.text, limit_s=20)
         again = kv.get("workers/7")
         assert (again.value, again.lease_id != before.lease_id) == (b"up", True)
     assert (kv.get("workers/7"), list(kv.leases.list())) == (None, [])
@@ -42,10 +42,10 @@ def test_a_key_that_is_refused_after_its_loss_is_told_of_once(kv, kvraft_store, 
     with kv.announce("workers/7", "up", ttl=1.0):
         kv.guard("workers/", lock="boss")
         kvraft_store.end_lease(kv.get("workers/7").lease_id)
-        until(lambda: "and is missing" in caplog.text, limit_s=20)
+        until(lambda: "could not be written again" in caplog.text, limit_s=20)
         kv.unguard("workers/")
-        until(lambda: "is announced again" in caplog.text, limit_s=20)
-    assert caplog.text.count("had ended with its lease, and is missing") == 1
+        until(lambda: "announced again" in caplog.text, limit_s=20)
+    assert caplog.text.count("could not be written again") == 1
 
 
 def test_what_is_not_announced_leaves_no_lease(kv):
@@ -61,7 +61,7 @@ def test_a_key_that_is_there_already_is_replaced_with_a_word(kv, caplog):
         assert caplog.text == ""
         with kv.announce("workers/7", "second", ttl=10.0):
             assert kv.get("workers/7").value == b"second"
-    assert "b'workers/7' is there already, from the last run of this program" in caplog.text
+    assert "b'workers/7' already exists" in caplog.text
 
 
 def test_a_task_announces_its_key(kvraft_store, caplog):
@@ -69,7 +69,7 @@ def test_a_task_announces_its_key(kvraft_store, caplog):
         async with AsyncClient(kvraft_store.endpoints) as kv:
             async with kv.announce("k", "up", ttl=1.0):
                 kvraft_store.end_lease((await kv.get("k")).lease_id)
-                while "is announced again" not in caplog.text:
+                while "announced again" not in caplog.text:
                     await asyncio.sleep(0.01)
             assert [each async for each in kv.leases.list()] == []
 

@@ -57,7 +57,7 @@ def test_a_finaliser_that_runs_at_exit_does_not_hang(start, last):
         capture_output=True, text=True, timeout=60, check=True,
     )  # fmt: skip
 
-    said = "the program has ended, and the threads that make its calls with it"
+    said = "cannot make a call: the Python interpreter is shutting down"
     answers = [said if last is CALLS else "done"] * len(last)
     assert ended.stdout.splitlines() == ["atexit 1", *answers]
     assert "Traceback" not in ended.stderr

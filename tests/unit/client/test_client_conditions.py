@@ -101,12 +101,12 @@ def both():
     [
         (both, TypeError, "combine conditions with &, | and ~"),
         (lambda: exists("a") & True, TypeError, "not bool"),
-        (lambda: number("k") == "5", TypeError, "an int is compared"),
+        (lambda: number("k") == "5", TypeError, "expected an int"),
         (lambda: number("k") == True, TypeError, "not bool"),  # noqa: E712
         (lambda: number("k") < 2**63, InvalidRequest, "does not fit int64"),
         (lambda: value("k") == 5, TypeError, r"for integers write number\(key\)"),
         (lambda: value("k") != None, TypeError, r"write ~exists\(key\)"),  # noqa: E711
-        (lambda: json("k", "/a") == [1], TypeError, "an int is compared"),
+        (lambda: json("k", "/a") == [1], TypeError, "expected an int"),
         (lambda: number("k").isin([]), InvalidRequest, "at least one operand"),
         (lambda: value("k").isin("ab"), TypeError, "several, not a str"),
         (lambda: value("k").isin(b"ab"), TypeError, "several, not a bytes"),

@@ -34,7 +34,7 @@ def test_an_elected_leader_announces_itself(start):
             leader = other.leader()
             assert leader == Leader("me", 41, node.store.entries[SCHEDULER].mod_revision)
             assert kv.put("k", "v", fence=election)
-            with pytest.raises(InvalidRequest, match="already leads"):
+            with pytest.raises(InvalidRequest, match="already the leader"):
                 election.campaign()
         assert not election.is_leader
         assert election.lost.is_set()
@@ -233,7 +233,7 @@ def test_a_crashed_job_is_told_from_one_that_runs_or_is_done(start, caplog):
         lock.release()  # as by the end of its lease
         assert asked(kv) == (False, "crashed")
         (told,) = [each.message for each in caplog.records if "monday" in each.message]
-        assert "has crashed, and does not run again by itself: give retry=True" in told
+        assert "has crashed and will not run again" in told
         assert marker(node)["state"] == "running"
 
         with pytest.raises(ValueError, match="the work"):
@@ -291,7 +291,7 @@ def test_a_job_does_not_run_if_its_marker_cannot_be_written(start):
 def test_an_unexpected_marker_is_an_error(store):
     with Client(store.endpoints) as kv:
         kv.put("kvraft/once/report/monday", "7")
-        with pytest.raises(InvalidRequest, match="no marker of a job"):
+        with pytest.raises(InvalidRequest, match="not a valid run record"):
             fail(kv)
 
 

@@ -33,7 +33,7 @@ def test_an_error_can_be_pickled(error):
 
 
 def test_an_argument_that_is_no_lease_is_refused_by_its_type():
-    wrong = pytest.raises(TypeError, match="not LeaseGrant: write its lease_id")
+    wrong = pytest.raises(TypeError, match="not LeaseGrant: pass its .lease_id")
     with wrong:
         op.put("k", "v", lease=LeaseGrant(7, 1_000))
     with Client("127.0.0.1:1") as kv, wrong:
@@ -51,7 +51,7 @@ class _Other(socketserver.BaseRequestHandler):
 @pytest.mark.parametrize(
     ("answer", "cause"),
     [
-        (b"", "wants TLS or another client certificate, or at its port for peers"),
+        (b"", "may require TLS"),
         (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n", "perhaps the one for HTTP"),
     ],
 )
@@ -76,4 +76,4 @@ def test_a_wrong_port_is_explained(answer, cause):
 
 
 def test_a_connection_that_older_grpc_gives_up_is_explained():
-    assert "its port or the TLS settings are wrong" in cause_of("FD Shutdown")
+    assert "port and the TLS settings" in cause_of("FD Shutdown")

@@ -197,9 +197,9 @@ def test_a_token_condition_has_a_text_form(text):
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("fence = 1", "say of what"),
-        ('fence("a") < 1', "= or != only"),
-        ('fence("a") in (1, 2)', "= or != only"),
+        ("fence = 1", "needs an argument"),
+        ('fence("a") < 1', "only with = or !="),
+        ('fence("a") in (1, 2)', "only with = or !="),
         ('fence("a") = "x"', "compared with integers"),
         ('fence("a")./b = 1', "only value and exists take a pointer"),
     ],

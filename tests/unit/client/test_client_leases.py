@@ -223,7 +223,7 @@ def test_a_lease_is_used_once_and_not_before_it_is_granted(store):
             kv.put("k", "v", lease=lease)
         with lease:
             pass
-        with pytest.raises(LeaseLost, match="used before"), lease:
+        with pytest.raises(LeaseLost, match="already used"), lease:
             pass
 
 
@@ -249,7 +249,7 @@ def test_a_revoke_that_fails_is_logged_and_does_not_hide_the_bodys_result(start,
     with Client(node.endpoint, exactly_once=False) as kv, kv.lease(ttl=5.0):
         pass
 
-    assert "was not revoked, it ends by its TTL" in caplog.text
+    assert "was not revoked" in caplog.text
 
 
 def test_closing_the_client_ends_renewals(store):
@@ -307,7 +307,7 @@ def test_an_ended_lease_is_not_true(store):
     with Client(store.endpoints) as kv:
         with kv.lease(ttl=3.0) as lease:
             assert lease
-        with pytest.warns(MisleadingUse, match=r"ask lease\.lost\.is_set\(\)"):
+        with pytest.warns(MisleadingUse, match=r"check lease\.lost\.is_set\(\)"):
             assert lease
 
 

@@ -86,7 +86,7 @@ def test_a_handle_learns_within_its_ttl_that_another_program_released_its_lock(s
         node.store.locks.places.clear()  # as `kv.release_lock(name, token)` does: the lease stays
 
         assert lock.lost.wait(10)
-        with pytest.raises(LockLost, match="the store says so"):
+        with pytest.raises(LockLost, match="the store reports"):
             _ = lock.fences
 
 
@@ -121,5 +121,5 @@ def test_a_lock_held_by_an_ended_thread_is_reported(start, caplog):
         thread.start()
         thread.join()
 
-        told = "'job' is still held, but worker-7, which took it, has ended"
+        told = "'job' is still held, but worker-7, which acquired it, has exited"
         until(lambda: told in caplog.text)

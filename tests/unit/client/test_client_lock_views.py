@@ -22,7 +22,7 @@ def test_looking_at_locks(start):
         assert not kv.release_lock("a", 42)
         assert kv.release_lock("a", 41)
         assert not kv.check_fence("b", 42)
-        with pytest.raises(LockLost, match="the store says so"):
+        with pytest.raises(LockLost, match="the store reports"):
             lock.check()
 
 

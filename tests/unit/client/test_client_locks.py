@@ -243,9 +243,9 @@ def test_a_lock_is_used_once(store):
             kv.lock("jobs/1", wait=0).acquire()
         with kv.lock("jobs/1") as lock:
             pass
-        with pytest.raises(InvalidRequest, match="used before"):
+        with pytest.raises(InvalidRequest, match="already used"):
             lock.acquire()
-        with pytest.raises(InvalidRequest, match="used before"), lock:
+        with pytest.raises(InvalidRequest, match="already used"), lock:
             raise AssertionError("the body must not run")
         lock = kv.lock("jobs/1").acquire()
         lock.release()
@@ -399,6 +399,6 @@ def test_a_held_lock_cannot_be_entered_again(store, make):
     with Client(store.endpoints) as kv:
         lock = make(kv, "a")
         with lock:
-            with pytest.raises(InvalidRequest, match="used before"), lock:
+            with pytest.raises(InvalidRequest, match="already used"), lock:
                 raise AssertionError("a second body")
             assert lock.held

@@ -36,7 +36,7 @@ def test_a_loss_noticed_on_entering_is_not_a_cancellation(store):
         async with AsyncClient(store.endpoints, clock=clock) as kv:
             lock = await kv.try_lock("a", ttl=3_600.0, cancel_on_loss=True)
             clock.ahead_s = 3_500.0
-            with pytest.raises(LockLost, match="its lease has ended"):
+            with pytest.raises(LockLost, match="its lease has expired"):
                 async with lock:
                     raise AssertionError("it must not be entered")
             assert asyncio.current_task().cancelling() == 0

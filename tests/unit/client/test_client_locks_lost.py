@@ -50,7 +50,7 @@ def test_a_lock_is_lost_when_its_lease_ends(start):
 
             assert lock.lost.wait(10)
             assert (lock.held, lock.phase) == (False, Phase.LOST)
-            with pytest.raises(LockLost, match="'jobs/1' is not held: its lease has ended"):
+            with pytest.raises(LockLost, match="'jobs/1' is not held: its lease has expired"):
                 lock.check()
             assert kv.metrics().locks_lost == 1
         assert lock.phase is Phase.LOST
@@ -139,7 +139,7 @@ def test_check_sends_a_request_to_the_store(store):
     with Client(store.endpoints) as kv, kv.lock("jobs/1", ttl=60.0) as lock:
         lock.check()
         kv.release_lock("jobs/1", lock.token)  # by somebody else
-        with pytest.raises(LockLost, match="the store says so"):
+        with pytest.raises(LockLost, match="the store reports"):
             lock.check()
         assert lock.lost.is_set()
 
@@ -202,7 +202,7 @@ def test_a_shared_lease_that_ends_during_the_wait_is_reported(start):
         with node.store.lock:
             del node.store.leases[lease.id]
         thread.join(30)
-        assert "has ended" in str(errors[0])
+        assert "has expired" in str(errors[0])
         assert lease.lost.is_set()
 
 
@@ -268,10 +268,8 @@ def test_a_lock_held_when_its_client_closes_ends_with_its_lease(store, caplog):
     with kv.lock("jobs/1"):
         kv.close()
     (told,) = [each.message for each in caplog.records if each.levelname == "WARNING"]
-    assert (
-        told
-        == "a lock was not released, it ends with its lease: the client is closed: create a new one"
-    )
+    assert "could not release a lock" in told
+    assert "the client is closed" in told
 
 
 def test_waiting_for_the_loss_ends_when_the_client_is_closed(store):

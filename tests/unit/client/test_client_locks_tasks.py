@@ -23,7 +23,7 @@ def test_losing_the_lock_cancels_the_body_on_request(start):
     async def main():
         async with AsyncClient(node.endpoint) as kv:
             task = asyncio.current_task()
-            with pytest.raises(LockLost, match="its lease has ended"):  # noqa: PT012 - the body is it
+            with pytest.raises(LockLost, match="its lease has expired"):  # noqa: PT012 - the body is it
                 async with kv.lock("a", ttl=1.0, cancel_on_loss=True) as lock:
                     await eventually(lambda: lock.phase is Phase.CONFIRMED)
                     node.store.leases.clear()

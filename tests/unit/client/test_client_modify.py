@@ -200,7 +200,7 @@ def test_a_caller_whose_time_is_over_leaves_the_queue(start):
         line.queueing = True
         first = Place(lambda: None)
         line.enter(first)
-        with pytest.raises(DeadlineExceeded, match="not this call's turn"):
+        with pytest.raises(DeadlineExceeded, match="timed out in the queue"):
             kv.modify("n", increment, timeout=0.1)
         done = threading.Thread(target=kv.modify, args=("n", increment))
         done.start()

@@ -62,7 +62,7 @@ def test_cas_accepts_an_entry_returned_by_get(store, connect):
 def test_a_revision_of_zero_does_not_mean_absent(store, connect):
     kv = connect(store)
 
-    with pytest.raises(Conflict, match="use expect_absent=True, not 0"):
+    with pytest.raises(Conflict, match="use expect_absent=True"):
         kv.cas("k", "1", expect_revision=0)
 
 
@@ -273,7 +273,7 @@ def test_snapshot_is_taken_from_another_node_if_one_fails(start, connect, tmp_pa
 
 
 def test_snapshot_to_a_directory_that_is_not_there(store, connect, tmp_path):
-    with pytest.raises(InvalidRequest, match="there is no folder"):
+    with pytest.raises(InvalidRequest, match="does not exist"):
         connect(store).snapshot(tmp_path / "none" / "b")
 
 

@@ -87,7 +87,7 @@ def test_an_invalid_certificate_is_named_by_its_position():
 
 def test_a_key_of_another_certificate_is_refused_by_the_client(tmp_path):
     other = TWO.issue_cert("a").private_key_pem.bytes()
-    with pytest.raises(InvalidRequest, match="do not fit"):
+    with pytest.raises(InvalidRequest, match="do not match"):
         Client("a:1", cert=CERT, key=other)
 
 

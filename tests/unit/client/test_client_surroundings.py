@@ -51,7 +51,7 @@ def test_threads_replaced_too_late_are_reported(start, monkeypatch, told):
             patching.setattr(queue, "SimpleQueue", object)
             if told:
                 patching.setitem(sys.modules, "grpc.experimental.gevent", SimpleNamespace())
-            with pytest.raises(InvalidRequest, match=r"begin with monkey\.patch_all\(\)"):
+            with pytest.raises(InvalidRequest, match=r"monkey\.patch_all\(\) at the very start"):
                 kv.put("k", "v")
 
 

@@ -75,14 +75,14 @@ ACTIONS = {
 
 MISTAKES = {
     "value >": (7, "ends too early"),
-    "value > > 5": (8, "'>' cannot stand here"),
-    "valu > 5": (0, "'valu' cannot stand here"),
+    "value > > 5": (8, "unexpected '>'"),
+    "valu > 5": (0, "unexpected 'valu'"),
     'value = "abc': (8, "a string that is not closed"),
     "": (0, "empty"),
     "value > 9223372036854775808": (8, "int64"),
     "value > true": (8, "integers or with strings"),
     'value in (1, "a")': (13, "integers or with strings"),
-    "value begins with 5": (18, "begins with a string"),
+    "value begins with 5": (18, "needs a string"),
     'version = "x"': (10, "version is compared with integers"),
     "version./a = 1": (0, "pointer"),
     "count < 5": (0, 'count("...")'),
@@ -97,11 +97,11 @@ MISTAKES = {
     "value./~2 = 1": (5, "~0 and ~1"),
     'value."a" = 1': (6, "begins with"),
     'value./a = "\\xff"': (11, "UTF-8"),
-    "value > 5 5": (10, "'5' cannot stand here"),
-    "value = 'x'": (8, "text stands in double quotes"),
-    "exists && value = free": (18, "text stands in double quotes"),
-    "value(seat) > 5": (6, "text stands in double quotes"),
-    "value \u2265 5 && > 5": (13, "'>' cannot stand here"),
+    "value > 5 5": (10, "unexpected '5'"),
+    "value = 'x'": (8, "must be in double quotes"),
+    "exists && value = free": (18, "must be in double quotes"),
+    "value(seat) > 5": (6, "must be in double quotes"),
+    "value \u2265 5 && > 5": (13, "unexpected '>'"),
     "(value > 5": (10, "ends too early"),
     "value is null": (6, "write exists, or not exists"),
     "value != null": (9, "write exists, or not exists"),
@@ -109,9 +109,9 @@ MISTAKES = {
     "value =< 5": (7, "write <="),
     "value === 5": (8, "write ="),
     "value in [1, 2]": (9, "write (...)"),
-    "value = `free`": (8, "text stands in double quotes"),
+    "value = `free`": (8, "must be in double quotes"),
     "value.a.b = 1": (6, "a place in a JSON value is written ./a/b"),
-    "5 < value": (0, "what is compared comes first"),
+    "5 < value": (0, "must start with its target"),
     "revision = 7": (0, "write mod_revision"),
 }
 
@@ -216,9 +216,9 @@ def test_leading_zeros_are_accepted_with_a_warning_or_refused():
 
 
 def test_reversed_bounds_are_accepted_with_a_warning_or_refused():
-    with pytest.warns(MisleadingUse, match="never true, because the smaller one comes first"):
+    with pytest.warns(MisleadingUse, match="lower bound must come first"):
         parse_condition('value between "b" and "a"', KEY)
-    with pytest.warns(MisleadingUse, match="never true, because the smaller one comes first"):
+    with pytest.warns(MisleadingUse, match="lower bound must come first"):
         parse_condition("value./ok between true and false", KEY)
     with pytest.warns(MisleadingUse, match=r"between\(5, 1\) is never true"):
         c.number(KEY).between(5, 1)

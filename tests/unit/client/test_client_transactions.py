@@ -141,13 +141,13 @@ def test_a_block_can_be_used_once_and_writes_a_key_in_one_way(store):
         with kv.transaction() as t:
             t.update("n", actions.add(1))
             t.update("n", actions.add(2))
-            with pytest.raises(InvalidRequest, match="known after the commit"):
+            with pytest.raises(InvalidRequest, match="unknown until the commit"):
                 t.get("n")
             t.put("k", "v")
             with pytest.raises(InvalidRequest, match="put its final value"):
                 t.update("k", actions.append("x"))
         assert kv.get("n").value == b"3"
-        with pytest.raises(InvalidRequest, match="has ended"):
+        with pytest.raises(InvalidRequest, match="already finished"):
             t.put("k", "v")
 
 
@@ -208,7 +208,7 @@ def _in_a_generator(t):
 @pytest.mark.filterwarnings("ignore:coroutine")
 @pytest.mark.parametrize("function", [_in_a_coroutine, _in_a_generator, partial(_in_a_generator)])
 def test_a_transaction_function_that_was_not_called_is_no_success(store, function):
-    with Client(store.endpoints) as kv, pytest.raises(TypeError, match="no line of the function"):
+    with Client(store.endpoints) as kv, pytest.raises(TypeError, match="body did not run"):
         kv.run_transaction(function)
 
 

@@ -52,7 +52,7 @@ def test_a_client_does_not_move_to_another_cluster(mixed, connect):
         with pytest.raises(Unavailable) as raised:
             call()
         assert staging.endpoint in str(raised.value)
-        assert "of another cluster than" in str(raised.value)
+        assert "in a different cluster than" in str(raised.value)
         assert first.endpoint in str(raised.value) or second.endpoint in str(raised.value)
     assert not staging.named("Get") + staging.named("Put")
 
@@ -62,7 +62,7 @@ def test_status_and_hash_name_the_endpoint_of_another_cluster(mixed, connect, mo
         monkeypatch.setattr(f"kvraft_client._{kind}.client.STATUS_TIMEOUT_S", 20.0)
     first, _, staging = mixed
     kv = connect(staging, *mixed[:2])
-    named = f"{staging.endpoint} is of another cluster than {first.endpoint}"
+    named = f"{staging.endpoint} is in a different cluster than {first.endpoint}"
 
     assert [each.problems for each in kv.status(timeout=20)] == [(named,), (), ()]
     assert kv.state_hash().problems == (named,)

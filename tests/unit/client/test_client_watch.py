@@ -161,7 +161,7 @@ def test_events_of_one_revision_count_as_delivered_together(store):
     ],
 )
 def test_a_watch_has_one_key_prefix_or_range(store, target):
-    with Client(store.endpoints) as kv, pytest.raises(InvalidRequest, match="give one of"):
+    with Client(store.endpoints) as kv, pytest.raises(InvalidRequest, match="exactly one of"):
         kv.watch(**target)
 
 
@@ -427,5 +427,5 @@ def test_what_is_there_comes_in_pages_and_across_failures(start):
 def test_a_watch_of_what_is_there_has_no_other_beginning(store):
     with Client(store.endpoints) as kv:
         for other in ({"start_revision": 1}, {"puts": False}):
-            with pytest.raises(InvalidRequest, match="current= begins with what is there"):
+            with pytest.raises(InvalidRequest, match="cannot be combined with start_revision"):
                 kv.watch("k", current=True, **other)

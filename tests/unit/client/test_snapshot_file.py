@@ -63,7 +63,7 @@ def test_a_full_disk_is_named_and_nothing_is_left(tmp_path: Path, buffering: int
 
 
 def test_a_folder_that_is_not_there_is_named(tmp_path: Path) -> None:
-    with pytest.raises(InvalidRequest, match=r"there is no folder .*/backups$"):
+    with pytest.raises(InvalidRequest, match=r"directory .*/backups does not exist"):
         SnapshotFile(tmp_path / "backups" / "b")
 
 

@@ -101,7 +101,7 @@ def test_what_failed_is_listed_and_waits_for_somebody_who_settles_it(define, kv)
         (job,) = Runs(kv).list("charge")
         assert (job.name, job.key, job.state) == (b"charge", b"a", "failed")
         Runs(kv).repeat(job)
-        with pytest.raises(InvalidRequest, match="still runs, or was settled"):
+        with pytest.raises(InvalidRequest, match="still running"):
             Runs(kv).repeat(job)
 
     assert charged("a") == "paid"
@@ -172,7 +172,7 @@ def test_a_call_that_was_repeated_elsewhere_meanwhile_has_no_effect(kv, running)
     assert again("a") == "by the second"
 
     ends.set()
-    with pytest.raises(LockLost, match="settled by somebody else"):
+    with pytest.raises(LockLost, match="settled by another process"):
         first.result(30)
     assert kv.get("stock") is None
     assert again("a") == "by the second"
@@ -247,9 +247,9 @@ def test_an_answer_that_cannot_be_kept_is_returned_once(define):
     answers = {"object": threading, "nan": float("nan"), "large": "x" * 2_000_000}
     charged = define(lambda order, cents=1: answers[order], "charge", key="order")
     for order, answer in answers.items():
-        with pytest.warns(MisleadingUse, match="is not kept for a repeated call"):
+        with pytest.warns(MisleadingUse, match="is not kept"):
             assert charged(order) is answer
-        with pytest.raises(AnswerNotKept, match="was done before, and nothing was done now"):
+        with pytest.raises(AnswerNotKept, match="already succeeded"):
             charged(order)
 
 
@@ -312,9 +312,9 @@ def test_a_coroutine_that_nobody_awaits_is_not_done(node):
         return pay(order)  # perhaps after it has done something itself
 
     for _ in range(2):
-        with pytest.raises(TypeError, match="no line of the function has run"):
+        with pytest.raises(TypeError, match="body did not run"):
             idempotent("traced", key="order")(traced)("a")
-    with pytest.raises(TypeError, match="of which no line has run: await it"):
+    with pytest.raises(TypeError, match="never run: await it"):
         idempotent("forgetful", key="order")(forgetful)("a")
     with pytest.raises(Unfinished):
         idempotent("forgetful", key="order")(forgetful)("a")
@@ -402,7 +402,7 @@ def test_a_call_of_which_nobody_knows_whether_it_was_begun_has_not_begun(define,
     charged = define(lambda order, cents=1: order, "charge", key="order")
     assert charged("first") == "first"
     losing.set()
-    with pytest.raises(Unavailable, match="was not begun"):
+    with pytest.raises(Unavailable, match="was not started"):
         charged("a")
     losing.clear()
     assert charged("a") == "a", "the mark was taken back"
@@ -426,7 +426,7 @@ def test_changes_that_the_store_did_not_confirm_are_unknown_until_the_next_call(
         return order
 
     charged = define(charge, "charge", key="order")
-    with pytest.raises(Unfinished, match="call again to learn what became of them"):
+    with pytest.raises(Unfinished, match="call again to learn"):
         charged("a")
     losing.clear()
     assert charged("a") == "a"
@@ -439,7 +439,7 @@ def test_the_lock_of_a_process_outlives_the_thread_that_took_it(kv, caplog):
     thread = threading.Thread(target=runs.begin, args=("charge", "a"))
     thread.start()
     thread.join()
-    until(lambda: "which took it, has ended" in caplog.text)
+    until(lambda: "which acquired it, has exited" in caplog.text)
     assert [each for each in caplog.records if each.levelno > logging.DEBUG] == []
     assert [each.state for each in runs.list()] == ["running"]
 

@@ -197,7 +197,7 @@ def test_a_response_does_not_wait_for_background_tasks(node):
     async def later(run):
         while not web.sent:
             await asyncio.sleep(0.001)
-        with pytest.raises(InvalidRequest, match="has ended"):
+        with pytest.raises(InvalidRequest, match="already finished"):
             run.write()
         done.append(1)
 

@@ -244,7 +244,7 @@ ALTERED = [
 @pytest.mark.parametrize(("annotation", "result"), ALTERED, ids=str)
 def test_a_result_that_would_come_back_altered_is_returned_once(kv, annotation, result, typed):
     call = returning(result, annotation, typed=typed)
-    with pytest.warns(MisleadingUse, match="is not kept for a repeated call"):
+    with pytest.warns(MisleadingUse, match="is not kept"):
         assert call() is result
     with pytest.raises(AnswerNotKept):
         call()

@@ -106,7 +106,7 @@ def test_operations_in_a_result_are_applied_and_other_values_are_ignored(kv, com
 @pytest.mark.parametrize("completes", [through_work_queue, through_saga])
 def test_a_coroutine_that_never_ran_is_not_taken_for_finished_work(kv, completes):
     coroutine = asyncio.sleep(0)
-    with pytest.raises(TypeError, match="no line has run"):
+    with pytest.raises(TypeError, match="never run"):
         completes(kv, "work", lambda *_: coroutine)
     coroutine.close()
 
