@@ -11,7 +11,7 @@ immediately.
 """
 
 
-class Contact:
+class ChannelHealth:
     """Tracks whether one gRPC channel is working, based on the results of its calls."""
 
     def __init__(self, now: Callable[[], float]) -> None:

@@ -41,7 +41,7 @@ def names_of(marker: bytes) -> tuple[bytes, bytes]:
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class RunRecord:
     """A run record, written by the process that held `lock` with the fencing token `token`."""
 
     state: JobState | Literal["again"]
@@ -95,6 +95,10 @@ class Mark:
             raise TypeError(str(error)) from error
 
 
+Mark = RunRecord
+"""The name in version 0.3, which pickles of a `Job` refer to."""
+
+
 def _plain(value: Any) -> Any:
     """Convert a pydantic model or a numpy scalar for `json.dumps`. A model must survive a round
     trip.
@@ -107,12 +111,12 @@ def _plain(value: Any) -> Any:
     return found
 
 
-def mark_from(marker: Entry) -> Mark:
+def record_from(marker: Entry) -> RunRecord:
     """Parse a run record. Raises InvalidRequest if the entry holds other data."""
     try:
         found = json.loads(marker.value)
-        known = {name: found[name] for name in Mark.__slots__ if name in found}
-        return Mark(**{"token": 0, **known, "state": found["state"]})
+        known = {name: found[name] for name in RunRecord.__slots__ if name in found}
+        return RunRecord(**{"token": 0, **known, "state": found["state"]})
     except (ValueError, TypeError, LookupError) as error:
         raise InvalidRequest(
             f"the value of {marker.key!r} is not a valid run record: {error}"
@@ -131,7 +135,7 @@ class Digests(NamedTuple):
     arguments: str = ""
     """A second hash of the arguments, for equal arguments whose `request` hashes can differ."""
 
-    def check(self, marker: bytes, recorded: Mark) -> None:
+    def check(self, marker: bytes, recorded: RunRecord) -> None:
         """Raise KeyReused unless this call repeats the recorded one."""
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
         if recorded.fingerprint and self.fingerprint not in accepted:
@@ -144,13 +148,15 @@ class Digests(NamedTuple):
             raise KeyReused(f"{marker!r}: the key was already used for another request")
 
 
-def new_mark(token: int, by: bytes, *, lock: str = "", run: int = 0, request: str = "") -> Mark:
+def new_record(
+    token: int, by: bytes, *, lock: str = "", run: int = 0, request: str = ""
+) -> RunRecord:
     """Return the record of a run that starts now."""
     at = datetime.now(UTC).isoformat(timespec="seconds")
-    return Mark("running", token, lock, run, by.decode(errors="replace"), at, request)
+    return RunRecord("running", token, lock, run, by.decode(errors="replace"), at, request)
 
 
-def failed_mark(begun: Mark, error: BaseException, *, again: bool = False) -> Mark:
+def failed_record(begun: RunRecord, error: BaseException, *, again: bool = False) -> RunRecord:
     """Return the record of a run that raised an exception. With `again`, the next call runs the job
     again.
     """
@@ -175,11 +181,11 @@ class Job:
     name: bytes
     key: bytes
     state: JobState
-    mark: Mark
+    mark: RunRecord
     marker: Entry
 
 
-def lock_of(marker: bytes, mark: Mark) -> bytes:
+def lock_of(marker: bytes, mark: RunRecord) -> bytes:
     """Return the name of the lock whose holder wrote a run record."""
     return mark.lock.encode() or names_of(marker)[0]
 
@@ -209,7 +215,7 @@ class Unfinished(KvraftError):
     """
 
 
-def unfinished(marker: bytes, mark: Mark, state: JobState) -> Unfinished:
+def unfinished(marker: bytes, mark: RunRecord, state: JobState) -> Unfinished:
     """Create the error that describes a failed or crashed run."""
     name, key = (each.decode(errors="replace") for each in names_of(marker))
     how = f"has failed ({mark.error})" if state == "failed" else f"has {state}"
@@ -258,7 +264,7 @@ class Unkept:
     why: str
 
 
-def ended(begun: Mark, answer: object) -> Mark:
+def ended(begun: RunRecord, answer: object) -> RunRecord:
     """Return the record of a successful run. Its `answer` is the result after a JSON round trip, as
     a repeated call would receive it.
     """
@@ -274,7 +280,7 @@ def ended(begun: Mark, answer: object) -> Mark:
     return replace(done, answer=json.loads(text).get("answer"))
 
 
-def answer_of(marker: bytes, done: Mark) -> Any:
+def answer_of(marker: bytes, done: RunRecord) -> Any:
     """Return the stored result of a completed run. Raises AnswerNotKept if the result was not
     stored.
     """
@@ -287,7 +293,7 @@ def answer_of(marker: bytes, done: Mark) -> Any:
     return done.answer
 
 
-def settled(unfinished: Mark, answer: object) -> Mark:
+def settled(unfinished: RunRecord, answer: object) -> RunRecord:
     """Return the record of a run that an operator resolves as done. Raises TypeError if `answer` is
     not JSON-serializable.
     """
@@ -301,12 +307,12 @@ class JsonResults:
     JSON.
     """
 
-    def record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+    def record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
         """Return the record of a completed run, and the value to return to its caller."""
         done = ended(begun, result)
         return done, result if done.lacks else done.answer
 
-    def replay(self, marker: bytes, done: Mark) -> Any:
+    def replay(self, marker: bytes, done: RunRecord) -> Any:
         """Return the stored result for a repeated call. Raises AnswerNotKept if the record has no
         result.
         """

@@ -15,7 +15,7 @@ from kvraft_client.errors import InvalidRequest
 from kvraft_client.named_values import Values
 from kvraft_client.requests import (
     Data,
-    Held,
+    HeldLease,
     action_protos,
     as_bytes,
     as_key,
@@ -79,7 +79,7 @@ def put(
     key: Data,
     value: Data,
     *,
-    lease: Held | int | None = None,
+    lease: HeldLease | int | None = None,
     ttl: float | None = None,
     keep_lease: bool = False,
     return_previous: bool = False,
@@ -140,7 +140,7 @@ def update(
     key: Data,
     *actions: Action | str,
     values: Values | None = None,
-    lease: Held | int | None = None,
+    lease: HeldLease | int | None = None,
     ttl: float | None = None,
     keep_lease: bool = True,
 ) -> Operation:

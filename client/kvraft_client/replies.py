@@ -34,7 +34,7 @@ from kvraft_client.lock_values import (
     LockPlace,
     Mode,
 )
-from kvraft_client.policy.progress import ATTACH_S, Ending, Granted, Queued, Standing
+from kvraft_client.policy.progress import ATTACH_S, Ending, Granted, LockRequestState, Queued
 from kvraft_client.policy.retry import OLDER_NODE, Failure, Outcome
 from kvraft_client.values import (
     CasResult,
@@ -446,7 +446,7 @@ _ENDINGS = {
 }
 
 
-def standing_from(message: lock_pb2.AcquireResponse) -> Standing:
+def lock_state_from(message: lock_pb2.AcquireResponse) -> LockRequestState:
     """Return the state of a lock request from an Acquire response."""
     match message.WhichOneof("standing"):
         case "queued":

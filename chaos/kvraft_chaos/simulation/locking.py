@@ -47,7 +47,7 @@ from kvraft_client.policy.progress import (
     Queued,
     Step,
 )
-from kvraft_client.policy.progress import Standing as ClientState
+from kvraft_client.policy.progress import LockRequestState as ClientState
 from kvraft_client.policy.retry import Effect
 
 # -- A lock acquisition stream between a client and a node

@@ -31,14 +31,14 @@ from kvraft_client.policy.progress import (
     Acquisition,
     Granted,
     LeaseState,
+    LockRequestState,
     Phase,
     Queued,
-    Releasing,
-    Standing,
+    ReleaseBackoff,
     Step,
 )
 from kvraft_client.policy.retry import Attempts, Effect, Failure, Outcome, conflict_pause
-from kvraft_client.replies import failure_from, standing_from
+from kvraft_client.replies import failure_from, lock_state_from
 from kvraft_client.requests import as_int64, id_of
 from kvraft_client.rpc import ACQUIRE, CONFIRM, RELEASE, CallFailed, NoPipeline
 
@@ -49,7 +49,7 @@ _LOG = logging.getLogger("kvraft_client")
 _NOT_RELEASED = "could not release a lock; it will be released when its lease expires: %s"
 
 
-class Releases:
+class PendingReleases:
     """Tracks the lock releases of one client that the store has not acknowledged yet."""
 
     def __init__(self, caller: Caller) -> None:
@@ -97,7 +97,7 @@ class Releases:
                 self._open[number] = task
 
     async def _until_done(self, key: bytes, *, owns_lease: bool, lease: AsyncLease | None) -> None:
-        plan = Releasing(self._caller.now())
+        plan = ReleaseBackoff(self._caller.now())
         while lease is None or not lease.lost.is_set():
             try:
                 await self._send(key, self._caller.config.timeout_s, owns_lease=owns_lease)
@@ -160,7 +160,7 @@ KEY_BYTES = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class LockOptions:
     """The arguments of one lock request."""
 
     names: tuple[bytes, ...]
@@ -184,22 +184,22 @@ class Wanted:
         return ", ".join(repr(name.decode(errors="backslashreplace")) for name in self.names)
 
 
-class Acquiring:
+class LockAcquirer:
     """A lock acquisition in progress. `run` either acquires the lock or raises an error."""
 
-    _granted: ClassVar["WeakValueDictionary[tuple[int, int], Acquiring]"] = WeakValueDictionary()
+    _granted: ClassVar["WeakValueDictionary[tuple[int, int], LockAcquirer]"] = WeakValueDictionary()
     """The granted lock requests of this process, by cluster ID and fencing token."""
 
     def __init__(
         self,
         caller: Caller,
         keeper: LeaseKeeper,
-        releases: Releases,
-        wanted: Wanted,
+        releases: PendingReleases,
+        wanted: LockOptions,
     ) -> None:
         """Prepare the acquisition. The `wait` time starts now."""
         self._caller, self._keeper, self._releases = caller, keeper, releases
-        self._wanted = wanted
+        self._options = wanted
         self.policy = Acquisition(
             caller.now(),
             wait_s=wanted.wait_s,
@@ -208,7 +208,7 @@ class Acquiring:
         )
         self.key = b""
         self.granted: Granted | None = None
-        self.taker = backend.Taker()
+        self.taker = backend.LockTaker()
         self.has_block = False
         """Whether the lock is held by a `with` block, so that only the acquiring thread or task
         will release it.
@@ -231,14 +231,14 @@ class Acquiring:
         while True:
             releasing = self._releases.are_open
             try:
-                step = await self._one_place(owner)
+                step = await self._request_once(owner)
             except AlreadyHeld as error:
                 # The holder may be this client itself, with a release that is still being retried.
                 if has_settled or not releasing:
                     if who := self.taker.stands_still():
                         error.args = (f"{error}; the holder is either this task or {who}",)
                     raise
-                has_settled = await self._releases.settled(self._wanted.patience_s)
+                has_settled = await self._releases.settled(self._options.patience_s)
                 if not has_settled:
                     raise
                 step = Step.ASK_AGAIN
@@ -260,12 +260,12 @@ class Acquiring:
         """Return the send time of the last acknowledged renewal of the lock's own lease; a renewal
         also confirms the grant.
 
-        For a lock on a shared lease, return the time at which the standby thread confirmed the
+        For a lock on a shared lease, return the time at which the watchdog thread confirmed the
         grant.
         """
         return self.confirmed_at if self.own_lease is None else self.own_lease.renewed_at
 
-    async def _one_place(self, owner: bytes) -> Step:
+    async def _request_once(self, owner: bytes) -> Step:
         self.key, self._sends, self._streams = self._caller.config.random.randbytes(KEY_BYTES), 0, 0
         self.own_lease, self._asked_at = None, self._caller.now()
         self._replies = None
@@ -274,7 +274,7 @@ class Acquiring:
             step = await self._ask()
             if step is Step.FOLLOW:
                 step = await self._follow()
-            if step is Step.HOLD and not await self._stands():
+            if step is Step.HOLD and not await self._is_grant_valid():
                 step = Step.ASK_AGAIN
             # Release the old request first, or the new request would fail with ALREADY_HELD.
             if step is Step.ASK_AGAIN:
@@ -288,15 +288,15 @@ class Acquiring:
         if step is not Step.HOLD:
             self._abandon()
         if step is Step.LEASE_OVER:
-            if self._wanted.shared_lease is not None:
-                self._wanted.shared_lease.ended()
+            if self._options.shared_lease is not None:
+                self._options.shared_lease.ended()
             raise LeaseNotFound(
-                f"the lease for lock {self._wanted.label} has expired or was revoked"
+                f"the lease for lock {self._options.label} has expired or was revoked"
             )
         return step
 
     def _made(self, owner: bytes) -> lock_pb2.AcquireRequest:
-        wanted = self._wanted
+        wanted = self._options
         return lock_pb2.AcquireRequest(
             key=self.key,
             names=wanted.names,
@@ -326,7 +326,7 @@ class Acquiring:
                 return None
             except BaseException as error:
                 replies.cancel()
-                if not (isinstance(error, CallFailed) and _is_unasked(error, channel.address)):
+                if not (isinstance(error, CallFailed) and _had_no_effect(error, channel.address)):
                     self._streams += 1
                 raise
             self._streams += 1
@@ -339,27 +339,27 @@ class Acquiring:
         except OutcomeUnknown as error:
             raise not_had(error) from error
         except LeaseNotFound:
-            if self._wanted.shared_lease is not None:
-                self._wanted.shared_lease.ended()
+            if self._options.shared_lease is not None:
+                self._options.shared_lease.ended()
             raise
         self._sent_at = answer.sent_at
         if answer.result is None:
             return Step.FOLLOW
-        return self._take(standing_from(answer.result), answer.sent_at)
+        return self._take(lock_state_from(answer.result), answer.sent_at)
 
     def _update_wait(self) -> None:
         wait_ms = self.policy.wait_ms(self._caller.now())
         if wait_ms is not None:
             self._request.wait_ms = wait_ms
 
-    def _take(self, standing: Standing, sent_at: float) -> Step:
+    def _take(self, standing: LockRequestState, sent_at: float) -> Step:
         if isinstance(standing, Queued | Granted) and not self._adopt(standing.lease_id, sent_at):
             return Step.ASK_AGAIN
         if isinstance(standing, Granted):
             self.granted = standing
             self._granted.update({(self.cluster_id, token): self for _, token in standing.fences})
         step = self.policy.answered(standing, sent_at, self._caller.now())
-        if isinstance(standing, Queued) and self._wanted.wait_s is None:
+        if isinstance(standing, Queued) and self._options.wait_s is None:
             self._check_holders(standing.holders)
         return step
 
@@ -372,7 +372,7 @@ class Acquiring:
             if holder is None or not holder.has_block or not holder.policy.is_held:
                 continue
             if who := holder.taker.stands_still():
-                raise Deadlock(f"lock {self._wanted.label} is held by {who}")
+                raise Deadlock(f"lock {self._options.label} is held by {who}")
 
     def _adopt(self, lease_id: int, sent_at: float) -> bool:
         """Start renewing the lock's own lease at the first response, even while the request is
@@ -381,11 +381,11 @@ class Acquiring:
         Return False if the lease ID has changed. In that case the store was restored or has
         forgotten the request, and treated the retry as a new request.
         """
-        if self._wanted.lease is not None:
+        if self._options.lease is not None:
             return True
         if self.own_lease is None:
-            self.own_lease = AsyncLease(self._caller, self._keeper, self._wanted.ttl_s)
-            self.own_lease.adopt(lease_id, self._wanted.ttl_s, sent_at)
+            self.own_lease = AsyncLease(self._caller, self._keeper, self._options.ttl_s)
+            self.own_lease.adopt(lease_id, self._options.ttl_s, sent_at)
         return self.own_lease.id == lease_id
 
     async def _follow(self) -> Step:
@@ -426,7 +426,7 @@ class Acquiring:
         step = Step.FOLLOW
         try:
             while step is Step.FOLLOW:
-                step = self._take(standing_from(await self._read(stream)), self._sent_at)
+                step = self._take(lock_state_from(await self._read(stream)), self._sent_at)
         finally:
             # Leave the stream open after a grant, because cancelling the stream would withdraw the
             # grant.
@@ -473,20 +473,20 @@ class Acquiring:
         return limit_s
 
     def _timeout(self) -> LockTimeout:
-        wait_s = self._wanted.wait_s
+        wait_s = self._options.wait_s
         if wait_s == 0:
-            return LockTimeout(f"{self._wanted.label} was not free")
-        limit_s = self._wanted.patience_s if wait_s is None else wait_s
-        return LockTimeout(f"{self._wanted.label} was not acquired within {limit_s:g} s")
+            return LockTimeout(f"{self._options.label} was not free")
+        limit_s = self._options.patience_s if wait_s is None else wait_s
+        return LockTimeout(f"{self._options.label} was not acquired within {limit_s:g} s")
 
-    async def _stands(self) -> bool:
+    async def _is_grant_valid(self) -> bool:
         """Return whether the grant is still valid, asking the store if in doubt.
 
         The store may have withdrawn a grant that arrived late. A node may also withdraw an
         unconfirmed grant when the request's stream breaks.
         """
         own = self.own_lease
-        lease = self._wanted.shared_lease if own is None else own
+        lease = self._options.shared_lease if own is None else own
         if lease is not None and lease.state is LeaseState.LOST:
             return False
         if self._streams < 2 and self._caller.now() < self.policy.confirm_by(self.renewed_at()):
@@ -500,13 +500,13 @@ class Acquiring:
     async def _give_up(self) -> None:
         """Cancel the current lock request before sending a new request."""
         await self._releases.release(
-            self.key, owns_lease=self._wanted.lease is None, lease=self._wanted.shared_lease
+            self.key, owns_lease=self._options.lease is None, lease=self._options.shared_lease
         )
 
     def withdraw(self) -> None:
         """Cancel the lock request in the background, whether it is queued or granted."""
         self._releases.later(
-            self.key, owns_lease=self._wanted.lease is None, lease=self._wanted.shared_lease
+            self.key, owns_lease=self._options.lease is None, lease=self._options.shared_lease
         )
 
     def _abandon(self) -> None:
@@ -515,7 +515,7 @@ class Acquiring:
             self.own_lease.drop()
 
 
-def _is_unasked(error: CallFailed, address: str) -> bool:
+def _had_no_effect(error: CallFailed, address: str) -> bool:
     """Return whether the failed attempt certainly did not create a lock request in the store."""
     failure = failure_from(error, address, sent=error.sent)
     return failure.outcome_of(Effect.IDENTIFIED) is Outcome.NOT_APPLIED

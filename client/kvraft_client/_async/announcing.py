@@ -6,7 +6,7 @@ from typing import Self
 
 from kvraft_client._async.caller import Caller
 from kvraft_client._async.keys import KeyMethods
-from kvraft_client._async.leases import LOOK_S, AsyncLease, LeaseKeeper
+from kvraft_client._async.leases import POLL_S, AsyncLease, LeaseKeeper
 from kvraft_client._backends import aio as backend
 from kvraft_client._pickling import ProcessLocal
 from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError
@@ -121,7 +121,7 @@ class AsyncAnnouncement(ProcessLocal):
                     failed,
                 )
                 level = logging.DEBUG
-                await backend.wait(self._stopping, LOOK_S)
+                await backend.wait(self._stopping, POLL_S)
             else:
                 _LOG.warning(
                     "announced key %r expired with its lease and was announced again", self.key

@@ -78,7 +78,7 @@ def session_is_over(address: str) -> AttemptError:
     )
 
 
-class _Question:
+class _PendingProbe:
     """A probe in progress. The probe succeeds, fails, or is abandoned by its sender."""
 
     def __init__(self, limit_s: float) -> None:
@@ -97,7 +97,7 @@ class Probes:
         """
         self._ask = ask
         self._lock = backend.Lock()
-        self._under_way: dict[str, _Question] = {}
+        self._under_way: dict[str, _PendingProbe] = {}
 
     async def ask(self, address: str, limit_s: float) -> bool:
         """Probe an endpoint, or wait for a probe in progress. Raises AttemptError if the probe
@@ -109,7 +109,7 @@ class Probes:
         with self._lock:
             question = self._under_way.get(address)
             if question is None:
-                mine = self._under_way[address] = _Question(limit_s)
+                mine = self._under_way[address] = _PendingProbe(limit_s)
         if question is not None:
             return await self._listen(question, address, limit_s)
         try:
@@ -124,7 +124,7 @@ class Probes:
             mine.over.set()
         return True
 
-    async def _listen(self, question: _Question, address: str, limit_s: float) -> bool:
+    async def _listen(self, question: _PendingProbe, address: str, limit_s: float) -> bool:
         if not await backend.wait(question.over, limit_s):
             text = "no node responded in time"
             raise AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))

@@ -86,7 +86,7 @@ class Discovery:
         self._is_running = True
         before = self._nesting.enter()
         try:
-            while await self._look_once():
+            while await self._poll_once():
                 if not await backend.wait(self._stopped, policy.PAUSE_MIN_S):
                     pause_s = policy.pause_s(self._uniform()) - policy.PAUSE_MIN_S
                     await backend.wait(self._due, pause_s)
@@ -94,7 +94,7 @@ class Discovery:
             self._nesting.leave(before)
             self._is_running = False
 
-    async def _look_once(self) -> bool:
+    async def _poll_once(self) -> bool:
         """Poll once. Return False if the client was closed or garbage-collected."""
         self._due.clear()
         caller = self._caller()
@@ -131,7 +131,7 @@ class Discovery:
         # progress can finish.
         await caller.close_all_but({*before, *now})
 
-    async def _hear(self, caller: Connections, cluster_id: int) -> policy.Heard:
+    async def _hear(self, caller: Connections, cluster_id: int) -> policy.MemberReport:
         """Ask each endpoint in turn for the member list, until one returns a list confirmed by a
         quorum.
         """
@@ -141,7 +141,7 @@ class Discovery:
             with caller.lock:
                 address = self.endpoints.choose(caller.now(), tried)
             if address is None:
-                return policy.Heard(hearsay=hearsay)
+                return policy.MemberReport(hearsay=hearsay)
             tried.append(address)
             for linearizable in (True, False):
                 request = cluster_pb2.MembersRequest(linearizable=linearizable)
@@ -153,7 +153,7 @@ class Discovery:
                         continue
                 elif answer.header.cluster_id == cluster_id:
                     if linearizable:
-                        return policy.Heard(_advertised(answer))
+                        return policy.MemberReport(_advertised(answer))
                     hearsay += filter(None, _advertised(answer).values())
                 break
 

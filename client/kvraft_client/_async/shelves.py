@@ -21,31 +21,31 @@ If the process dies before that renewal, keys expire early by up to this fractio
 
 
 @dataclass(slots=True)
-class _Shelf:
+class _SharedLease:
     lease_id: int
     until: float
     left: int = KEYS
 
 
-class AsyncShelves:
+class AsyncLeasePool:
     """The shared leases of one process: one current lease for each retention time."""
 
     def __init__(self, kv: AsyncClient) -> None:
-        self._kv, self._gate = kv, backend.Gate()
-        self._shelves: dict[float, _Shelf] = {}
+        self._kv, self._gate = kv, backend.TimedLock()
+        self._current: dict[float, _SharedLease] = {}
 
     async def lease_for(self, keep: float) -> int:
         """Return the ID of a lease for one more key that should be kept for `keep` seconds."""
         if not await self._gate.acquire(keep):
             raise Unavailable("timed out waiting for a lease for the run record")
         try:
-            full = self._shelves.get(keep)
+            full = self._current.get(keep)
             if full is not None and full.left > 0 and boot_time() < full.until:
                 full.left -= 1
                 return full.lease_id
             lease_id = (await self._kv.leases.grant(keep)).lease_id
             until = boot_time() + keep * FILLED_FOR
-            self._shelves[keep] = _Shelf(lease_id, until, KEYS - 1)
+            self._current[keep] = _SharedLease(lease_id, until, KEYS - 1)
             if full is not None:
                 with suppress(KvraftError):
                     await self._kv.leases.keep_alive(full.lease_id)
@@ -60,8 +60,8 @@ class AsyncShelves:
         try:
             await self._kv.leases.describe(lease_id)
         except LeaseNotFound:
-            self._shelves = {
-                keep: each for keep, each in self._shelves.items() if each.lease_id != lease_id
+            self._current = {
+                keep: each for keep, each in self._current.items() if each.lease_id != lease_id
             }
             return False
         return True

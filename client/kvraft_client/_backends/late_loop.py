@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from kvraft_client._sync.caller import Caller as ThreadCaller
 
 _LOG = logging.getLogger("kvraft_client")
-LOOK_SHARE = 0.1
+POLL_SHARE = 0.1
 """Interval between checks of the event loop, as a fraction of the shortest TTL. A loop that does
 not run a callback within one interval counts as blocked. Renewals are due after a third of the TTL,
 so about half of the TTL remains at that point.
@@ -88,7 +88,7 @@ class Grant(Protocol):
     confirmed_at: float | None
 
 
-class Standby:
+class LoopWatchdog:
     """A watchdog thread that renews leases and confirms lock grants while a client's event loop is
     blocked.
 
@@ -166,7 +166,7 @@ class Standby:
             if turned.wait(pause_s):
                 self._news.wait(pause_s)
             else:
-                self._stand_in(turned, asked_at)
+                self._renew_while_blocked(turned, asked_at)
 
     def _pause_s(self) -> float:
         """Drop lost leases and confirmed grants, and return the seconds until the next check.
@@ -181,9 +181,9 @@ class Standby:
             if is_over or not (self._leases or self._grants):
                 return 0.0
             self._shortest_s = min([ATTACH_S, *(each.ttl for each in self._leases)])
-            return self._shortest_s * LOOK_SHARE
+            return self._shortest_s * POLL_SHARE
 
-    def _stand_in(self, turned: threading.Event, blocked_at: float) -> None:
+    def _renew_while_blocked(self, turned: threading.Event, blocked_at: float) -> None:
         """Renew leases and confirm grants until the event loop runs again or `max_block` has
         passed.
         """

@@ -7,7 +7,7 @@ from typing import Self
 
 from kvraft_client._sync.caller import Caller
 from kvraft_client._sync.keys import KeyMethods
-from kvraft_client._sync.leases import LOOK_S, Lease, LeaseKeeper
+from kvraft_client._sync.leases import POLL_S, Lease, LeaseKeeper
 from kvraft_client._backends import threads as backend
 from kvraft_client._pickling import ProcessLocal
 from kvraft_client.errors import ClientClosed, InvalidRequest, KvraftError
@@ -122,7 +122,7 @@ class Announcement(ProcessLocal):
                     failed,
                 )
                 level = logging.DEBUG
-                backend.wait(self._stopping, LOOK_S)
+                backend.wait(self._stopping, POLL_S)
             else:
                 _LOG.warning(
                     "announced key %r expired with its lease and was announced again", self.key

@@ -79,7 +79,7 @@ def session_is_over(address: str) -> AttemptError:
     )
 
 
-class _Question:
+class _PendingProbe:
     """A probe in progress. The probe succeeds, fails, or is abandoned by its sender."""
 
     def __init__(self, limit_s: float) -> None:
@@ -98,7 +98,7 @@ class Probes:
         """
         self._ask = ask
         self._lock = backend.Lock()
-        self._under_way: dict[str, _Question] = {}
+        self._under_way: dict[str, _PendingProbe] = {}
 
     def ask(self, address: str, limit_s: float) -> bool:
         """Probe an endpoint, or wait for a probe in progress. Raises AttemptError if the probe
@@ -110,7 +110,7 @@ class Probes:
         with self._lock:
             question = self._under_way.get(address)
             if question is None:
-                mine = self._under_way[address] = _Question(limit_s)
+                mine = self._under_way[address] = _PendingProbe(limit_s)
         if question is not None:
             return self._listen(question, address, limit_s)
         try:
@@ -125,7 +125,7 @@ class Probes:
             mine.over.set()
         return True
 
-    def _listen(self, question: _Question, address: str, limit_s: float) -> bool:
+    def _listen(self, question: _PendingProbe, address: str, limit_s: float) -> bool:
         if not backend.wait(question.over, limit_s):
             text = "no node responded in time"
             raise AttemptError(Failure("DEADLINE_EXCEEDED", text, address, sent=False))

@@ -283,7 +283,7 @@ def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str
 
 
 def fingerprint(arguments: dict[str, Any]) -> str:
-    """Return the hash of a call's arguments, for `Mark.request`.
+    """Return the hash of a call's arguments, for `RunRecord.request`.
 
     Workers of 0.3.0 compare it with their own, so it must never change.
 

@@ -16,7 +16,7 @@ from typing import Any, get_type_hints
 
 from kvraft_client.idempotency.fingerprints import is_model, is_secret
 from kvraft_client.idempotency.typed_json import dump, is_same, load, parts_of, unwrapped, walk
-from kvraft_client.marks import JsonResults, Mark, Unkept, answer_of, ended
+from kvraft_client.marks import JsonResults, RunRecord, Unkept, answer_of, ended
 
 _LOG = logging.getLogger("kvraft_client")
 _MASK = "**********"
@@ -65,14 +65,14 @@ class AnnotatedResults(JsonResults):
     def _is_model(self) -> bool:
         return hasattr(self._annotation, "model_validate")
 
-    def record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+    def record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
         """Return the record of a completed run, and what its caller gets."""
         try:
             return self._record(begun, result)
         except Exception as error:  # noqa: BLE001 - a validator's error must not fail a completed run
             return ended(begun, Unkept(_reason(error))), result
 
-    def _record(self, begun: Mark, result: Any) -> tuple[Mark, Any]:
+    def _record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
         as_json = ended(begun, result)
         if as_json.lacks:
             return self._without_json_form(as_json, result), result
@@ -86,7 +86,7 @@ class AnnotatedResults(JsonResults):
         self._advise(result)
         return as_json, as_json.answer
 
-    def _without_json_form(self, as_json: Mark, result: Any) -> Mark:
+    def _without_json_form(self, as_json: RunRecord, result: Any) -> RunRecord:
         """Return the record of a result that only its annotation can bring back."""
         if self._annotation is Any:
             return as_json
@@ -102,7 +102,7 @@ class AnnotatedResults(JsonResults):
         """Return whether a result takes the typed form although it has a JSON form."""
         return bool(self._typed) or (self._is_model and is_model(result))
 
-    def _verified(self, done: Mark, result: Any) -> Mark:
+    def _verified(self, done: RunRecord, result: Any) -> RunRecord:
         """Return the record with the result's type. TypeError: a replay would differ from it."""
         if done.lacks:
             return done
@@ -125,7 +125,7 @@ class AnnotatedResults(JsonResults):
                 self._annotation,
             )
 
-    def replay(self, marker: bytes, done: Mark) -> Any:
+    def replay(self, marker: bytes, done: RunRecord) -> Any:
         """Return what a repeated call gets. AnswerNotKept: it could differ from the original."""
         is_readable = done.is_kept and self._annotation is not Any
         data = done.answer if is_readable else answer_of(marker, done)

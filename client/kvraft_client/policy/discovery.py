@@ -26,7 +26,7 @@ Names = Mapping[str, str | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class MemberReport:
     """The result of asking the nodes for the member list."""
 
     confirmed: Mapping[str, str] | None = None
@@ -47,7 +47,7 @@ def is_hint(failure: Failure) -> bool:
     return failure.reason in _HINTS
 
 
-def to_check(given: Sequence[str], used: Names, heard: Heard) -> list[str]:
+def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str]:
     """Return the addresses to probe for their node name.
 
     The configured addresses are probed again as long as any member has no working address.
@@ -60,7 +60,7 @@ def to_check(given: Sequence[str], used: Names, heard: Heard) -> list[str]:
     return [each for each in dict.fromkeys(wanted) if each and each not in reached]
 
 
-def to_use(given: Sequence[str], used: Names, heard: Heard, checked: Names) -> Names:
+def to_use(given: Sequence[str], used: Names, heard: MemberReport, checked: Names) -> Names:
     """Return the endpoints to use from now on, which are never empty. `checked` holds the addresses
     that have just responded to a probe.
     """

@@ -118,7 +118,7 @@ REASK_S = 0.1
 
 
 @dataclass(slots=True)
-class _Known:
+class _EndpointState:
     """The client's knowledge of one endpoint."""
 
     name: str | None = None
@@ -148,7 +148,7 @@ class Endpoints:
         """
         if not addresses:
             raise ValueError("at least one endpoint is needed")
-        self._known = {address: _Known() for address in addresses}
+        self._known = {address: _EndpointState() for address in addresses}
         """The state of each endpoint. Includes dropped addresses, because calls to them may still
         be in progress.
         """
@@ -180,11 +180,11 @@ class Endpoints:
         not mistaken for a restore of this cluster.
         """
         for address in self._known.keys() - names.keys():
-            self._known[address] = _Known()
+            self._known[address] = _EndpointState()
         for address, name in names.items():
-            known = self._known.setdefault(address, _Known())
+            known = self._known.setdefault(address, _EndpointState())
             if name not in (None, known.name):
-                self._known[address] = _Known(name, cluster_id=self.cluster_id)
+                self._known[address] = _EndpointState(name, cluster_id=self.cluster_id)
         self.addresses = tuple(names)
         if self._current not in names:
             self._current = self.addresses[0]

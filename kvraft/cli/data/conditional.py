@@ -16,7 +16,7 @@ from kvraft.formats.printable import printable
 from kvraft_client.conditions import All, AnyOf, Clause, Condition, Not, Target
 from kvraft_client.errors import EARLIER, ConditionFailed, Conflict, InvalidRequest
 from kvraft_client.named_values import Values
-from kvraft_client.values import FirstAnswer, Unmet
+from kvraft_client.values import Replayable, Unmet
 
 
 def condition_of(
@@ -61,7 +61,7 @@ def reporting_false_condition(
         raise typer.Exit(2) from failed
 
 
-def note_if_earlier(answer: FirstAnswer | Conflict) -> None:
+def note_if_earlier(answer: Replayable | Conflict) -> None:
     """Say that a result is the earlier answer to the idempotency key: nothing was done now."""
     if answer.replayed:
         note(EARLIER)

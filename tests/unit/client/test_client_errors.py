@@ -33,7 +33,7 @@ def test_an_error_can_be_pickled(error):
 
 
 def test_an_argument_that_is_no_lease_is_refused_by_its_type():
-    wrong = pytest.raises(TypeError, match="not LeaseGrant: pass its .lease_id")
+    wrong = pytest.raises(TypeError, match=r"not LeaseGrant: pass its \.lease_id")
     with wrong:
         op.put("k", "v", lease=LeaseGrant(7, 1_000))
     with Client("127.0.0.1:1") as kv, wrong:
@@ -52,7 +52,7 @@ class _Other(socketserver.BaseRequestHandler):
     ("answer", "cause"),
     [
         (b"", "may require TLS"),
-        (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n", "perhaps the one for HTTP"),
+        (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n", "HTTP port"),
     ],
 )
 @pytest.mark.usefixtures("few_tries")

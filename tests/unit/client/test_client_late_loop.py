@@ -11,7 +11,7 @@ from waiting import until
 
 from kvraft_client import AsyncClient, Client, InvalidRequest, LeaseState, LockLost
 from kvraft_client._backends import late_loop
-from kvraft_client._backends.late_loop import Standby
+from kvraft_client._backends.late_loop import LoopWatchdog
 from kvraft_client.policy.progress import Phase
 
 TTL_S = 0.3
@@ -231,7 +231,7 @@ def test_a_loop_that_was_closed_keeps_nothing(start):
 def test_a_loop_that_turns_does_its_work_alone(start, monkeypatch):
     """Also while the store is out of reach: another connection would not help."""
     node, clock, stood_in = start(), Clock(), []
-    monkeypatch.setattr(Standby, "_stand_in", lambda *_: stood_in.append(True))
+    monkeypatch.setattr(LoopWatchdog, "_stand_in", lambda *_: stood_in.append(True))
     monkeypatch.setattr(late_loop, "LOOK_SHARE", 1.0)  # a busy machine may pause
     node.script["KeepAlive"] = [bare(grpc.StatusCode.UNAVAILABLE)] * 1_000
 

@@ -20,7 +20,7 @@ from kvraft_client import (
     ModifyResult,
     OutcomeUnknown,
 )
-from kvraft_client.policy.progress import KeyLine, KeyLines, Place
+from kvraft_client.policy.progress import KeyQueue, KeyQueues, Waiter
 
 
 def increment(value):
@@ -198,7 +198,7 @@ def test_a_caller_whose_time_is_over_leaves_the_queue(start):
     with Client(node.endpoint) as kv:
         line = kv._lines.enter(b"n")
         line.queueing = True
-        first = Place(lambda: None)
+        first = Waiter(lambda: None)
         line.enter(first)
         with pytest.raises(DeadlineExceeded, match="timed out in the queue"):
             kv.modify("n", increment, timeout=0.1)
@@ -219,7 +219,7 @@ def test_an_unknown_outcome_has_its_identity(start):
 
 
 def test_writers_queue_after_many_conflicts():
-    line = KeyLine(64)
+    line = KeyQueue(64)
     line.attempted(conflict=True)
     assert not line.queueing
     line.attempted(conflict=True)
@@ -228,15 +228,15 @@ def test_writers_queue_after_many_conflicts():
         line.attempted(conflict=False)
     assert line.queueing
 
-    rare = KeyLine(64)
+    rare = KeyQueue(64)
     for number in range(100):
         rare.attempted(conflict=number % 5 == 0)
     assert not rare.queueing
 
 
 def test_turns_are_taken_in_order_and_passed_on_by_whoever_leaves():
-    line, woken = KeyLine(64), []
-    places = [Place(lambda number=number: woken.append(number)) for number in range(4)]
+    line, woken = KeyQueue(64), []
+    places = [Waiter(lambda number=number: woken.append(number)) for number in range(4)]
     for place in places:
         line.enter(place)
     assert woken == [0]
@@ -250,7 +250,7 @@ def test_turns_are_taken_in_order_and_passed_on_by_whoever_leaves():
 
 def sent(line, value):
     """Have a turn, send a value, pass the turn on."""
-    place = Place(lambda: None)
+    place = Waiter(lambda: None)
     line.enter(place)
     epoch = line.sends(value)
     line.leave(place)
@@ -258,20 +258,20 @@ def sent(line, value):
 
 
 def test_the_window_grows_with_each_success_and_turns_wait_for_it():
-    line, woken = KeyLine(64), []
+    line, woken = KeyQueue(64), []
     sent(line, b"1")
-    line.enter(Place(lambda: woken.append("second")))
+    line.enter(Waiter(lambda: woken.append("second")))
     assert woken == []
     line.succeeded()
     assert (woken, line.window, line.tail) == (["second"], 2, b"1")
-    small = KeyLine(1)
+    small = KeyQueue(1)
     sent(small, b"1")
     small.succeeded()
     assert small.window == 1
 
 
 def test_one_conflict_informs_all_queued_writers():
-    line = KeyLine(64)
+    line = KeyQueue(64)
     line.window = 8
     first, second = sent(line, b"1"), sent(line, b"2")
     line.failed(first, known=True, value=b"9")
@@ -284,7 +284,7 @@ def test_one_conflict_informs_all_queued_writers():
 
 
 def test_unused_queues_are_removed():
-    lines = KeyLines(64)
+    lines = KeyQueues(64)
     first = lines.enter(b"k")
     assert lines.enter(b"k") is first
     lines.leave(b"k")

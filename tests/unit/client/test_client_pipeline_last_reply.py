@@ -7,7 +7,7 @@ from waiting import until
 
 from kvraft.v1 import kv_pb2, lock_pb2
 from kvraft_client._backends import aio, threads
-from kvraft_client.contact import Contact
+from kvraft_client.contact import ChannelHealth
 from kvraft_client.environment import boot_time
 
 MESSAGES = [
@@ -21,7 +21,7 @@ REQUEST = lock_pb2.AcquireRequest()
 
 def test_no_reply_is_skipped_on_threads():
     class Connection:
-        contact, metadata, now = Contact(boot_time), None, staticmethod(boot_time)
+        contact, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
 
         def __init__(self):
             self.channel = self
@@ -58,7 +58,7 @@ def test_no_reply_is_skipped_on_an_event_loop():
             pass
 
     class Connection:
-        contact, metadata, now = Contact(boot_time), None, staticmethod(boot_time)
+        contact, metadata, now = ChannelHealth(boot_time), None, staticmethod(boot_time)
 
         def __init__(self):
             self.channel = self

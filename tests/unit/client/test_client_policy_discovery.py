@@ -2,23 +2,34 @@
 
 import pytest
 
-from kvraft_client.policy.discovery import REFRESH_S, Heard, is_hint, pause_s, to_check, to_use
+from kvraft_client.policy.discovery import (
+    REFRESH_S,
+    MemberReport,
+    is_hint,
+    pause_s,
+    to_check,
+    to_use,
+)
 from kvraft_client.policy.retry import Endpoints, Failure
 
 GIVEN = ("a", "b")
 
 
 def test_nothing_is_asked_while_all_members_are_reached():
-    assert to_check(GIVEN, {"c": "n3"}, Heard({"n3": "c"})) == []
+    assert to_check(GIVEN, {"c": "n3"}, MemberReport({"n3": "c"})) == []
 
 
 def test_given_endpoints_are_asked_again_while_a_member_is_missing():
-    assert to_check(GIVEN, {"c": "n3"}, Heard({"n3": "c", "n4": "d", "n5": ""})) == ["a", "b", "d"]
-    assert to_check(GIVEN, {"c": "n3"}, Heard(hearsay=["c", "d"])) == ["a", "b", "d"]
+    assert to_check(GIVEN, {"c": "n3"}, MemberReport({"n3": "c", "n4": "d", "n5": ""})) == [
+        "a",
+        "b",
+        "d",
+    ]
+    assert to_check(GIVEN, {"c": "n3"}, MemberReport(hearsay=["c", "d"])) == ["a", "b", "d"]
 
 
 def test_an_address_is_used_only_once_a_member_has_answered_there():
-    heard = Heard({"n1": "a", "n3": "c", "n4": "d", "n5": "e"})
+    heard = MemberReport({"n1": "a", "n3": "c", "n4": "d", "n5": "e"})
 
     assert to_use(GIVEN, {"a": "n1"}, heard, {"c": "n3", "e": "n9"}) == {"a": "n1", "c": "n3"}
 
@@ -26,24 +37,24 @@ def test_an_address_is_used_only_once_a_member_has_answered_there():
 def test_only_a_confirmed_list_takes_endpoints_away():
     used = {"a": "n1", "b": None, "c": "n3"}
 
-    assert to_use(GIVEN, used, Heard(hearsay=["d"]), {"d": "n4"}) == used | {"d": "n4"}
-    assert to_use(GIVEN, used, Heard({"n3": "c"}), {}) == {"c": "n3"}
+    assert to_use(GIVEN, used, MemberReport(hearsay=["d"]), {"d": "n4"}) == used | {"d": "n4"}
+    assert to_use(GIVEN, used, MemberReport({"n3": "c"}), {}) == {"c": "n3"}
 
 
 def test_a_given_endpoint_stays_although_its_node_advertises_another():
     used = {"a": "n1", "c": "n3"}
 
-    assert to_use(GIVEN, used, Heard({"n1": "x", "n3": "y"}), {}) == {"a": "n1"}
+    assert to_use(GIVEN, used, MemberReport({"n1": "x", "n3": "y"}), {}) == {"a": "n1"}
 
 
 def test_a_member_keeps_its_address_if_the_answering_node_knows_none():
     used = {"a": "n1", "c": "n3"}
 
-    assert to_use(GIVEN, used, Heard({"n1": "a", "n3": ""}), {}) == used
+    assert to_use(GIVEN, used, MemberReport({"n1": "a", "n3": ""}), {}) == used
 
 
 def test_the_last_endpoint_is_never_given_up():
-    assert to_use(GIVEN, {"a": "n1"}, Heard({"n2": "x"}), {}) == {"a": "n1"}
+    assert to_use(GIVEN, {"a": "n1"}, MemberReport({"n2": "x"}), {}) == {"a": "n1"}
 
 
 @pytest.mark.parametrize(

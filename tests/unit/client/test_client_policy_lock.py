@@ -15,7 +15,7 @@ from kvraft_client.policy.progress import (
     LeaseClock,
     Phase,
     Queued,
-    Releasing,
+    ReleaseBackoff,
     Step,
 )
 
@@ -183,10 +183,10 @@ def test_a_released_lock_cannot_be_lost():
 
 
 def test_a_release_is_retried_at_growing_intervals_up_to_a_limit():
-    plan = Releasing(10.0)
+    plan = ReleaseBackoff(10.0)
 
     assert [plan.pause_s(11.0, 1.0) for _ in range(7)] == [0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0]
-    assert Releasing(10.0).pause_s(11.0, 0.0) == 0.05
+    assert ReleaseBackoff(10.0).pause_s(11.0, 0.0) == 0.05
     assert plan.pause_s(9.9 + RELEASE_GIVE_UP_S, 0.5) is not None
     assert plan.pause_s(10.0 + RELEASE_GIVE_UP_S, 0.5) is None
 

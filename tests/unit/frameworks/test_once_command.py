@@ -14,7 +14,7 @@ import time_machine
 from waiting import until
 
 from kvraft_client.idempotency import idempotent
-from kvraft_client.marks import new_mark
+from kvraft_client.marks import new_record
 
 
 def kvraft(*words):
@@ -153,7 +153,7 @@ def test_status_75_if_another_run_keeps_this_one_from_running(kv, tmp_path, run)
     assert kvraft("once", "report", "--for", "eve", "--", "false")[0] == 1
     line = "once", "report", *run, "--wait", "0.1", "--", "touch", str(tmp_path / "ran")
     with kv.lock("report", ttl=60, owner="another machine") as other:
-        kv.put("kvraft/once/report/ann", new_mark(other.token, b"other").text, fence=other)
+        kv.put("kvraft/once/report/ann", new_record(other.token, b"other").text, fence=other)
         status, _, told = kvraft(*line)
 
     assert (status, "did not run: the lock 'report' was not free" in told) == (75, True)
@@ -188,6 +188,6 @@ def test_the_wait_ends_when_the_holder_starts_the_same_run(kv, retry):
     with kv.lock("report", ttl=60, owner="another machine") as holder:
 
         def start():
-            kv.put("kvraft/once/report/v1", new_mark(holder.token, b"other").text, fence=holder)
+            kv.put("kvraft/once/report/v1", new_record(holder.token, b"other").text, fence=holder)
 
         assert while_waiting(kv, start, "--for", "v1", *retry, "--", "false") == (0, "", "")
