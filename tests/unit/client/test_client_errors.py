@@ -73,6 +73,7 @@ def test_a_wrong_port_is_explained(answer, cause):
     assert f"{cause}: " in str(told.value)
     assert f"{host}:{port}: " in node.problems[0]
     assert cause in node.problems[0]
+    assert [each.code for each in node.warnings] == ["CONNECTION_FAILED"]
 
 
 def test_a_connection_that_older_grpc_gives_up_is_explained():

@@ -64,7 +64,10 @@ def test_status_and_hash_name_the_endpoint_of_another_cluster(mixed, connect, mo
     kv = connect(staging, *mixed[:2])
     named = f"{staging.endpoint} is in a different cluster than {first.endpoint}"
 
-    assert [each.problems for each in kv.status(timeout=20)] == [(named,), (), ()]
+    statuses = kv.status(timeout=20)
+    assert [each.problems for each in statuses] == [(named,), (), ()]
+    (warning,) = statuses[0].warnings
+    assert (warning.code, warning.fields) == ("OTHER_CLUSTER", {"endpoint": staging.endpoint})
     assert kv.state_hash().problems == (named,)
 
 
