@@ -7,10 +7,10 @@ from kvraft.cli.ui.options import Settings
 
 def test_a_node_that_cannot_say_its_name_is_refused(kvraft, node, monkeypatch):
     told = kvraft("--cluster", "shop", "put", "k", "v")
-    assert (told.exit_code, "cannot say if it is of the cluster shop" in told.stderr) == (1, True)
+    assert (told.exit_code, "belongs to cluster shop" in told.stderr) == (1, True)
     monkeypatch.setenv("KVRAFT_CLUSTER", "bank")
-    assert "of the cluster bank" in kvraft("put", "k", "v").stderr
-    assert "of the cluster shop" in kvraft("put", "k", "v", "--cluster", "shop").stderr
+    assert "belongs to cluster bank" in kvraft("put", "k", "v").stderr
+    assert "belongs to cluster shop" in kvraft("put", "k", "v", "--cluster", "shop").stderr
     assert not node.named("Put")
 
 

@@ -288,7 +288,7 @@ def test_an_action_is_given_in_one_way_everywhere(kvraft):
     [
         (["put", "k", "v", "--ttl", "5000"], "ttl=5000 is 83 minutes"),
         (["lock", "a", "--ttl", "30000", "true"], "Write 30 if you meant that"),
-        (["list", "job/*"], "write b'job/' for all that begin so"),
+        (["list", "job/*"], "write b'job/'"),
         (["put", "job\r", "v"], "around it: 'job\\r'"),
         (["delete", "\ufeffjob"], "around it: '\\ufeffjob'"),
         (["delete", "job/*"], "for all that begin so: kvraft delete --prefix job/"),

@@ -48,7 +48,7 @@ def test_an_older_node_is_refused_by_name(start, connect):
     node = start()
     kv = connect(node, cluster="shop")
     for call in (lambda: kv.put("k", "v"), lambda: kv.get("k")):
-        with pytest.raises(UpgradePending, match="cannot say if it is of the cluster shop"):
+        with pytest.raises(UpgradePending, match=r"cannot verify that .* belongs to cluster shop"):
             call()
     assert not node.named("Put") + node.named("Get")
 

@@ -108,16 +108,16 @@ def both():
         (lambda: value("k") != None, TypeError, r"write ~exists\(key\)"),  # noqa: E711
         (lambda: json("k", "/a") == [1], TypeError, "expected an int"),
         (lambda: number("k").isin([]), InvalidRequest, "at least one operand"),
-        (lambda: value("k").isin("ab"), TypeError, "several, not a str"),
-        (lambda: value("k").isin(b"ab"), TypeError, "several, not a bytes"),
+        (lambda: value("k").isin("ab"), TypeError, "operands, not a str"),
+        (lambda: value("k").isin(b"ab"), TypeError, "operands, not a bytes"),
         (lambda: exists(""), InvalidRequest, "key of a condition is empty"),
         (lambda: condition_proto(True), TypeError, "when must be a condition"),
         (lambda: condition_proto(deep(9)), InvalidRequest, "more than 8 levels"),
         (lambda: action_protos([]), InvalidRequest, "at least one action"),
         (lambda: action_protos([b"x"]), TypeError, "use actions.set"),
         (lambda: actions.add(2**63), InvalidRequest, "int64"),
-        (lambda: actions.add("5"), TypeError, "takes an int"),
-        (lambda: actions.append(5), TypeError, "takes bytes or str"),
+        (lambda: actions.add("5"), TypeError, "must be an int"),
+        (lambda: actions.append(5), TypeError, "must be bytes or str"),
         (lambda: actions.json_set("/a", float("nan")), InvalidRequest, "not a JSON value"),
         (lambda: operations.messages(["put"]), TypeError, "kvraft_client.operations"),
         (lambda: operations.list("p", start="q"), InvalidRequest, "not both"),
@@ -258,7 +258,7 @@ def test_a_value_that_no_text_names_is_refused(store):
             lambda: kv.update("k", "value = :n", values={"n": 1, "who": "a"}),
             lambda: operations.update("k", actions.add(1), values={"who": "a"}),
         ):
-            with pytest.raises(InvalidRequest, match="no text has a place for these values: :who"):
+            with pytest.raises(InvalidRequest, match="uses these values: :who"):
                 call()
-        with pytest.raises(TypeError, match="values are given by name, as a dict, not list"):
+        with pytest.raises(TypeError, match="must be a dict of names and values, not list"):
             kv.put("k", "v", when="exists", values=["a"])

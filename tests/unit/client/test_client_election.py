@@ -52,7 +52,7 @@ def test_a_candidate_waits_until_the_leader_resigns(start):
     node = start()
     with Client(node.endpoint) as kv:
         one, two = (kv.election("scheduler", candidate=each) for each in ("one", "two"))
-        with pytest.raises(LockLost, match="one does not lead"):
+        with pytest.raises(LockLost, match="one is not the leader"):
             _ = one.lost
         one.campaign()
         with pytest.raises(AlreadyHeld):  # one candidate a task or thread

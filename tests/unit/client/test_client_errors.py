@@ -51,7 +51,7 @@ class _Other(socketserver.BaseRequestHandler):
 @pytest.mark.parametrize(
     ("answer", "cause"),
     [
-        (b"", "may require TLS"),
+        (b"", "its peer port"),
         (b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n", "HTTP port"),
     ],
 )

@@ -31,9 +31,9 @@ def test_an_invariant_is_sent_completely_and_read_back(start, connect):
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        ({"minimum": 0}, "give a key or prefix="),
-        ({"key": "k", "prefix": "p", "minimum": 0}, "give a key or prefix="),
-        ({"key": "k"}, "give minimum="),
+        ({"minimum": 0}, "a key or prefix="),
+        ({"key": "k", "prefix": "p", "minimum": 0}, "a key or prefix="),
+        ({"key": "k"}, "pass minimum="),
     ],
 )
 def test_an_invariant_without_a_rule_or_a_prefix_is_refused(store, connect, given, text):

@@ -231,8 +231,8 @@ def test_a_loop_that_was_closed_keeps_nothing(start):
 def test_a_loop_that_turns_does_its_work_alone(start, monkeypatch):
     """Also while the store is out of reach: another connection would not help."""
     node, clock, stood_in = start(), Clock(), []
-    monkeypatch.setattr(LoopWatchdog, "_stand_in", lambda *_: stood_in.append(True))
-    monkeypatch.setattr(late_loop, "LOOK_SHARE", 1.0)  # a busy machine may pause
+    monkeypatch.setattr(LoopWatchdog, "_renew_while_blocked", lambda *_: stood_in.append(True))
+    monkeypatch.setattr(late_loop, "POLL_SHARE", 1.0)  # a busy machine may pause
     node.script["KeepAlive"] = [bare(grpc.StatusCode.UNAVAILABLE)] * 1_000
 
     async def main():

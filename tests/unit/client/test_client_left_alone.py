@@ -121,5 +121,5 @@ def test_a_lock_held_by_an_ended_thread_is_reported(start, caplog):
         thread.start()
         thread.join()
 
-        told = "'job' is still held, but worker-7, which acquired it, has exited"
+        told = "'job' is still held, but thread worker-7, which acquired it, has exited"
         until(lambda: told in caplog.text)

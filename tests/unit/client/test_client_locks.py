@@ -109,7 +109,7 @@ def test_shared_and_counted(start):
     ("options", "problem"),
     [
         ({"name": ""}, "is empty"),
-        ({"name": []}, "give the name"),
+        ({"name": []}, "at least one lock name"),
         ({"name": ["a", "a"]}, "twice"),
         ({"name": "a", "ttl": 0}, "ttl must be"),
         ({"name": "a", "wait": -1}, "wait must be"),

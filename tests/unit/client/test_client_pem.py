@@ -118,7 +118,7 @@ def test_a_key_given_in_place_of_a_path_is_not_printed(secret):
 
 
 def test_an_empty_setting_names_no_file():
-    with pytest.raises(InvalidRequest, match="ca is empty: give the path of a file"):
+    with pytest.raises(InvalidRequest, match="ca is empty"):
         Client("a:1", ca="")
 
 

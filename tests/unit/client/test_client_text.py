@@ -77,13 +77,13 @@ MISTAKES = {
     "value >": (7, "ends too early"),
     "value > > 5": (8, "unexpected '>'"),
     "valu > 5": (0, "unexpected 'valu'"),
-    'value = "abc': (8, "a string that is not closed"),
+    'value = "abc': (8, "no closing quote"),
     "": (0, "empty"),
     "value > 9223372036854775808": (8, "int64"),
     "value > true": (8, "integers or with strings"),
     'value in (1, "a")': (13, "integers or with strings"),
     "value begins with 5": (18, "needs a string"),
-    'version = "x"': (10, "version is compared with integers"),
+    'version = "x"': (10, "version must be compared with integers"),
     "version./a = 1": (0, "pointer"),
     "count < 5": (0, 'count("...")'),
     'value = "a\\q"': (8, "escape"),
@@ -95,7 +95,7 @@ MISTAKES = {
     'value = "\\ude00\\ud83d"': (8, "\\ude00 is a lone surrogate"),
     'value./a = "\\ud83d\\u0041"': (11, "\\ud83d is a lone surrogate"),
     "value./~2 = 1": (5, "~0 and ~1"),
-    'value."a" = 1': (6, "begins with"),
+    'value."a" = 1': (6, "must start with"),
     'value./a = "\\xff"': (11, "UTF-8"),
     "value > 5 5": (10, "unexpected '5'"),
     "value = 'x'": (8, "must be in double quotes"),
@@ -110,7 +110,7 @@ MISTAKES = {
     "value === 5": (8, "write ="),
     "value in [1, 2]": (9, "write (...)"),
     "value = `free`": (8, "must be in double quotes"),
-    "value.a.b = 1": (6, "a place in a JSON value is written ./a/b"),
+    "value.a.b = 1": (6, "JSON member as ./a/b"),
     "5 < value": (0, "must start with its target"),
     "revision = 7": (0, "write mod_revision"),
 }
@@ -205,12 +205,12 @@ def test_an_action_is_read_as_people_type_it(written, meant):
 
 
 def test_leading_zeros_are_accepted_with_a_warning_or_refused():
-    with pytest.warns(MisleadingUse, match='1234, or "01234" for a text'):
+    with pytest.warns(MisleadingUse, match='1234, or "01234" for a string'):
         assert parse_condition("value = 01234", KEY) == parse_condition("value = 1234", KEY)
-    with pytest.raises(TextError, match='1234, or "01234" for a text') as caught:
+    with pytest.raises(TextError, match='1234, or "01234" for a string') as caught:
         parse_condition("value = 01234", KEY, strict=True)
     assert caught.value.position == 8
-    with pytest.raises(TextError, match='front: 7, or "007" for a text'):
+    with pytest.raises(TextError, match='write 7, or "007" for a string'):
         parse_action("value -= 007", strict=True)
     assert parse_condition("value = 0", KEY, strict=True) == (c.number(KEY) == 0)
 
@@ -260,7 +260,7 @@ def test_deeply_nested_text_is_refused(text):
 
 
 def test_deeply_nested_json_is_refused():
-    with pytest.raises(TextError, match="brackets"):
+    with pytest.raises(TextError, match="nested more than"):
         parse_action("value./a = " + "[" * 3_000 + "]" * 3_000)
 
 
@@ -397,11 +397,11 @@ def test_a_named_value_may_stand_in_actions(text, given, built):
     ("text", "given", "problem"),
     [
         ("value = :y", 1, "no value is given for :y"),
-        ("value = :x", [1], ":x is list, not a text or a number"),
+        ("value = :x", [1], ":x must be a string or a number, not list"),
         ("value = :x", 1 << 63, ":x does not fit int64"),
         ("value = :x", True, "compared with integers or with strings"),
         ("value = :x", None, "a value is never null"),
-        ("exists(:x)", 5, ":x is not a text"),
+        ("exists(:x)", 5, ":x is not a string"),
         ("version = :x", "5", "compared with integers"),
     ],
 )

@@ -156,7 +156,7 @@ def test_a_call_whose_process_seems_dead_is_not_repeated_and_may_still_end(kv, r
         second("a")
     assert told.value.state == "crashed"
     (job,) = Runs(kv).list()
-    assert str(told.value).endswith(f"settles it. It was begun by {job.mark.by} at {job.mark.at}")
+    assert str(told.value).endswith(f"settle it. It was started by {job.mark.by} at {job.mark.at}")
     assert (job.state, bool(job.mark.by)) == ("crashed", True)
 
     ends.set()
@@ -293,7 +293,7 @@ def test_a_model_that_does_not_read_what_it_writes_is_not_kept(node):
         return OneWay(number=7)
 
     ordered = idempotent("order", key="order")(order)
-    with pytest.warns(MisleadingUse, match="OneWay does not read what it writes"):
+    with pytest.warns(MisleadingUse, match="OneWay changes when it is converted"):
         assert ordered("a").number == 7
     with pytest.raises(AnswerNotKept):
         ordered("a")
