@@ -82,24 +82,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
         metavar="DIR",
         help="write a failure file for each failed run to DIR, for use with --replay",
     )
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument(
-        "--mutant",
-        choices=MUTANTS,
-        metavar="NAME",
-        help="inject the named bug (a mutant), and stop at the first failed run",
-    )
-    which.add_argument(
-        "--list-mutants", action="store_true", help="list the bugs that can be injected"
-    )
-    which.add_argument(
-        "--mutants",
-        action="store_true",
-        help="inject each bug in turn, and exit with status 1 if any is not detected",
-    )
-    which.add_argument(
-        "--replay", type=Path, metavar="FILE", help="repeat the run in a failure file"
-    )
+    _add_modes(parser)
     options = parser.parse_args(arguments)
     if options.workload and (options.mutants or options.replay):
         parser.error("--workload cannot be combined with --mutants or --replay")
@@ -118,6 +101,28 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     if options.liveness and (options.mutants or options.replay or options.upgrade_from):
         parser.error("--liveness cannot be combined with --mutants, --replay or --upgrade-from")
     return options
+
+
+def _add_modes(parser: argparse.ArgumentParser) -> None:
+    """Add the mutually exclusive options for mutation testing and for replaying a failure."""
+    which = parser.add_mutually_exclusive_group()
+    which.add_argument(
+        "--mutant",
+        choices=MUTANTS,
+        metavar="NAME",
+        help="inject the named bug (a mutant), and stop at the first failed run",
+    )
+    which.add_argument(
+        "--list-mutants", action="store_true", help="list the bugs that can be injected"
+    )
+    which.add_argument(
+        "--mutants",
+        action="store_true",
+        help="inject each bug in turn, and exit with status 1 if any is not detected",
+    )
+    which.add_argument(
+        "--replay", type=Path, metavar="FILE", help="repeat the run in a failure file"
+    )
 
 
 def _add_what_happens(parser: argparse.ArgumentParser) -> None:
