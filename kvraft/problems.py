@@ -12,7 +12,7 @@ from typing import Final
 from kvraft.formats.printable import printable
 
 SEPARATOR: Final = "\x1f"
-"""Separates the parts of an encoded problem; no part contains unprintable characters."""
+"""Separator of the parts of an encoded problem; the parts contain only printable characters."""
 
 COPY_ADVICE: Final = (
     "to copy a cluster, save a backup of it (`kvraft snapshot save`), and start the copy from "
@@ -34,9 +34,9 @@ _STALLED = "{peer} lacks {lag_mib} MiB, and gets no nearer"
 
 @unique
 class Code(Enum):
-    """A kind of problem, with the templates of its fact and its advice.
+    """A warning or refusal code, with the text templates of its fact and its advice.
 
-    Each placeholder is a field, except `detail`, which is text for people.
+    Each placeholder is a machine-readable field, except `detail`, which is free text.
     """
 
     UNSPECIFIED = "{detail}"
@@ -244,7 +244,7 @@ class Code(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One refusal or warning: what was found (`fact`), and what to do about it (`advice`)."""
+    """A refusal or warning: `fact` describes the problem, and `advice` says how to fix it."""
 
     code: Code
     fact: str
@@ -255,21 +255,21 @@ class Problem:
         return f"{self.fact}; {self.advice}" if self.advice else self.fact
 
     def is_about(self, node: str, code: Code) -> bool:
-        """Return whether it has this code, and concerns this node."""
+        """Return whether this problem has the given code and concerns the given node."""
         return self.code is code and self.fields.get("node") == node
 
     def after(self, context: str, **fields: str) -> "Problem":
-        """Return the same problem with `context` in front of its fact, and with more fields."""
+        """Return a copy with `context` prepended to the fact, and with additional fields."""
         return replace(self, fact=context + self.fact, fields={**self.fields, **fields})
 
     def encode(self) -> bytes:
-        """Encode it for a peer that reads codes."""
+        """Encode this problem for a peer that understands codes."""
         pairs = (part for pair in self.fields.items() for part in pair)
         return SEPARATOR.join((self.code.name, self.fact, self.advice, *pairs)).encode()
 
     @staticmethod
     def decode(text: str) -> "Problem":
-        """Read an encoded problem, or the bare text that a peer sends without a code."""
+        """Decode a problem; plain text from a peer that sends no codes becomes UNSPECIFIED."""
         parts = [printable(part) for part in text.split(SEPARATOR)]
         if len(parts) < 3:
             return Code.UNSPECIFIED.of(detail=text)

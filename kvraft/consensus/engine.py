@@ -1,4 +1,4 @@
-"""The consensus engine: connects its parts, drives PySyncObj, and implements `port.Consensus`."""
+"""The consensus engine: connects the Raft components, drives PySyncObj, implements `Consensus`."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
@@ -42,19 +42,20 @@ from kvraft.consensus.shared import Shared, entry_point
 from kvraft.problems import Code, Problem
 from kvraft.storage.wal import WriteAheadLog
 
-# PySyncObj elects leaders, counts acks and applies entries. Each part around it corrects something
-# that it gets wrong (gap table in ARCHITECTURE.md). Everything runs on one thread, driven by
-# `tick`, the callbacks of the links and `on_durable`. Nothing here blocks, except that
-# `NodeDisk.kick` may write directly to a fast disk. A failure stops the node.
+# PySyncObj elects leaders, commits and applies entries. The components around it correct its
+# defects (see docs/pysyncobj.md). Everything runs on one thread, driven by `tick`, the connection
+# callbacks and `on_durable`. Nothing here blocks, except that `NodeDisk.kick` may write directly to
+# a fast disk. Any failure stops the node.
 
 
 APPLY_PAUSE_S: Final = 0.001
-"""Pause before a follower applies what is committed: right after its ack, the leader needs the
-processors that they may share, and the caller waits for it."""
+"""Delay before a follower applies committed entries. Right after the follower's ack, a client is
+waiting for the leader, which may share its processors with the follower.
+"""
 
 
 class RaftEngine:
-    """One node's consensus (`port.Consensus`). Build it, `start` it, then drive it."""
+    """Raft for one node. The methods are documented in `Consensus`; call `start` first."""
 
     def __init__(
         self,
@@ -71,7 +72,7 @@ class RaftEngine:
         flow: Flow | None = None,
         switches: Switches | None = None,
     ) -> None:
-        """`peers`: the other members to begin with, until the log names them."""
+        """`peers` are the other initial members; a configuration in the log replaces them."""
         if name in peers or len(set(peers)) != len(peers):
             raise ValueError(f"members have different names; these are {name}, {', '.join(peers)}")
         by_the_log = identity.addresses.join or identity.metadata.addresses
@@ -92,26 +93,26 @@ class RaftEngine:
         self._leadership = Leadership()
         self._state_index = 0
         """Index of the entry being applied, or last applied."""
-        self._written_to = 0  # sequence of the newest log record that was handed to the disk
+        self._written_to = 0  # sequence number of the last record handed to the disk writer
         self._writing = False
-        """Whether records are being written; until then, a follower applies nothing."""
-        self._apply_at = float("-inf")  # when a follower applies next
-        self._timers_at = float("-inf")  # when to check the timers again
+        """Whether a log write is in progress; a follower applies no entries during that write."""
+        self._apply_at = float("-inf")  # time at which a follower next applies entries
+        self._timers_at = float("-inf")  # time of the next timer check
         self._stalled_since: float | None = None
-        """Since when the disk has not finished the record `_stalled_at`."""
+        """Time since which the log record `_stalled_at` has been waiting for its fsync."""
         self._stalled_at = 0
-        self._reported: str | None = None  # the leader, as the application was told
+        self._reported: str | None = None  # the leader last reported to the application
         self._could_vote = True
         self._build_parts(identity, directory)
         self._peers_by_age = [*self._shared.peers]
-        """The other members in the order in which they were added; a leader serves them in it."""
+        """The other members in the order of their addition, which is the replication order."""
 
     @entry_point
     def start(self) -> None:
-        """Load the newest snapshot, and apply what is known to be committed behind it.
+        """Load the newest snapshot, and apply the later entries that are known to be committed.
 
-        It blocks; nothing is served yet. Without the second part a node that is alone after a
-        restart would answer from its snapshot, as if the writes behind it had never been.
+        This call blocks, and runs before the node serves requests. Without the later entries, an
+        isolated node would serve reads that lack writes which it had applied before its restart.
         """
         shared, current = self._shared, self._shared.disk.current
         index, term = (current.index, current.term) if current is not None else (FIRST_INDEX, 0)
@@ -131,13 +132,12 @@ class RaftEngine:
 
     @entry_point
     def stop(self) -> None:
-        """Record the newest committed entry; the process is about to end."""
+        """Record the newest committed entry on disk before the process exits."""
         self._membership.committed_history.keep(float("inf"))
 
     # -- for the application
     @entry_point
     def propose(self, payload: bytes, done: ProposeDone) -> None:
-        """Propose an entry, on the leader; `done` is called exactly once."""
         leader = self._leadership.current
         if leader is None or not leader.may_propose:
             done(Failure.NOT_LEADER)
@@ -148,10 +148,6 @@ class RaftEngine:
 
     @entry_point
     def read_barrier(self, done: BarrierDone) -> None:
-        """Start a read barrier (ReadIndex) on any node.
-
-        `done` is called once, within an election timeout.
-        """
         if not self.quorum_reachable():
             done(Failure.NO_QUORUM)
             return
@@ -159,12 +155,10 @@ class RaftEngine:
 
     @entry_point
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:
-        """Hand leadership to `to` (None: the most caught-up peer)."""
         self._transfer.start(to, done)
 
     @entry_point
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
-        """Take over the members of the state, after a change or after loading a snapshot."""
         self._membership.set_configuration(members, self._applied_index, is_recorded=is_recorded)
 
     @property
@@ -172,14 +166,12 @@ class RaftEngine:
         return max(self._state_index, self._shared.syncobj.applied)
 
     def addresses(self) -> Mapping[str, str]:
-        """Return the address that the log should have for each member."""
         return self._peer_set.to_record()
 
     @entry_point
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
-        """Take over the replicated member table, after a change or after loading a snapshot."""
         refusal = self._membership.cluster.agree(name)
         if refusal is not None:
             self._shared.fatal(refusal)
@@ -193,15 +185,12 @@ class RaftEngine:
 
     @entry_point
     def bootstrap(self, without: Collection[str]) -> str | None:
-        """Begin the cluster without these members, for an operator; return why not, or None."""
         return self._membership.bootstrap(without)
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """Return the newest HELLO of every member heard since the start, this node included."""
         return {**self._links.hellos(), self._shared.name: self._membership.hello()}
 
     def quorum_reachable(self) -> bool:
-        """Return whether a majority is in contact; if not, requests are answered NO_QUORUM."""
         if not self._membership.permissions.may_vote:
             return False
         now, limit_ms = self._shared.runtime.now(), self._shared.timing.election_max_ms
@@ -216,7 +205,6 @@ class RaftEngine:
 
     @entry_point
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
-        """Start a snapshot of the applied state; return its index and where to write it."""
         shared = self._shared
         index = shared.syncobj.applied
         term = shared.journal.term_at(index)
@@ -225,11 +213,9 @@ class RaftEngine:
         return index, OwnSnapshot(shared, self._receiver, self._retention.trim, index, sink)
 
     def keep_log(self, limit_bytes: int) -> None:
-        """Keep up to so much log on disk for a follower that is far behind."""
         self._retention.limit_bytes = limit_bytes
 
     def lagging_followers(self) -> Mapping[str, int]:
-        """Return the bytes that each follower lacks that is far behind, and can catch up."""
         leader = self._leadership.current
         return leader.lagging.lacking() if leader else {}
 
@@ -237,11 +223,9 @@ class RaftEngine:
         return self._leadership.current.lagging if self._leadership.current else None
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
-        """Send an application message; return False if the link did not take it."""
         return self._links.send(peer, m.ApplicationMessage(self._shared.term, payload), bulk=bulk)
 
     def status(self) -> ConsensusStatus:
-        """Return the present state; cheap."""
         shared, current = self._shared, self._shared.disk.current
         now, leader = shared.runtime.now(), self._elections.leader
         membership, identity = self._membership, self._membership.local.identity
@@ -283,12 +267,10 @@ class RaftEngine:
 
     @property
     def term(self) -> int:
-        """The current term."""
         return self._shared.journal.vote.term
 
     @property
     def role(self) -> Role:
-        """This node's current role."""
         if self._membership.facts.must_join and self._shared.switches.rejoin_silence:
             return Role.REJOINING
         state = self._shared.syncobj.state
@@ -298,16 +280,13 @@ class RaftEngine:
 
     # -- for the connections
     def hello(self) -> Hello:
-        """Return what this node says of itself in a handshake."""
         return self._membership.hello()
 
     def check_hello(self, hello: Hello) -> Problem | None:
-        """Return why this peer's connection must be refused or closed, or None."""
         return self._handshake.on_hello(hello)
 
     @entry_point
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
-        """Handle our connection to the peer being accepted: messages can be sent."""
         restarted = self._greet(peer, ack)
         waiting = self._links.outbound_up(peer, ack, address)
         self._handshake.accepted_by(peer)
@@ -324,19 +303,16 @@ class RaftEngine:
 
     @entry_point
     def on_introduced(self, hello: Hello) -> None:
-        """Handle the answer of the node that `--join` leads to."""
         self._peer_set.on_introduced(hello)
 
     @entry_point
     def on_outbound_down(self, peer: str) -> None:
-        """Handle the loss of our connection to the peer; messages in flight may be lost."""
         self._links.outbound_down(peer)
         self._shared.application.on_peer_lost(peer)
         self._elections.lost_own_connection(peer)
 
     @entry_point
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """Handle a new connection from the peer."""
         link = self._links[peer]
         if link.inbound:
             self._shared.application.on_peer_lost(peer)  # the new connection replaces an old one
@@ -348,46 +324,42 @@ class RaftEngine:
 
     @entry_point
     def on_inbound_down(self, peer: str) -> None:
-        """Handle the loss of the peer's connection to us; suspect it, if it leads."""
         self._links.inbound_down(peer)
         self._shared.application.on_peer_lost(peer)
         self._suspect(peer)
 
     @entry_point
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
-        """Handle a failed dial; `refusal` is the peer's own reason, if it gave one."""
         self._handshake.refused_by(peer, refusal)
         self._peer_set.on_dial_failed(peer, address)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
-        # No leader sends to a removed node: while one does, the refusal is stale or from a copy.
+        # Leaders do not send to removed nodes. If this node still hears a leader, the refusal is
+        # stale or comes from a copied cluster.
         if is_removed and not self._dispatcher.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
 
     @entry_point
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        """Handle one message; `more` of the same read follow. ProtocolError if it is malformed."""
         self._dispatcher.on_message(peer, message)
         if not more:
             self._after_messages()
 
     @entry_point
     def on_piece(self, peer: str) -> None:
-        """Count part of a message as a sign of life: a slow link must not look dead."""
         hears = self._links[peer].is_reached and self._leadership.current is None
         if hears and peer == self._elections.leader:
             self._elections.hear(peer, self._shared.runtime.now())
 
     @entry_point
     def on_writable(self, peer: str) -> None:
-        """Resume appends and snapshots to a peer whose link was full."""
         if leader := self._leadership.current:
             leader.replication.on_writable(peer)
             leader.sender.pump(peer)
 
     @entry_point
     def on_durable(self, sequence: int) -> None:
-        """Release what waited for the disk; ask for a turn if something may now commit or apply."""
+        """Send the messages that waited for this fsync, and wake up if entries can now commit."""
         self._shared.journal.on_durable(sequence)
         self._writing = not self._shared.journal.durable
         self._links.release(sequence)
@@ -398,7 +370,7 @@ class RaftEngine:
             self._apply_soon()
 
     def _greet(self, peer: str, hello: Hello) -> bool:
-        """Compare a HELLO with the peer's last one; True if the peer has restarted since."""
+        """Compare a HELLO with the peer's previous HELLO; return True if the peer restarted."""
         known, leader = self._links[peer].hello, self._leadership.current
         if leader and known and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
             leader.forget(peer)
@@ -407,10 +379,10 @@ class RaftEngine:
     # -- time
     @entry_point
     def tick(self) -> None:
-        """Do one turn: timers, SyncObj, and what follows from its new state.
+        """Run one loop iteration: check the timers, tick SyncObj, and act on its new state.
 
-        Timers are checked only every half `tick_ms`: requests cause many turns, and all timers in
-        each of them took a third of the processor time of consensus.
+        Timers are checked only every half `tick_ms`. Requests cause many iterations, and checking
+        the timers in every iteration took a third of the processor time of consensus.
         """
         shared = self._shared
         now = shared.runtime.now()
@@ -418,7 +390,7 @@ class RaftEngine:
             self._watch_membership(now)
         if now >= self._timers_at:
             self._timers_at = now + shared.timing.tick_ms / 2000
-            self._writing = False  # do not let applying wait any longer for the disk
+            self._writing = False  # a slow disk must not delay applying entries any longer
             self._watch_time(now)
         leader = self._leadership.current
         if self._rotation.pending:
@@ -432,7 +404,7 @@ class RaftEngine:
         if self._receiver.incoming is not None and self._receiver.poll():
             shared.runtime.wake()
         if self._writing and shared.syncobj.behind and self._leadership.current is None:
-            return  # the ack is urgent, applying is not: it follows in `on_durable`
+            return  # the ack is more urgent; `on_durable` triggers applying the entries
         self._tick_syncobj(now)
 
     def _tick_syncobj(self, now: float) -> None:
@@ -492,7 +464,7 @@ class RaftEngine:
             leader.proposals.on_add(entry)
 
     def _reconfigured(self) -> None:
-        """Have all parts follow the newest configuration."""
+        """Update all components after the configuration has changed."""
         peers = self._shared.peers
         self._peers_by_age = [p for p in dict.fromkeys([*self._peers_by_age, *peers]) if p in peers]
         for peer in peers:
@@ -507,7 +479,7 @@ class RaftEngine:
         return self._membership.disks.replayed.get(name)
 
     def _epoch_ended(self, peer: str) -> None:
-        """Drop what waits for answers from a peer, after a connection to or from it has changed."""
+        """Drop the requests pending on a peer, after a connection with it has opened or closed."""
         leader = self._leadership.current
         if self._shared.switches.link_epochs:
             if leader:
@@ -518,26 +490,26 @@ class RaftEngine:
             leader.replication.restart(peer)
 
     def _suspect(self, peer: str) -> None:
-        """Suspect the leader of having died, if this peer, whose connection is lost, leads."""
+        """Start the fast failover check if the peer whose connection closed is the leader."""
         if peer == self._elections.leader and self._leadership.current is None:
             self._elections.lost_leader_connection()
 
     def _unreachable(self, peer: str, why: str) -> None:
-        """Give the leader up, if it is this peer and was suspected already."""
+        """Treat the leader as failed if it is this peer and was already suspected."""
         if peer == self._elections.leader and self._elections.leader_unreachable(why):
             self._lost_leader()
             self._shared.runtime.wake()
 
     def _compare_history(self, peer: str) -> None:
-        """Check that what a member of this cluster has committed does not contradict this log."""
+        """Check that a member's committed history does not contradict this node's log."""
         link, membership = self._links[peer], self._membership
         cluster_id, history = membership.local.identity.cluster_id, membership.committed_history
         newer = self._shared.switches.compare_newer
         for hello in (link.hello if link.is_reached else None, link.inbound_hello):
             if hello is None or not hello.cluster_id == cluster_id != 0:
                 continue
-            # Who was away when members took new identities has to find out whether it has gone on
-            # with their copies.
+            # A node that missed a disk ID rotation must check whether it has since committed
+            # entries together with copies of the other members.
             is_equal = hello is link.hello and membership.counts(peer)
             if (is_equal and not membership.is_behind(hello)) or (
                 newer and history.is_old(hello, membership.disks.stored)
@@ -562,7 +534,7 @@ class RaftEngine:
             self._follow(now)
 
     def _watch_membership(self, now: float) -> None:
-        """Watch this node's way into the cluster; once its acks count, acknowledge its log."""
+        """Advance bootstrapping or joining; on gaining the right to vote, acknowledge the log."""
         self._membership.poll(now, self._elections.leader)
         may_vote = self._membership.permissions.may_vote
         if may_vote and not self._could_vote:
@@ -591,7 +563,7 @@ class RaftEngine:
             self._lost_leader()
 
     def _after_tick(self) -> None:
-        """Act on what SyncObj's tick has changed: commit index, leadership, new log records."""
+        """Act on the results of SyncObj's tick: commit index, leadership and new log records."""
         shared, leader = self._shared, self._leadership.current
         syncobj = shared.syncobj
         if leader is not None:
@@ -606,20 +578,19 @@ class RaftEngine:
             self._reads.finish()
         if shared.journal.sequence > self._written_to:
             if self._leadership.current:
-                shared.runtime.flush()  # send first, so that followers write at the same time
+                shared.runtime.flush()  # send first, so that the followers write in parallel
             self._write_log()
 
     def _write_log(self) -> None:
-        """Have new log records written to disk."""
         self._written_to = self._shared.journal.sequence
         self._writing = True
         self._shared.disk.kick()
 
     def _after_messages(self) -> None:
-        """Do at once what others wait for, after the messages of one socket read.
+        """Do the latency-critical work after handling the messages of one socket read.
 
-        A leader commits, applies and answers; a follower writes what was added to its log, and
-        applies later (`on_durable`).
+        A leader commits, applies and responds. A follower writes its new entries to disk, and
+        applies entries later, in `on_durable`.
         """
         shared = self._shared
         if self._leadership.current:
@@ -632,7 +603,7 @@ class RaftEngine:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
-        """Have a follower apply what is committed: after a pause, unless a read waits for it."""
+        """Schedule a follower to apply committed entries, without delay if a read is waiting."""
         runtime = self._shared.runtime
         if self._reads.waiting:
             runtime.wake()
@@ -641,7 +612,7 @@ class RaftEngine:
             runtime.wake_in(APPLY_PAUSE_S)
 
     def _watch_disk(self, now: float) -> None:
-        """Silence a leader whose disk hangs, so that others take over."""
+        """Detect a hanging disk; a leader then stops sending, so that another node is elected."""
         journal = self._shared.journal
         if journal.durable:
             self._stalled_since, self._shared.disk_stalled = None, False
@@ -706,7 +677,7 @@ class RaftEngine:
             self._lost_leader()
 
     def _follows(self, leader: str) -> None:
-        """Report a newly heard leader of the present term."""
+        """Report a newly discovered leader of the current term to the application."""
         shared = self._shared
         self._reported = leader
         shared.counters["leader_changes"] += 1

@@ -1,7 +1,7 @@
-"""The interface of consensus: the rest of the node calls `Consensus`, which calls `Application`.
+"""The interfaces of consensus: the node calls `Consensus`, and consensus calls `Application`.
 
-Everything here runs on one thread and never blocks. Clock, random numbers and peers reach consensus
-through `Runtime`, its disk through `log.NodeDisk`. The simulator implements what is behind both.
+All calls run on one thread and never block. Consensus reaches the clock, random numbers and the
+network through `Runtime`, and the disk through `NodeDisk`. The simulator substitutes both.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -12,11 +12,11 @@ from typing import Final, NamedTuple, NoReturn, Protocol
 from kvraft.problems import Problem
 
 ANY_MEMBER: Final = "the node of --join"
-"""The peer name under which `--join` is dialled, as the name of that node is unknown."""
+"""Placeholder peer name for the `--join` address, whose node name is not yet known."""
 
 
 class Role(StrEnum):
-    """The part a node plays, in Raft's words; REJOINING counts for nothing yet."""
+    """A node's Raft role. A REJOINING node does not count towards any quorum yet."""
 
     LEADER = "leader"
     FOLLOWER = "follower"
@@ -25,7 +25,7 @@ class Role(StrEnum):
 
 
 class Failure(Enum):
-    """Why a proposal or a barrier has no result; the first two mean not applied."""
+    """Why a proposal or read barrier failed. After NOT_LEADER or NO_QUORUM, nothing was applied."""
 
     NOT_LEADER = "not the leader"
     NO_QUORUM = "no quorum"
@@ -35,7 +35,7 @@ class Failure(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """A proposal that committed: its log index and what `Application.apply` returned."""
+    """A committed proposal: its log index and the result of `Application.apply`."""
 
     index: int
     result: object
@@ -43,38 +43,36 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class NotHandedOver:
-    """Why nobody has taken leadership over."""
+    """The result of a failed leadership transfer."""
 
     why: str
     may_yet: bool = False
-    """The target was told to campaign: it may still hear of it, and lead."""
+    """Whether the target was told to campaign, and so may still become leader."""
     silent: bool = False
-    """Nobody answers who could take it."""
+    """Whether the transfer failed because no eligible voter responded."""
 
 
 ProposeDone = Callable[[Applied | Failure], None]
 TransferDone = Callable[[NotHandedOver | None], None]
 BarrierDone = Callable[[Failure | None], None]
-"""Called with None once this node has applied what was committed before the barrier was asked."""
+"""Receives None once this node has applied all entries committed before the barrier's request."""
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """One peer as this node sees it."""
-
     name: str
     connected: bool
-    """Both directions: our connection is acknowledged and theirs is accepted."""
+    """Whether both the outbound and the inbound connection have completed their handshake."""
     match_index: int
-    """Leader only, else 0."""
+    """Highest log index known to be stored on the peer; 0 unless this node is the leader."""
     contact_age_ms: int | None
-    """Since the newest heartbeat that it answered was sent; None: never. Leader only."""
+    """Age of the newest heartbeat that the peer acknowledged; None if unknown or on a follower."""
     is_learner: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ConsensusStatus:
-    """A snapshot of consensus for `status`, health and metrics; `counters` only grow."""
+    """The consensus state for status, health checks and metrics. `counters` never decrease."""
 
     name: str
     role: Role
@@ -87,23 +85,23 @@ class ConsensusStatus:
     snapshot_index: int
     peers: tuple[PeerStatus, ...]
     disk_id: int = 0
-    """The identity that the member table knows this node's disk by; 0: unknown."""
+    """The ID under which the member table lists this node's disk; 0 if unknown."""
     counters: Mapping[str, int] = field(default_factory=dict)
     problems: tuple[Problem, ...] = ()
-    """Why this node does not take part, which peers refuse it, and which are too old."""
+    """Warnings, such as why this node cannot vote, or which peers refuse its connections."""
     voters: tuple[str, ...] = ()
-    """By this node's log, and by name. Empty, as the learners, while it does not know them."""
+    """Sorted names of the voters according to this node's log; empty while they are unknown."""
     learners: tuple[str, ...] = ()
 
 
 class Committed(NamedTuple):
-    """An entry that is committed; every leader of `known_in` or a later term has it."""
+    """A committed entry. Every leader of term `known_in` or later has this entry in its log."""
 
     log_index: int
     term: int
-    """The entry's own term."""
+    """The term of the entry."""
     known_in: int
-    """The term in which this was learned."""
+    """The term in which the node learned that the entry is committed."""
 
 
 class TermStart(NamedTuple):
@@ -112,15 +110,15 @@ class TermStart(NamedTuple):
     log_index: int
     term: int
     digest: int
-    """A checksum of the entry behind it; 0: that is not known yet."""
+    """Checksum of the term's second entry; 0 if that entry is not known yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """What a dialler says of itself, and an acceptor answers, before anything else travels.
+    """The handshake message in which both ends of a peer connection describe themselves.
 
-    `cluster_id` is 0 before the bootstrap is applied; `origin` is the digest of the backup that the
-    first state was restored from (0: empty). `boot_id` is random for each process start.
+    `cluster_id` is 0 until the bootstrap entry is applied. `origin` is the digest of the backup
+    that the cluster was restored from, or 0. `boot_id` is drawn randomly at each process start.
     """
 
     cluster_id: int
@@ -132,36 +130,37 @@ class Hello:
     protocol_max: int
     command_version: int
     endpoint: str
-    """Where clients reach this node; for hints and `Members` only."""
+    """The sender's client address; used only for leader hints and the member list."""
     rejoining: bool = False
-    """It comes with an empty disk and counts for nothing until its `MemberDisk` is committed."""
+    """Whether the sender has a new disk, and cannot vote until its `MemberDisk` entry commits."""
     members_index: int = 0
-    """Log index at which its member table last changed: whose table is newer, when two differ."""
+    """Log index of the last change to the sender's member table; the higher index is newer."""
     memory_limit: int = 0
-    """Bytes of memory that its process may use; 0: unknown."""
+    """Memory limit of the sender's process in bytes; 0 if unknown."""
     committed: Committed | None = None
-    """The newest entry that it knows to be committed; None: unknown."""
+    """The newest entry that the sender knows to be committed; None if unknown."""
     term_starts: Sequence[TermStart] = ()
-    """The newest up to that entry, without a gap: which history it is."""
+    """The first entries of the latest terms up to `committed`; they identify the log's history."""
     members: Mapping[str, int] = field(default_factory=dict)
-    """The members that it knows, each with the disk that counts there (0: none yet). Its own name
-    has its own disk once it may vote. Empty: unknown."""
+    """The sender's member table: node name to disk ID, or to 0 if no disk is registered. The sender
+    lists its own disk once it may vote. Empty if the members are unknown.
+    """
     next_disk_id: int = 0
-    """The identity that it takes next, and has already if the member table says so; 0: none."""
+    """The disk ID that the sender switches to once the member table lists it; 0 if none."""
     cluster_name: str = ""
-    """The name of its cluster; empty: unknown."""
+    """The name of the sender's cluster; empty if unknown."""
     is_configured: bool = False
-    """Whether it has its members from the log, where they can change."""
+    """Whether the sender takes its member list from the log rather than from `--peers`."""
     is_learner: bool = False
     address: str = ""
-    """Where other nodes reach it; empty: unknown."""
+    """The address at which other nodes reach this member; empty if unknown."""
     meant_for: str = ""
-    """Whom a dialler wants to reach; empty: unknown, or anybody."""
+    """The name of the node that the dialler expects to reach; empty for any node."""
     reads_codes: bool = False
-    """Whether it reads encoded refusals and warnings; nodes of 0.1 to 0.3 read only text."""
+    """Whether the sender understands refusal codes; versions 0.1 to 0.3 read only text."""
 
     def is_disk(self, disk_id: int | None) -> bool:
-        """Return whether this is its disk, by the identity that it has or the one it takes next."""
+        """Return whether `disk_id` is the sender's current or announced next disk ID."""
         return bool(disk_id) and disk_id in (self.disk_id, self.next_disk_id)
 
 
@@ -170,12 +169,12 @@ class SnapshotSource(Protocol):
 
     @property
     def index(self) -> int:
-        """Log index of the last entry it holds."""
+        """Log index of the last entry that the snapshot covers."""
         ...
 
     @property
     def term(self) -> int:
-        """Term of that entry."""
+        """Term of the last entry that the snapshot covers."""
         ...
 
     def read(self, offset: int, size: int) -> bytes:
@@ -184,34 +183,34 @@ class SnapshotSource(Protocol):
 
 
 class SnapshotSink(Protocol):
-    """A snapshot being written by another thread; never blocks the caller."""
+    """A snapshot that another thread writes to disk; no method blocks the caller."""
 
     def write(self, block: bytes) -> None:
         """Queue one block of the state's encoding."""
         ...
 
     def backlog_bytes(self) -> int:
-        """Bytes queued and not yet written, so that the encoder can pause."""
+        """Return the number of queued bytes, so that the encoder can pause for a slow disk."""
         ...
 
     def commit(self, done: Callable[[], None]) -> None:
-        """Fsync, make it CURRENT, trim the log behind it, then call `done`.
+        """Fsync the snapshot, make it the current snapshot, trim the log, then call `done`.
 
-        Where a newer one is CURRENT or on its way, drop it instead and call `done` at once: the
-        status says which is CURRENT then.
+        If a newer snapshot exists or is being installed, this snapshot is discarded, and `done` is
+        still called. `ConsensusStatus.snapshot_index` tells which snapshot is current.
         """
         ...
 
     def abort(self) -> None:
-        """Drop what was written."""
+        """Discard the partly written snapshot."""
         ...
 
 
 class Loading(Protocol):
-    """A state being built from a snapshot in slices, beside the live one."""
+    """A state that is loaded from a snapshot in small steps, while the live state stays in use."""
 
     def step(self) -> bool:
-        """Do about a millisecond of work; True once complete. Raises on a malformed state."""
+        """Load for about a millisecond; return True when done. Raises if the state is malformed."""
         ...
 
 
@@ -220,36 +219,36 @@ class Listed(Protocol):
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The member's node name."""
         ...
 
     @property
     def address(self) -> str:
-        """Where other nodes reach it; empty: unknown."""
+        """The address at which other nodes reach this member; empty if unknown."""
         ...
 
     @property
     def is_learner(self) -> bool:
-        """Whether it has no vote yet."""
+        """Whether the member receives the log without voting."""
         ...
 
     @property
     def since(self) -> int:
-        """The log index that was applied when it was added."""
+        """The applied index at the time when the member was added."""
         ...
 
 
 class Application(Protocol):
-    """What consensus asks of the node above it; none of it may raise for a user's mistake."""
+    """The callbacks from consensus to the state machine. Bad user input must never raise here."""
 
     def apply(self, index: int, payload: bytes) -> object:
-        """Apply one committed entry; called once an index, in order. A raise stops the node."""
+        """Apply a committed entry, once per index and in order. An exception stops the node."""
         ...
 
     def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
-        """The disks that an entry gives to members, and its configuration; asked as it is appended.
+        """Return the disk IDs and the configuration that a newly appended entry sets.
 
-        Either may be empty. None for most entries.
+        Either part may be empty. The result is None for entries that do not concern membership.
         """
         ...
 
@@ -258,256 +257,259 @@ class Application(Protocol):
         ...
 
     def adopt(self, loading: Loading, index: int) -> None:
-        """Replace the state by the loaded one, which holds everything up to `index`."""
+        """Replace the live state with the loaded state, which covers the log up to `index`."""
         ...
 
     def take_snapshot(self, deadline: float, done: Callable[[object], None]) -> None:
-        """Take a snapshot of the present state; `done` is called once, however that ends."""
+        """Take a snapshot of the current state; call `done` once, on success or on failure."""
         ...
 
     def on_leading(self, term: int) -> None:
-        """The node leads and has applied an entry of its own term: it may propose from now on."""
+        """Called once this node is leader and has applied an entry of its term; it may propose."""
         ...
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:
-        """The node does not lead (any more); `leader` is known and heard from, or None."""
+        """Called when this node steps down or its leader changes; `leader` is None if unknown."""
         ...
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Leader only: `name` comes with another disk; propose `MemberDisk`. May be repeated."""
+        """Propose `MemberDisk` for a member with a new disk. Leader only; calls may repeat."""
         ...
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Leader only: propose these disks of members, in one entry."""
+        """Propose the members' rotated disk IDs in one log entry. Called only on the leader."""
         ...
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
-        """A message of the application from a peer (forwarding)."""
+        """Handle an application message from a peer, such as a forwarded request."""
         ...
 
     def on_peer_lost(self, peer: str) -> None:
-        """Messages sent to, or awaited from, this peer since its link came up may be lost."""
+        """Called when a connection with the peer closes; messages in flight may be lost."""
         ...
 
 
 class EventSink(Protocol):
-    """Where lines for people go."""
+    """A destination for log lines."""
 
     def __call__(self, text: str, *, warning: bool = False) -> None:
-        """Report one line; `warning`: somebody should look at it."""
+        """Log one line; `warning` means that an operator should investigate."""
         ...
 
 
 class Runtime(Protocol):
-    """Everything consensus needs of the world."""
+    """The clock, random numbers, network and process control that consensus depends on."""
 
     def now(self) -> float:
-        """Monotonic seconds."""
+        """Return the monotonic time in seconds."""
         ...
 
     def random(self) -> float:
-        """Uniform in [0, 1)."""
+        """Return a uniform random number in [0, 1)."""
         ...
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Hand one message to the outbound connection; False if it is down or, for bulk, full.
+        """Queue a message for a peer; return False if the connection is down or, for bulk, full.
 
-        Messages that are not bulk overtake bulk at piece boundaries.
+        Control messages (`bulk=False`) overtake queued bulk messages at the next piece boundary.
         """
         ...
 
     def flush(self) -> None:
-        """Let what was sent leave now: the caller is about to wait for the disk."""
+        """Send the queued messages now, because the caller is about to wait for the disk."""
         ...
 
     def dial_at(self, peer: str, address: str) -> None:
-        """Keep a connection to this peer; its next dial goes to this address."""
+        """Keep a connection to the peer, and use this address for the next dial."""
         ...
 
     def forget(self, peer: str) -> None:
-        """Dial this peer no more, and close both connections."""
+        """Stop dialling the peer, and close the connections in both directions."""
         ...
 
     def dial_now(self, peer: str) -> None:
-        """Dial this peer without waiting for the pause between dials."""
+        """Dial the peer immediately, skipping the retry delay."""
         ...
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
-        """Close both connections of this peer; `warning`: somebody should look at the reason."""
+        """Close both connections with the peer, and log the reason, optionally as a warning."""
         ...
 
     def wake(self) -> None:
-        """Call `tick` soon (once, after what runs now)."""
+        """Schedule one call of `Consensus.tick` after the current callback returns."""
         ...
 
     def wake_in(self, seconds: float) -> None:
-        """Call `tick` about so much later."""
+        """Schedule a call of `Consensus.tick` after about this many seconds."""
         ...
 
     def event(self, text: str, *, warning: bool = False) -> None:
-        """A line for people: role changes with the reason, refused peers, conflicts."""
+        """Log an event, such as a role change, a refused peer or a log conflict."""
         ...
 
     def leave(self) -> None:
-        """End the node in good order: it was removed from its cluster."""
+        """Shut the node down gracefully, because it was removed from its cluster."""
         ...
 
     def fatal(self, reason: str) -> NoReturn:
-        """Stop the node at once; nothing it has not yet sent may leave it."""
+        """Stop the node immediately, without sending any queued messages."""
         ...
 
 
 class LinkListener(Protocol):
-    """What the connections to peers ask and tell."""
+    """The callbacks from the peer transport to consensus."""
 
     def hello(self) -> Hello:
-        """What this node says of itself now."""
+        """Return the HELLO that describes this node in a handshake."""
         ...
 
     def check_hello(self, hello: Hello) -> Problem | None:
-        """May this peer's connection be accepted (or, for an answer, kept)?"""
+        """Return the reason to refuse a connection with the HELLO's sender, or None to accept."""
         ...
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
-        """Our dial of this address was acknowledged; messages may be sent."""
+        """Called when the peer has accepted our connection; messages can now be sent to it."""
         ...
 
     def on_introduced(self, hello: Hello) -> None:
-        """A dial of `ANY_MEMBER` was acknowledged; that connection is not kept."""
+        """Called with the HELLO of the node at the `--join` address; that connection then
+        closes.
+        """
         ...
 
     def on_outbound_down(self, peer: str) -> None:
-        """Our connection is lost; what was sent may be too."""
+        """Called when our connection to the peer closes; messages in flight may be lost."""
         ...
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """The peer's dial was accepted by us."""
+        """Called when this node has accepted a connection from the peer."""
         ...
 
     def on_inbound_down(self, peer: str) -> None:
-        """The peer's connection is lost."""
+        """Called when the peer's connection to this node closes."""
         ...
 
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        """One whole message arrived, and `more` with it.
+        """Handle one message; `more` means that further messages of the same socket read follow.
 
-        A malformed one raises `ProtocolError`, which closes the connection.
+        A malformed message raises `ProtocolError`, which closes the connection.
         """
         ...
 
     def on_piece(self, peer: str) -> None:
-        """Part of a message arrived: the peer lives (a slow link must not look dead)."""
+        """Called when part of a large message arrives, so that a slow peer is not taken for
+        dead.
+        """
         ...
 
     def on_writable(self, peer: str) -> None:
-        """A link that was full has room for bulk again."""
+        """Called when a full connection has room for bulk messages again."""
         ...
 
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
-        """A dial was refused, closed or timed out (the fast path of an election waits for this).
+        """Called when a dial is refused, closed or times out; this can trigger a fast failover.
 
-        `refusal`: why the peer does not want to talk to this node.
+        `refusal` is the peer's reason, if the peer gave a reason.
         """
         ...
 
 
 class Consensus(LinkListener, Protocol):
-    """One node's consensus: proposals, barriers, snapshots, and its place among the peers."""
+    """Consensus as the rest of the node uses it: proposals, read barriers, snapshots, members."""
 
     # -- what the node above asks
     def propose(self, payload: bytes, done: ProposeDone) -> None:
-        """Leader only; `done` is called exactly once. It leaves in the next tick, see `tick`."""
+        """Propose an entry, to be sent in the next tick. Leader only; `done` is called once."""
         ...
 
     @property
     def term(self) -> int:
-        """The present term, together with `role`; cheap, for the head of every answer."""
+        """The current term. Reading it is cheap, because every response header contains it."""
         ...
 
     @property
     def role(self) -> Role:
-        """The part this node plays now; cheap, for the hot path."""
+        """This node's current role. Reading it is cheap enough for every request."""
         ...
 
     def read_barrier(self, done: BarrierDone) -> None:
-        """ReadIndex (thesis 6.4) on any node; a follower asks the leader. `done` is called once.
+        """Start a ReadIndex barrier (Raft thesis 6.4) in the next tick; a follower asks the leader.
 
-        It begins in the next tick, see `tick`.
+        `done` is called once, within an election timeout.
         """
         ...
 
     def status(self) -> ConsensusStatus:
-        """Return the present state; cheap."""
+        """Return the current consensus status; the call is cheap."""
         ...
 
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:
-        """Hand leadership to `to` (None: the furthest peer); `done(None)` once it leads."""
+        """Transfer leadership to `to`, or else to the most up-to-date voter; then call `done`."""
         ...
 
     def bootstrap(self, without: Collection[str]) -> str | None:
-        """An operator begins the cluster now, without these members; return why it cannot be."""
+        """Bootstrap the cluster without the given members; return an error text on failure."""
         ...
 
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
-        """The replicated member table changed (or was loaded): which disk counts for each name.
+        """Adopt the replicated member table, which maps each node name to its valid disk ID.
 
-        `name` is the cluster's, if all members have agreed on one.
+        `name` is the cluster name, if all members have agreed on a name.
         """
         ...
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
-        """The members in the state; called before `set_members`.
+        """Adopt the member list of the state machine; call this before `set_members`.
 
-        `is_recorded`: they come from a configuration entry, not from the cluster's beginning.
+        `is_recorded` is True if the list comes from a configuration entry, not from the bootstrap.
         """
         ...
 
     def addresses(self) -> Mapping[str, str]:
-        """The address that the log should have for each member; empty: none is known."""
+        """Return the peer address to record in the log for each member; "" if it is unknown."""
         ...
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """The newest HELLO of every member heard from in this boot, and this node's own."""
+        """Return this node's HELLO, and the newest HELLO of each member reached since startup."""
         ...
 
     def quorum_reachable(self) -> bool:
-        """Return False where requests must be answered NO_QUORUM now.
+        """Return False if requests must currently fail with NO_QUORUM.
 
-        That is a leader out of contact with a majority, and a follower that hears no leader or that
-        the leader has not heard for one election timeout: it must not accept what it cannot
-        forward.
+        A leader needs contact with a majority. A follower must have heard the leader, and have been
+        heard by it, within an election timeout; otherwise it could not forward requests.
         """
         ...
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
-        """Start a snapshot of the state as applied right now; returns its index."""
+        """Start a snapshot of the applied state; return its log index and the sink to write to."""
         ...
 
     def keep_log(self, limit_bytes: int) -> None:
-        """Keep up to so much log on disk for a follower that is far behind; at first, none."""
+        """Set how many bytes of log may be retained for a lagging follower; initially 0."""
         ...
 
     def lagging_followers(self) -> Mapping[str, int]:
-        """Leader only: the bytes that each follower lacks that is far behind, and can catch up."""
+        """Return the lag in bytes of each lagging follower that can catch up. Leader only."""
         ...
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
-        """Send an application message; False: not handed over.
+        """Send an application message to a peer; return False if the message was not queued.
 
-        Bulk is not, where the link is full; too much of the rest closes it.
+        A full connection rejects bulk messages. Too many queued control messages close it.
         """
         ...
 
     # -- what the driver calls
     def tick(self) -> None:
-        """Let time pass: timers, elections, apply; after each batch of events and `tick_ms`."""
+        """Run timers, elections and apply; call it after each event batch and every `tick_ms`."""
         ...
 
 
 class ApplyError(Exception):
-    """This kvraft cannot apply an entry; the text has the exception and its notes."""
+    """This version cannot apply a log entry; the message includes the cause and its notes."""
 
     def __init__(self, index: int, term: int | None, error: Exception) -> None:
         self.index = index
@@ -516,4 +518,4 @@ class ApplyError(Exception):
 
 
 class ProtocolError(Exception):
-    """Bytes from a peer that are not of the protocol: its connection is closed and counted."""
+    """A peer sent bytes that violate the protocol; its connection is closed."""

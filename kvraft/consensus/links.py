@@ -1,4 +1,4 @@
-"""The connections to and from each peer, and which process has its name."""
+"""The state of the connections to and from each peer."""
 
 from collections import defaultdict, deque
 from collections.abc import Callable
@@ -11,19 +11,17 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Problem
 
 # -- Connections
+# A node sends on connections that it dialled, and receives on connections that the peer dialled.
+# Whenever either connection opens or closes, the *epoch* of the link changes. Pending responses may
+# then never arrive, so pending requests and messages held for an fsync are dropped.
 #
-# A node sends on connections that it dialled, and receives on those that the peer dialled. When
-# either is made or lost, the *epoch* of the pair changes: answers that were awaited may never come,
-# so whatever waits for them is cleared, and messages held back for the disk are dropped.
-#
-# Several processes can run under one name: a copied directory, a wrong address, a name that leads
-# to two machines. The peer is the process that our dial has reached, and it stays the peer while a
-# connection with it is open. Messages from another process wait until our dial has reached it, and
-# are never read if that reaches a different one.
+# Several processes can claim one node name, because of a copied data directory or a wrong address.
+# The process that our dial reached holds the name for as long as a connection with it is open.
+# Messages from another process are buffered, and are read only if our dial reaches that process.
 
 
 _WAITING_MESSAGES = 256
-"""Newest messages kept from a process that our dial has not reached yet."""
+"""Maximum number of messages buffered from a process that our dial has not reached yet."""
 
 
 @dataclass(slots=True)
@@ -34,24 +32,24 @@ class Link:
     inbound: bool = False
     epoch: int = 0
     changed_at: float = 0.0
-    """When the epoch changed."""
+    """Time of the last epoch change."""
     hello: Hello | None = None
-    """Newest HELLO of the process that our dial reached last."""
+    """Newest HELLO of the process that our last successful dial reached."""
     address: str = ""
-    """The address at which our dial reached that process."""
+    """The address at which our last successful dial reached the peer."""
     inbound_hello: Hello | None = None
-    """HELLO of the process that dialled us last."""
+    """HELLO of the process that most recently connected to this node under the peer's name."""
     seen: Hello | None = None
-    """Newest HELLO under the peer's name, even if its cluster or its disk was refused."""
+    """Newest HELLO under the peer's name, even if it was refused for its cluster or disk ID."""
     refusal: Problem | None = None
     """Why the peer refused our last dial, if it did."""
     waiting: deque[bytes] = field(default_factory=lambda: deque(maxlen=_WAITING_MESSAGES))
     rival: Hello | None = None
-    """HELLO of another process that wants the name of the one that has it."""
+    """HELLO of a second process that claims the peer's name."""
     asked_at: float | None = None
-    """Since when the process that has the name must show that it is there."""
+    """Time of the unanswered ping that checks whether the name's holder is still running."""
     answered_at: float = float("-inf")
-    """When it last did."""
+    """Time at which the process that holds the name last answered a ping."""
 
     @property
     def up(self) -> bool:
@@ -60,13 +58,13 @@ class Link:
 
     @property
     def is_reached(self) -> bool:
-        """Whether our dial leads to the process that dialled us."""
+        """Whether our dial reached the same process that connected to this node."""
         heard, reached = self.inbound_hello, self.hello
         return heard is not None and reached is not None and heard.boot_id == reached.boot_id
 
     @property
     def holder(self) -> Hello | None:
-        """The process that has the peer's name now, if any."""
+        """HELLO of the process that currently holds the peer's name, if any."""
         return self.hello if self.outbound or (self.inbound and self.is_reached) else None
 
 
@@ -79,7 +77,7 @@ class _Held:
 
 
 class Links:
-    """Sends messages, some only once the disk has caught up, and reports when an epoch ends."""
+    """Sends messages to peers, holding some back until an fsync, and reports epoch changes."""
 
     def __init__(
         self, shared: Shared, on_epoch: Callable[[str], None], disk_of: Callable[[str], int | None]
@@ -99,7 +97,7 @@ class Links:
         self._of.setdefault(peer, Link())
 
     def peek(self, name: str) -> Link:
-        """Return the link for a name that may be a stranger's, without remembering the name."""
+        """Return the link for a name without storing it, because the name may not be a member's."""
         return self._of.get(name) or Link()
 
     def seen(self) -> list[Hello]:
@@ -107,12 +105,12 @@ class Links:
         return [link.seen for link in self._of.values() if link.seen is not None]
 
     def hellos(self) -> dict[str, Hello]:
-        """Return the newest HELLO of each other member that was heard from."""
+        """Return the newest HELLO of each other member that this node has reached."""
         links = {peer: self._of[peer] for peer in self._shared.peers}
         return {peer: link.hello for peer, link in links.items() if link.hello and link.is_reached}
 
     def refusals(self) -> dict[str, Problem]:
-        """Return why peers refuse this node, as warnings with the field `refused_by`."""
+        """Return the peers' reasons for refusing this node, each with the field `refused_by`."""
         return {
             peer: link.refusal.after(f"{peer} refuses {self._shared.name}: ", refused_by=peer)
             for peer, link in self._of.items()
@@ -120,7 +118,7 @@ class Links:
         }
 
     def one_way(self, since: float) -> list[str]:
-        """Return the peers that have answered our dial by that time, and do not dial us."""
+        """Return the peers that have had only an outbound connection since the given time."""
         return sorted(
             peer
             for peer, link in self._of.items()
@@ -135,7 +133,7 @@ class Links:
         )
 
     def send_durable(self, peer: str, message: Message, *, hold: bool = True) -> None:
-        """Send once everything logged so far is on disk, unless the link's epoch ends before."""
+        """Send a message once the log is durable; drop it if the link's epoch changes first."""
         link, journal = self._of[peer], self._shared.journal
         if not link.outbound:
             return
@@ -146,7 +144,7 @@ class Links:
             self._held.append(_Held(journal.sequence, peer, link.epoch, data))
 
     def release(self, sequence: int) -> None:
-        """Send what waited for the disk up to `sequence`."""
+        """Send the held messages whose log records up to `sequence` are now durable."""
         while self._held and self._held[0].sequence <= sequence:
             held = self._held.popleft()
             link = self._of[held.peer]
@@ -155,7 +153,7 @@ class Links:
 
     # -- connections
     def outbound_up(self, peer: str, ack: Hello, address: str) -> list[bytes]:
-        """Note that our dial was accepted; return the messages that have waited for that."""
+        """Record that the peer accepted our dial; return the messages buffered until then."""
         link = self._of[peer]
         link.hello, link.address, link.outbound = self.up_to_date(ack), address, True
         waiting = list(link.waiting) if link.is_reached else []
@@ -183,14 +181,14 @@ class Links:
         self._next_epoch(peer, link)
 
     def forget(self, peer: str) -> None:
-        """Close the connections of a peer for good, and drop what it has said."""
+        """Close a peer's connections permanently, and discard its HELLOs and its refusal."""
         link = self._of[peer]
         link.hello = link.inbound_hello = link.refusal = None
         link.outbound = link.inbound = False
         self._shared.runtime.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
-        """Return whether a message comes from the peer; keep it if that is not known yet."""
+        """Return whether a message is from the process that our dial reached; if not, buffer it."""
         link = self._of[peer]
         if link.is_reached or not self._shared.switches.one_process:
             return True
@@ -209,19 +207,19 @@ class Links:
 
     # -- identities
     def note_next_disk(self, peer: str, disk_id: int) -> None:
-        """Note which identity the peer takes next."""
+        """Record the next disk ID that the peer has announced."""
         self._change_hellos(peer, lambda hello: replace(hello, next_disk_id=disk_id))
 
     def update_disk_ids(self) -> None:
-        """Give each peer its next disk ID, if the member table lists that ID now."""
+        """Switch each peer's HELLO to its next disk ID, if the member table now lists that ID."""
         for peer in self._of:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
-        """Return a HELLO with the identity that its process has by now, perhaps without knowing."""
+        """Return the HELLO with its next disk ID as current ID, if the member table lists it."""
         before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
-            # It may have told its next identity since it began to connect.
+            # The process may have announced its next disk ID after it sent this HELLO.
             hello = replace(hello, next_disk_id=hello.next_disk_id or before.next_disk_id)
         taken = hello.next_disk_id
         if not taken or taken != self._disk_of(hello.name):

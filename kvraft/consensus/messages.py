@@ -1,4 +1,4 @@
-"""The messages between nodes, and their binary form."""
+"""The messages between nodes, and their binary encoding."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,27 +19,27 @@ T = TypeVar("T")
 
 @dataclass_transform(frozen_default=True)
 def _message(cls: type[T]) -> type[T]:
-    """Make a dataclass that only the type checker treats as frozen, so that instances are cheap."""
+    """Make a dataclass that is frozen only for the type checker, which keeps construction fast."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
 
 @_message
 class Message:
-    """What all messages have: the sender's current term."""
+    """Base class of all peer messages; `term` is the sender's current term."""
 
     term: int
 
 
 @_message
 class Append(Message):
-    """Entries to store behind (previous_index, previous_term); answers repeat `sequence`."""
+    """Raft's AppendEntries request; the response echoes `sequence`."""
 
     sequence: int
     previous_index: int
     previous_term: int
     commit: int
     entries: tuple[Entry, ...]
-    """Only terms and payloads are sent: the index follows from the position."""
+    """The entries to append. Their indexes are not sent, but follow from `previous_index`."""
 
 
 @_message
@@ -48,22 +48,24 @@ class _AppendAnswer(Message):
     sequence: int
     success: bool
     index: int
-    """On success, the index up to which the log matches the leader's; else, where to continue."""
+    """On success, the last index that matches the leader's log; otherwise the index to retry
+    from.
+    """
 
 
 @_message
 class AppendAck(_AppendAnswer):
-    """The answer of a voter: the entries are on its disk, and count towards commit."""
+    """An active member's response to `Append`; the acknowledged entries are durable on its disk."""
 
 
 @_message
 class Progress(_AppendAnswer):
-    """The answer of a node that is rejoining: paces the leader, and never counts towards commit."""
+    """A rejoining node's response to `Append`: it paces the leader, but never counts for commit."""
 
 
 @_message
 class VoteRequest(Message):
-    """A request for a vote in `term`; `forced`: grant it although a leader is alive."""
+    """A request for a vote in `term`; `forced` asks for the vote even if a leader is alive."""
 
     last_index: int
     last_term: int
@@ -72,14 +74,14 @@ class VoteRequest(Message):
 
 @_message
 class VoteAnswer(Message):
-    """The answer to a vote request. A refusal is sent too: it shows that the vote was split."""
+    """The response to a vote request. Refusals are sent too, so that split votes are detected."""
 
     granted: bool
 
 
 @_message
 class PreVoteRequest(Message):
-    """Asks whether the receiver would vote for the sender in `term` + 1; changes no state."""
+    """Asks whether the receiver would vote for the sender in the next term; changes no state."""
 
     round: int
     last_index: int
@@ -88,7 +90,7 @@ class PreVoteRequest(Message):
 
 @_message
 class PreVoteAnswer(Message):
-    """The answer to a pre-vote request, with its `round`."""
+    """The response to a pre-vote request; it echoes the request's `round`."""
 
     round: int
     granted: bool
@@ -96,12 +98,14 @@ class PreVoteAnswer(Message):
 
 @_message
 class HigherTerm(Message):
-    """Tells the receiver that its term is old."""
+    """Tells the receiver that its term is outdated."""
 
 
 @_message
 class Heartbeat(Message):
-    """A heartbeat, which also confirms reads; `heard` is the newest one that was answered."""
+    """A heartbeat, also used to confirm reads; `heard` is the receiver's last acknowledged
+    number.
+    """
 
     number: int
     heard: int
@@ -110,19 +114,19 @@ class Heartbeat(Message):
 
 @_message
 class HeartbeatAck(Message):
-    """The answer to heartbeat `number`, from a node in the same term."""
+    """The response to heartbeat `number`, from a node in the same term."""
 
     number: int
 
 
 @_message
 class TimeoutNow(Message):
-    """Asks the receiver to campaign at once, as leadership is handed to it (thesis 3.10)."""
+    """Asks the target of a leadership transfer to campaign immediately (Raft thesis 3.10)."""
 
 
 @_message
 class SnapshotChunk(Message):
-    """A part of the snapshot (index, snapshot_term), from byte `offset`; `total` bytes in all."""
+    """A chunk of a snapshot, starting at byte `offset`; `total` is the size of the snapshot."""
 
     index: int
     snapshot_term: int
@@ -134,7 +138,7 @@ class SnapshotChunk(Message):
 
 @_message
 class SnapshotAck(Message):
-    """Confirms a snapshot up to `offset`; `installed`: it is durable and in use."""
+    """Acknowledges a snapshot up to byte `offset`; `installed` means it is durable and loaded."""
 
     request_term: int
     index: int
@@ -152,14 +156,14 @@ class Join(Message):
 
 @_message
 class ReadAsk(Message):
-    """Asks the leader for a read index; `nonce` is used once."""
+    """Asks the leader for a read index; `nonce` identifies the request."""
 
     nonce: int
 
 
 @_message
 class ReadAnswer(Message):
-    """The answer to a `ReadAsk`: the index that must be applied before reading."""
+    """The response to a `ReadAsk`: the index that must be applied before reading."""
 
     nonce: int
     index: int
@@ -167,28 +171,30 @@ class ReadAnswer(Message):
 
 @_message
 class Ping(Message):
-    """Asks the receiver whether it is there: another process, `rival`, has come under its name."""
+    """Checks that the receiver is alive, after the process with boot ID `rival` claimed its
+    name.
+    """
 
     rival: int
 
 
 @_message
 class Pong(Message):
-    """The answer to a `Ping`."""
+    """The response to a `Ping`."""
 
     rival: int
 
 
 @_message
 class NextDisk(Message):
-    """Says which identity the sender takes as soon as the member table gives it."""
+    """Announces the disk ID that the sender will use once the member table lists that ID."""
 
     disk_id: int
 
 
 @_message
 class Moved(Message):
-    """Says that the sender reaches a member at an address that the log does not have."""
+    """Reports that the sender reaches a member at an address that differs from the log's."""
 
     name: str
     address: str
@@ -202,19 +208,18 @@ class ApplicationMessage(Message):
 
 
 # -- Their binary form
-#
-# A message is a type byte, a version byte, the sender's term and a body. Lengths are checked before
-# anything is built, and nothing received is ever unpickled. Whatever is not exactly one message
-# raises `ProtocolError`.
+# A message consists of a type byte, a version byte, the sender's term and a body. Lengths are
+# checked before anything is built, and received data is never unpickled. Input that is not exactly
+# one message raises `ProtocolError`.
 
 
 VERSION: Final = 1
-"""Version of the binary form of all messages; peers agree on it in their HELLO."""
+"""Version of the message encoding; peers check their compatibility in the handshake."""
 TERM_MAX: Final = 1 << 62
-"""Largest term accepted; no correct node comes near it."""
+"""Largest term accepted from a peer; a correct node never comes close to it."""
 
 _HEAD: Final = Struct("<BBQ")  # type, version, term
-_APPEND: Final = Struct("<QQQQI")  # sequence, previous index and term, commit, entries
+_APPEND: Final = Struct("<QQQQI")  # sequence, previous index and term, commit, entry count
 _ENTRY: Final = Struct("<QBI")  # term, kind, bytes of payload
 _CHUNK: Final = Struct("<QQQQQ")  # index, term, offset, total, commit
 _COMMAND, _NO_OP = 0, 1
@@ -242,7 +247,7 @@ _FIXED: Final[dict[int, tuple[type[Message], Struct]]] = {
 
 
 def _packer(cls: type[Message], kind: int, body: Struct) -> Callable[[Message], bytes]:
-    """Return a function that encodes one kind of fixed-size message, head and body at once."""
+    """Return a function that encodes one type of fixed-size message with a single `pack` call."""
     whole = Struct(_HEAD.format + body.format[1:])
     fields = attrgetter("term", *(name for name in cls.__dataclass_fields__ if name != "term"))
     single = len(cls.__dataclass_fields__) == 1
@@ -258,7 +263,7 @@ _PACKERS: Final = {cls: _packer(cls, kind, body) for kind, (cls, body) in _FIXED
 
 
 def encode(message: Message) -> bytes:
-    """Return the encoded message; ValueError if a number does not fit."""
+    """Encode a message; raise ValueError if a number is out of range."""
     try:
         pack = _PACKERS.get(type(message))
         if pack is not None:
@@ -277,7 +282,7 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """Decode one message; ProtocolError if `data` is not exactly one."""
+    """Decode a message; raise ProtocolError unless `data` is exactly one valid message."""
     try:
         kind, version, term = _HEAD.unpack_from(data)
     except struct_error:
@@ -301,7 +306,7 @@ def decode(data: bytes) -> Message:
 
 
 def entry_bytes(command: bytes) -> int:
-    """Return how many bytes an entry takes in an append."""
+    """Return the encoded size of an entry in an `Append` message."""
     return _ENTRY.size + len(command)
 
 

@@ -1,4 +1,4 @@
-"""Who the members of the cluster are, and what is a majority of them."""
+"""Cluster configurations, and the majority arithmetic on their voters."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -10,29 +10,27 @@ Position = TypeVar("Position", int, float)
 
 @dataclass(frozen=True)
 class Configuration:
-    """The members of a cluster, by name.
+    """The names of a cluster's voters and learners.
 
-    A member that counts for nothing at the moment, because it rejoins or has lost its place in the
-    member table, remains a voter: a majority is as large as before, and has to do without it. Whose
-    answers count is decided as they arrive (`Membership.counts`).
+    A voter remains a voter while it rejoins or has no registered disk, so the quorum size does not
+    shrink. `Membership.counts` decides for each response whether it counts towards the quorum.
     """
 
     voters: frozenset[str]
     learners: frozenset[str] = frozenset()
-    """Members that receive the log and never count."""
+    """Members that receive the log but never count towards a quorum."""
 
     @property
     def members(self) -> frozenset[str]:
-        """Voters and learners."""
         return self.voters | self.learners
 
     def others(self, name: str) -> tuple[str, ...]:
-        """Return all members but one, by name."""
+        """Return the sorted names of all members except `name`."""
         return tuple(sorted(self.members - {name}))
 
     @cached_property
     def majority(self) -> int:
-        """How many voters are a majority."""
+        """The number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
     def is_quorum(self, names: Iterable[str]) -> bool:
@@ -40,8 +38,8 @@ class Configuration:
         return len(self.voters.intersection(names)) >= self.majority
 
     def reached(self, positions: Mapping[str, Position], start: Position) -> Position:
-        """Return the highest position that a majority has reached.
+        """Return the highest position (log index or time) that a majority of voters has reached.
 
-        `start`: the position of those that are not in `positions`.
+        A voter that is missing from `positions` is at position `start`.
         """
         return sorted([positions.get(name, start) for name in self.voters])[-self.majority]

@@ -1,4 +1,4 @@
-"""Time and size limits of consensus, and a switch for each guard around PySyncObj."""
+"""Timeouts and size limits of consensus, and a test switch for each safety check."""
 
 from dataclasses import dataclass
 
@@ -7,206 +7,214 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Time limits of consensus, in milliseconds.
+    """Timeouts and intervals of consensus, in milliseconds.
 
-    The defaults suit a LAN: without a leader, a request is answered within 1.1 s.
+    The defaults suit a LAN: without a leader, a request gets a response within 1.1 s.
     """
 
     heartbeat_ms: int = 100
-    """Pause between heartbeats: a fifth of the shortest election timeout, so that two may be
+    """Interval between heartbeats: a fifth of the minimum election timeout, so that two may be
     lost."""
     election_min_ms: int = 500
-    """Shortest election timeout. A leader heard within this time counts as alive: nobody else gets
-    a vote (thesis 4.2.3). Also the time after which a question is repeated."""
+    """Minimum election timeout, and the retry interval for unanswered requests. A node that heard
+    its leader within this time refuses to vote (Raft thesis 4.2.3).
+    """
     election_max_ms: int = 1_000
-    """Longest election timeout. A leader that hears no majority for this long steps down."""
+    """Maximum election timeout. A leader that hears no majority for this long steps down."""
     split_vote_min_ms: int = 100
-    """Shortest pause before a split vote is repeated."""
+    """Minimum delay before an election is retried after a split vote."""
     split_vote_max_ms: int = 200
-    """Longest such pause: far below an election timeout, as nobody leads meanwhile."""
+    """Maximum delay before retrying after a split vote; short, as there is no leader meanwhile."""
     redial_grace_ms: int = 50
-    """Time for a leader whose connection is lost to answer a new dial, before others campaign."""
+    """Time for a disconnected leader to accept a new connection before followers campaign."""
     rank_delay_ms: int = 25
-    """Delay between followers that campaign after a lost connection, so that they do not split the
-    vote."""
+    """Stagger between the followers' campaigns after the leader disconnects, to avoid a split
+    vote.
+    """
     fast_retry_ms: int = 50
-    """Pause before a refused campaign after a lost connection is repeated, until the election
-    timeout."""
+    """Retry delay for a campaign during a fast failover, until the election timeout passes."""
     transfer_contact_ms: int = 300
-    """Leadership is handed only to a peer that answered a heartbeat sent within this time, the
-    length of three. Proposals wait meanwhile."""
+    """The target of a leadership transfer must have acknowledged a heartbeat sent within this time
+    (three heartbeat intervals), because writes wait during the transfer.
+    """
     disk_stall_ms: int = 2_000
-    """Longest fsync of a leader; beyond it, it falls silent, so that others take over."""
+    """If a leader's fsync takes longer than this, it stops sending, so that another node leads."""
     tick_ms: int = 20
-    """Pause between polls of the engine when nothing else happens."""
+    """Interval between ticks of an idle engine."""
     redial_ms: int = 50
-    """Pause between two dials of a peer, plus up to half at random; short, so that a healed link is
-    soon used."""
+    """Delay between dials of a peer, plus up to 50 % jitter; short, to use a healed link soon."""
     tell_commit_ms: int = 5
-    """Time after which followers are told of a commit that no append has carried; up to twice that
-    while more is committed. It is longer than one caller's pause between two writes, and shorter
-    than what a watcher at a follower would notice."""
+    """Delay before followers get a commit index that no append has carried; up to twice as long
+    under load. It exceeds the gap between one client's writes, but is too short for watchers to
+    notice.
+    """
     rejoin_report_ms: int = 5_000
-    """Pause between log lines that say why a node takes no part."""
+    """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
-    """Time without a leader after which a node that has begun a cluster tells its peers so
-    again."""
+    """Time without a leader after which a bootstrapped node reconnects to resend its HELLO."""
     rotation_ms: int = 10_000
-    """Time for members to take new identities. Until it is over, a process that comes without one
-    may be the copy for which they do. The leader needs some milliseconds; a member that cannot hear
-    it must not wait forever for one that never comes."""
+    """Time limit for a disk ID rotation, which normally takes milliseconds. During this time, a new
+    process without the announced disk ID is refused as a possible copy. The limit keeps a member
+    that cannot reach the leader from refusing such processes forever.
+    """
     lagging_follower_ms: int = 30_000
-    """Time for which the log is kept for a follower that is far behind and gets no nearer. It
-    outlasts a burst of writes, a broken connection, or a restart."""
+    """Time for which the log is retained for a lagging follower that makes no progress. It is long
+    enough for a burst of writes, a broken connection or a restart.
+    """
     keep_commit_ms: int = 50
-    """Shortest pause between two records of the newest committed entry on disk."""
+    """Minimum interval between writes of the commit index file."""
     handshake_ms: int = 1_000
-    """Longest time from a dial to the answer to HELLO. A proxy accepts connections for a dead node
-    too (Toxiproxy #123)."""
+    """Timeout from the start of a dial to the HELLO response. A TCP connection alone proves
+    nothing, because a proxy also accepts connections for a dead node (Toxiproxy #123).
+    """
     lookup_ms: int = 200
-    """Longest wait for a name server if the peer's last address is known; then that one is
-    dialled."""
+    """Timeout of a DNS lookup after which the peer's last known address is dialled instead."""
     refused_redial_ms: int = 1_000
-    """Pause after a refused HELLO: somebody has to change the reason first."""
+    """Delay before redialling after a refused HELLO, which usually needs an operator's action."""
     unacknowledged_ms: int = 3_000
-    """TCP_USER_TIMEOUT: a connection with bytes unacknowledged for this long is closed, so that a
-    healed link is dialled anew instead of waiting for TCP's growing pauses."""
+    """TCP_USER_TIMEOUT: a connection with data unacknowledged for this long is closed, so that a
+    healed link is redialled instead of waiting for TCP's retransmission backoff.
+    """
     resend_ms: int = 50
-    """TCP repeats a lost packet this long after a round trip, not after 200 ms (Linux 6.15 or
-    newer). With a quarter of the packets lost, leaders then change half as often. Not below 40 ms,
-    for which acks may be held back."""
+    """Minimum TCP retransmission timeout, instead of the default 200 ms (Linux 6.15 or newer). At
+    25 % packet loss, it halves the leader changes. Keep it above the 40 ms of delayed acks.
+    """
     keepalive_ms: int = 1_000
-    """Idle time before a keepalive, and pause between keepalives. An inbound connection needs them,
-    as it writes nothing."""
+    """Idle time before the first TCP keepalive, and the interval between keepalives. An inbound
+    connection never writes, so only keepalives detect its loss.
+    """
     close_ms: int = 250
-    """Longest time in which a stopping node sends what is queued."""
+    """Maximum time that a stopping node spends on sending its queued messages."""
     scrub_step_ms: int = 100
-    """Pause between two reads of 64 KiB that check the node's files: a GiB takes half an hour."""
+    """Interval between the scrubber's reads of 64 KiB; verifying 1 GiB takes half an hour."""
     scrub_pause_ms: int = 10_000
-    """Pause before each pass over all files."""
+    """Delay before each pass of the scrubber over all files."""
     repair_pause_ms: int = 30_000
-    """Pause before a file is replaced whose predecessor was damaged too: the disk may be broken."""
+    """Delay before repairing a file whose replacement was damaged too, as the disk may be
+    broken.
+    """
     event_repeat_ms: int = 10_000
-    """Shortest pause between log lines about the same problem of a link."""
+    """Minimum interval between log lines about the same connection problem."""
 
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """Limits of what is in flight or in memory, for a peer or a node."""
+    """Flow control: limits on the data in flight or in memory, per peer or per node."""
 
     piece_bytes: int = 64 << 10
-    """Larger messages are cut into pieces of this size, between which heartbeats can be sent."""
+    """Larger messages are split into pieces of this size, so that heartbeats can be interleaved."""
     message_bytes: int = 6 << 20
-    """Largest message; a connection that announces a larger one is closed."""
+    """Maximum message size; a connection that carries a larger message is closed."""
     send_buffer_bytes: int = 4 << 20
-    """Most bulk bytes (appends, snapshot chunks) that may wait on a link."""
+    """Maximum bytes of bulk messages (appends, snapshot chunks) queued on one connection."""
     control_buffer_bytes: int = 8 << 20
-    """Most control bytes that may wait on a link (one message always fits). Beyond it the peer is
-    not reading, and the connection is closed, so that the loss of a control message is noticed."""
+    """Maximum bytes of control messages queued on one connection; one message always fits. On
+    overflow the connection is closed, so that no control message is lost unnoticed.
+    """
     handshakes: int = 64
-    """Most inbound connections without a HELLO; one more closes the oldest of them."""
+    """Maximum inbound connections awaiting a HELLO; a further connection closes the oldest."""
     append_bytes: int = 4 << 20
-    """Largest append. The replica keeps single entries below it."""
+    """Maximum size of an append message. The replica keeps each entry below this size."""
     window_appends: int = 64
-    """Most unanswered appends to one follower."""
+    """Maximum number of unacknowledged appends per follower."""
     log_tail_bytes: int = 16 << 20
-    """Log kept on disk before the newest snapshot's end, so that a slow follower needs no
-    snapshot."""
+    """Bytes of log kept before the newest snapshot, so that a slow follower needs no snapshot."""
     snapshot_chunk_bytes: int = 256 << 10
-    """Size of a snapshot chunk; each is acknowledged."""
+    """Size of a snapshot chunk; the follower acknowledges each chunk."""
     snapshot_window: int = 4
-    """Most unanswered snapshot chunks to one follower."""
+    """Maximum number of unacknowledged snapshot chunks per follower."""
     load_bytes: int = 2 << 20
-    """Bytes of a snapshot that a follower loads in a second at least; a quarter of the usual."""
+    """Assumed minimum speed of loading a snapshot, in bytes per second: a quarter of normal."""
     apply_batch: int = 256
-    """Most log entries applied in one tick, so that a restart does not block the loop."""
+    """Maximum entries applied in one tick, so that a long backlog does not block the event loop."""
     apply_bytes: int = 128 << 10
-    """Most payload bytes applied in one tick (at least one entry): about 5 ms of small commands."""
+    """Maximum payload bytes applied in one tick, about 5 ms of work; one entry always fits."""
 
 
 # -- Switches of the guards around PySyncObj
-#
-# Tests and mutants turn them off one at a time, because a guard without a test that fails for lack
-# of it proves nothing. Production never changes the defaults.
+# Tests and mutants turn the safety checks off one at a time, to show that a test fails without each
+# check. Production never changes the defaults.
 
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """Guards around PySyncObj (docs/pysyncobj.md) and disks; only tests turn one off."""
+    """The safety checks around PySyncObj (docs/pysyncobj.md) and disks; only tests disable them."""
 
     normalise_appends: bool = True
-    """A follower never truncates what matches. Off: appends reach SyncObj as they came."""
+    """A follower never truncates matching entries. Off: SyncObj gets appends unchanged."""
     term_on_acks: bool = True
-    """An ack counts only in the term that asked for it. Off: any ack counts."""
+    """An ack counts only in the term of its request. Off: acks from any term count."""
     clamp_snapshot_commit: bool = True
-    """A piece of a snapshot never commits. Off: each one moves SyncObj's commit index."""
+    """Snapshot chunks commit nothing. Off: each chunk advances SyncObj's commit index."""
     align_log_to_snapshot: bool = True
-    """The log keeps what extends the snapshot. Off: recovery drops it, as SyncObj does."""
+    """Recovery keeps the log entries after the snapshot. Off: it drops them, as SyncObj does."""
     hold_acks_for_disk: bool = True
-    """Acks wait for the fsync of what they claim. Off: they leave at once."""
+    """A follower acknowledges entries only after their fsync. Off: acks are sent immediately."""
     vote_durable: bool = True
-    """Votes, and requests for them, wait for their fsync. Off: they leave at once."""
+    """Votes and vote requests are sent only after the vote's fsync. Off: they are sent at once."""
     leader_counts_own_disk: bool = True
-    """The leader counts itself only up to its own fsync. Off: SyncObj's hard-wired 1."""
+    """The leader counts its own entries only after their fsync. Off: it counts them at once."""
     distrust_stored_commit: bool = True
-    """The commit index is learned again after a restart. Off: the log's end counts."""
+    """The commit index is learned again after a restart. Off: the whole log counts as committed."""
     single_callback: bool = True
-    """A deposed leader answers its pending proposals. Off: they wait forever."""
+    """A deposed leader fails its pending proposals. Off: the proposals wait forever."""
     probe: bool = True
-    """One append in flight until the follower's position is known. Off: a burst."""
+    """Only one append is in flight until a follower's position is known. Off: appends burst."""
     fast_backtracking: bool = True
-    """A refusal names the first index of the conflicting term. Off: one entry a refusal."""
+    """A rejected append backtracks by a whole term. Off: it backtracks by one entry."""
     prevote: bool = True
-    """No campaign that a majority would refuse. Off: campaign at once."""
+    """A node campaigns only after winning a pre-vote. Off: it campaigns without a pre-vote."""
     stickiness: bool = True
-    """No vote while a leader is alive. Off: votes are given at once."""
+    """A node refuses to vote while its leader is alive. Off: it votes regardless."""
     higher_term_notice: bool = True
-    """A node in an old term is told the new one. Off: silence."""
+    """A node in an old term is told the current term. Off: its messages are ignored silently."""
     check_quorum: bool = True
-    """A leader without contact to a majority steps down. Off: it stays."""
+    """A leader without contact to a majority steps down. Off: it remains leader."""
     own_term_barrier: bool = True
-    """No read index before an entry of the own term is committed. Off: at once."""
+    """A leader serves reads only after committing an entry of its term. Off: it does not wait."""
     barrier_fresh_round: bool = True
-    """A read counts only answers to a round begun after it. Off: any round's answers."""
+    """Only a heartbeat round started after a read confirms that read. Off: any round does."""
     send_time_contact: bool = True
-    """Contact is when the answered heartbeat was sent. Off: when the answer arrived."""
+    """Contact with a peer dates from sending the heartbeat. Off: from receiving the response."""
     link_epochs: bool = True
-    """What was awaited from a link dies with either connection of the pair."""
+    """Pending requests to a peer are dropped when a connection changes. Off: they stay pending."""
     ask_again: bool = True
-    """Unanswered questions are asked again. Off: once."""
+    """Unanswered requests to peers are retried. Off: each request is sent only once."""
     rejoin_silence: bool = True
-    """A rejoining node gives nothing that counts. Off: it votes and acks at once."""
+    """A rejoining node sends no votes or acks that count. Off: it votes and acks immediately."""
     rejoin_burned_vote: bool = True
-    """It becomes a voter with this term's vote spent. Off: it may vote in this term."""
+    """A rejoined node does not vote in the current term. Off: it may vote in that term."""
     disk_identity: bool = True
-    """Only the disk in the member table counts for a name. Off: any disk."""
+    """Only the disk listed in the member table counts for a node name. Off: any disk counts."""
     fast_failover: bool = True
-    """A leader whose connection is lost is given 50 ms. Off: a full timeout."""
+    """Followers campaign 50 ms after the leader disconnects. Off: after an election timeout."""
     hear_all: bool = True
-    """A disk of no cluster votes only after all members were heard. Off: at once."""
+    """An empty node votes only after it has reached all members. Off: it votes immediately."""
     keep_committed: bool = True
-    """What was committed is known after a restart. Off: only once a leader tells."""
+    """The newest committed entry is recorded on disk. Off: a restarted node must ask a leader."""
     compare_names: bool = True
-    """Nodes that begin with other names are refused. Off: only strangers are."""
+    """A node whose `--peers` lists different members is refused. Off: only non-members are."""
     cluster_names: bool = True
-    """Nodes of a cluster with another name are refused. Off: their name is not looked at."""
+    """A node with a different cluster name is refused. Off: cluster names are ignored."""
     one_process: bool = True
-    """Only the process at a peer's address is listened to. Off: whoever dials under its name."""
+    """Only the process at a peer's address is heard. Off: any process that uses the name is."""
     keep_holder: bool = True
-    """Who answers is not replaced by another process with its name. Off: the newest one wins."""
+    """A live peer keeps its name when a second process claims it. Off: the newest process wins."""
     renew_disks: bool = True
-    """Once a copy of a disk is in use, members take new identities. Off: the copy has theirs."""
+    """Members rotate their disk IDs when a disk copy is in use. Off: the copy's ID stays valid."""
     know_successors: bool = True
-    """Who has told its next identity must show it. Off: the one in the member table is enough."""
+    """A peer that announced its next disk ID must present that ID. Off: the old ID suffices."""
     compare_newer: bool = True
-    """Histories are compared with who has a newer member table too. Off: only with who counts."""
+    """Histories are also compared with peers that have a newer member table. Off: only members."""
     compare_leader: bool = True
-    """Who does not count must have what is committed here, to be followed. Off: its cluster ID."""
+    """A leader with an unknown disk must have our committed entries. Off: the cluster ID
+    suffices.
+    """
     distrust_process: bool = True
-    """Who has lost entries is refused as a process. Off: as a disk, which its original has too."""
+    """After lost entries, only that process is refused. Off: every process with its disk ID is."""
     members_on_append: bool = True
-    """A configuration counts from when it is in the log. Off: from when it is applied."""
+    """A configuration takes effect when it is appended to the log. Off: when it is applied."""
     vote_for_newcomers: bool = True
-    """A candidate gets a vote even if this log lacks its promotion. Off: it gets none."""
+    """A node votes for a candidate whose promotion is missing from its log. Off: it refuses."""
     lone_vote_durable: bool = True
-    """The only voter leads once its vote is on disk. Off: at once."""
+    """A single voter becomes leader only once its vote is durable. Off: it leads immediately."""

@@ -1,4 +1,4 @@
-"""What the parts of the engine share, and how a failure stops the node."""
+"""The state that the engine's components share, and the handling of fatal errors."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -41,7 +41,7 @@ COUNTERS = (
     "terms_adopted",
     "terms_led",
 )
-"""Counters that `status` shows from the start, at 0."""
+"""The counters that `status` reports; each starts at 0."""
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class Shared:
 
     name: str
     configuration: Configuration
-    """The newest one in the log; changed by `Configurations`, together with `peers`."""
+    """The newest configuration in the log; `Configurations` updates it together with `peers`."""
     timing: Timing
     flow: Flow
     switches: Switches
@@ -60,22 +60,22 @@ class Shared:
     journal: Journal
     syncobj: SyncObjNode = field(init=False)
     peers: tuple[str, ...] = field(init=False)
-    """The other members."""
+    """The names of the other members."""
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether the disk hangs. The node then neither campaigns nor sends as the leader."""
+    """Whether the disk hangs. The node then neither campaigns nor sends as leader."""
     last_heartbeat: int = 0
     last_append: int = 0
-    """The numbers of the newest heartbeat round and append; they grow across terms."""
+    """The numbers of the newest heartbeat round and append; both keep growing across terms."""
     dead: bool = False
-    """Whether `fatal` was called: nothing may be sent after that."""
+    """Whether `fatal` was called; the node must not send anything afterwards."""
 
     def __post_init__(self) -> None:
         self.peers = self.configuration.others(self.name)
 
     def fatal(self, reason: str) -> NoReturn:
-        """Stop the node, because going on could do damage."""
+        """Stop the node, because continuing could corrupt data."""
         self.dead = True
         self.runtime.fatal(reason)
 
@@ -84,7 +84,7 @@ class Shared:
         return self.journal.vote.term
 
     def random_seconds(self, low_ms: int, high_ms: int) -> float:
-        """Return a random duration between two."""
+        """Return a random duration between `low_ms` and `high_ms`, in seconds."""
         return (low_ms + (high_ms - low_ms) * self.runtime.random()) / 1000
 
 
@@ -96,7 +96,7 @@ R = TypeVar("R")
 
 
 class Guarded(Protocol):
-    """An object whose entry points are guarded."""
+    """An object whose methods can be decorated with `entry_point`."""
 
     _shared: Shared
 
@@ -105,7 +105,7 @@ G = TypeVar("G", bound=Guarded)
 
 
 def entry_point(method: Callable[Concatenate[G, P], R]) -> Callable[Concatenate[G, P], R]:
-    """Stop the node on any exception but ProtocolError, which is the peer's fault."""
+    """Make any exception in the method fatal, except ProtocolError, which is the peer's fault."""
 
     @wraps(method)
     def guarded(self: G, /, *args: P.args, **kwargs: P.kwargs) -> R:

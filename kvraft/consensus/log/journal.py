@@ -1,4 +1,4 @@
-"""The Raft log: SyncObj's journal, kept in a write-ahead log with records of its own."""
+"""The Raft log: a journal for PySyncObj that is stored in kvraft's write-ahead log."""
 
 import gzip
 import pickle
@@ -25,11 +25,9 @@ from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
 from kvraft.storage.wal import WriteAheadLog
 
 # -- SyncObj's form of a log command
-#
-# SyncObj unpickles the commands that it applies, so bytes from the network or the disk never reach
-# it. Only payloads are sent and stored. The pickle around a payload is written here, opcode by
-# opcode, so that taking the payload out is a slice. `test_pysyncobj_contract.py` checks it against
-# `pickle`.
+# SyncObj unpickles the commands that it applies, so it must never get raw bytes from the network or
+# the disk. Only payloads are sent and stored. The pickle around a payload is built here, opcode by
+# opcode, so that a slice extracts the payload. `test_pysyncobj_contract.py` checks the format.
 
 
 NO_OP = b"\x01"
@@ -50,21 +48,20 @@ def wrap(payload: bytes | memoryview) -> bytes:
 
 
 def payload_of(command: bytes) -> memoryview:
-    """Return the payload of a command that `wrap` made; empty for a no-op, which is shorter."""
+    """Return the payload of a command built by `wrap`; the payload of a no-op is empty."""
     return memoryview(command)[PAYLOAD_AT : -len(_TAIL)]
 
 
 def snapshot_notice(index: int, term: int) -> bytes:
-    """Return what SyncObj reads in place of its own snapshot: last index and term, no state."""
+    """Return a stand-in for SyncObj's own snapshot format, with only the last index and term."""
     last, before = (NO_OP, index, term), (NO_OP, index - 1, term)
     return gzip.compress(pickle.dumps((None, last, before, ())), mtime=0)
 
 
 # -- Records in the write-ahead log, and their replay
-#
-# ADD appends one entry; CUT removes all from an index on; TERM holds term and vote; RESET starts
-# again behind a snapshot; MEMBERS holds the member table. TERM and MEMBERS do not depend on earlier
-# records, so each new segment begins with them, and older segments can be deleted.
+# ADD appends an entry. CUT truncates the log from an index. TERM stores term and vote. RESET
+# restarts the log after a snapshot. MEMBERS stores the member table. Each new segment starts with
+# TERM and MEMBERS, which depend on no earlier record, so that older segments can be deleted.
 
 
 VERSION: Final = 1
@@ -74,18 +71,18 @@ FIRST_INDEX: Final = 1
 
 _ADD: Final = Struct("<QQB")  # index, term, is a no-op
 _CUT: Final = Struct("<Q")
-_TERM: Final = Struct("<QBB")  # term, spent vote, finished rejoin; then the vote's name
+_TERM: Final = Struct("<QBB")  # term, vote is spent, has rejoined; the candidate's name follows
 _RESET: Final = Struct("<QQ")
-_MEMBERS: Final = Struct("<QQB")  # cluster id, index of the change, members
-_MEMBER: Final = Struct("<QB")  # disk id, bytes of the name that follows
+_MEMBERS: Final = Struct("<QQB")  # cluster ID, index of the last change, member count
+_MEMBER: Final = Struct("<QB")  # disk ID, length of the name that follows
 
 
 class RecordError(ValueError):
-    """A record with a valid checksum that makes no sense: damage, or a newer version's log."""
+    """A log record has a valid checksum but invalid content: it is damaged or too new."""
 
 
 class Entry(NamedTuple):
-    """A log entry; SyncObj takes it for a plain tuple."""
+    """A log entry; SyncObj treats it as a plain tuple."""
 
     command: bytes
     log_index: int
@@ -94,20 +91,21 @@ class Entry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """Term and vote, as they are kept on disk."""
+    """The current term and vote, as stored on disk."""
 
     term: int = 0
     voted_for: str | None = None
     spent: bool = False
-    """Whether no vote may be given in this term, although none is recorded: this node's former disk
-    may have given it."""
+    """Whether this node must not vote in this term, because it may already have voted with its
+    previous disk.
+    """
     rejoined: bool = False
-    """Whether the node is a voter again after a rejoin with this disk."""
+    """Whether the node has finished rejoining the cluster with this disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The member table as last applied here, which tells after a restart whose vote counts."""
+    """The member table as last applied; after a restart, it determines whose votes count."""
 
     cluster_id: int = 0
     index: int = 0
@@ -115,25 +113,22 @@ class Members:
 
 
 def pack_add(entry: Entry) -> bytes:
-    """Return the payload of ADD, with the command's own payload in place of its pickle."""
+    """Encode an ADD record, which stores the command's payload without the pickle around it."""
     head = _ADD.pack(entry.log_index, entry.term, entry.command == NO_OP)
     return b"".join((head, payload_of(entry.command)))
 
 
 def unpack_add(data: bytes) -> Entry:
-    """Return the entry of an ADD."""
     index, term, is_no_op = _ADD.unpack_from(data)
     command = NO_OP if is_no_op else wrap(memoryview(data)[_ADD.size :])
     return Entry(command, index, term)
 
 
 def pack_vote(vote: Vote) -> bytes:
-    """Return the payload of TERM."""
     return _TERM.pack(vote.term, vote.spent, vote.rejoined) + (vote.voted_for or "").encode()
 
 
 def pack_members(members: Members) -> bytes:
-    """Return the payload of MEMBERS."""
     parts = [_MEMBERS.pack(members.cluster_id, members.index, len(members.disks))]
     for name, disk_id in sorted(members.disks.items()):
         parts.append(_MEMBER.pack(disk_id, len(name.encode())) + name.encode())
@@ -142,7 +137,7 @@ def pack_members(members: Members) -> bytes:
 
 @dataclass(slots=True)
 class Replay:
-    """The log that is rebuilt from the records; entries below the first one are in a snapshot."""
+    """The log as rebuilt from write-ahead log records; a snapshot covers all earlier entries."""
 
     entries: list[Entry] = field(default_factory=list)
     sequences: list[int] = field(default_factory=list)
@@ -150,7 +145,7 @@ class Replay:
     members: Members = field(default_factory=Members)
 
     def feed(self, record: Record) -> None:
-        """Apply one record; RecordError if it contradicts those before."""
+        """Apply one record; raise RecordError if it contradicts the earlier records."""
         if record.version != VERSION:
             raise RecordError(
                 f"log record {record.sequence} has version {record.version}, "
@@ -201,7 +196,7 @@ class Replay:
 
 
 def replay(records: Iterable[Record]) -> Replay:
-    """Return the log that `records` describe; RecordError at the first contradiction."""
+    """Rebuild the log from `records`; raise RecordError at the first inconsistent record."""
     state = Replay()
     for record in records:
         state.feed(record)
@@ -222,29 +217,28 @@ def _members(data: bytes) -> Members:
 
 
 # -- Where each term began: this tells two histories apart, even once their entries are gone
-#
-# All entries of a term come from one leader, so two logs in which a term began alike are equal as
-# far as both have that term. Clusters that continue from copies of one disk can elect leaders of
-# the same term at the same index. They differ in the second entry of the term; the first one is
+# All entries of a term come from one leader, so two logs in which a term starts identically agree
+# throughout that term. Clusters that run on copies of the same disks can elect leaders for the same
+# term at the same index. Their logs differ in the term's second entry, because the first entry is
 # always the same no-op.
 
 
 STARTS_KEPT: Final = 40
-"""Newest term starts kept: as many as fit into a HELLO."""
+"""Number of term starts that are kept: as many as fit into a HELLO."""
 DIGESTED_BYTES: Final = 4_096
-"""Bytes of an entry that are digested, so that a HELLO stays cheap."""
+"""Number of leading bytes of an entry that are checksummed, so that building a HELLO is cheap."""
 
 
 def term_starts(
     entries: Sequence[Entry], older: Sequence[TermStart], last_index: int
 ) -> tuple[TermStart, ...]:
-    """Return the newest term starts up to a committed entry, oldest first and without a gap.
+    """Return the first entries of the latest terms up to `last_index`, oldest first, without gaps.
 
-    `entries` is the log as kept in memory, `older` what was known of the part before it.
+    `entries` is the log in memory; `older` holds the term starts known from before that log.
     """
     first = entries[0]
     known = [start for start in older if start.log_index <= first.log_index]
-    # The beginning of the first entry's term is unknown.
+    # The start of the first entry's term is unknown, so older term starts would leave a gap.
     if not known or known[-1].term != first.term:
         known = [TermStart(FIRST_INDEX, 0, 0)] if first.log_index == FIRST_INDEX else []
     at = 0
@@ -259,7 +253,7 @@ def term_starts(
 def first_difference(
     mine: Sequence[TermStart], theirs: Sequence[TermStart], last_index: int
 ) -> int | None:
-    """Return where two committed logs begin to differ, or None if no difference is known."""
+    """Return the index at which two committed logs diverge, or None if no difference is known."""
     if not mine or not theirs:
         return None
     begin = max(mine[0].log_index, theirs[0].log_index)
@@ -275,7 +269,7 @@ def first_difference(
 
 
 def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
-    """Return a checksum of a term's second entry; 0 if that is missing or may be replaced."""
+    """Return the checksum of a term's second entry; 0 if that entry is missing or uncommitted."""
     if at + 1 >= len(entries):
         return 0
     behind = entries[at + 1]
@@ -285,36 +279,36 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 
 
 # -- SyncObj's journal
+# SyncObj's own journal has no fsync and no checksums, and is rewritten in place. `Journal` keeps
+# the log in memory and appends each change to the write-ahead log, which assigns a sequence number.
+# `Journal` never waits for the disk: `on_durable` later reports the durable sequence number.
 #
-# SyncObj's own journal has no fsync and no checksum, and is rewritten in place. This one keeps the
-# log in memory and appends each change to the write-ahead log, which numbers it. It never waits for
-# that: `on_durable` tells later what is on disk.
-#
-# Commands that are applied and far from the log's end leave the memory. Only a slow follower
-# needs them, and for it they are read from disk. Index and term of every entry stay.
+# Old, applied commands are evicted from memory, and are read from disk if a lagging follower needs
+# them. The index and term of every entry stay in memory.
 
 
 _RECENT_SHARE: Final = 16
-"""The newest commands stay in memory: this part (one in 16) of `Flow.log_tail_bytes`. In normal
-operation no follower is that far behind."""
+"""The newest commands stay in memory, up to `Flow.log_tail_bytes` divided by this number. A healthy
+follower never lags further than that.
+"""
 _STEPS: Final = 16
-"""The age of commands is measured in so many steps."""
+"""Number of steps in which the age of commands is measured for eviction from memory."""
 _EVICT_MAX: Final = 1_000
-"""Most commands dropped from memory at once, which takes half a millisecond."""
+"""Maximum number of commands evicted from memory at once, which takes half a millisecond."""
 _REWRITE_MAX: Final = 10_000
-"""Most entries that are copied from a damaged part of the log, which takes 10 ms."""
+"""Maximum number of entries rewritten to replace a damaged log segment, which takes 10 ms."""
 
 
 class JournalError(AdvisedError):
-    """The log contradicts the snapshot, or SyncObj asks for something that it must never do."""
+    """The log contradicts the snapshot, or SyncObj requested a forbidden change to the log."""
 
     needs_rejoin = True
 
 
 class Journal:
-    """The log, with every change recorded on disk, and its newest commands also in memory.
+    """The Raft log, with every change recorded on disk and the newest commands also in memory.
 
-    Methods that SyncObj calls have its names and use list positions; ours use log indexes.
+    The methods that SyncObj calls use list positions; all other methods use log indexes.
     """
 
     def __init__(
@@ -333,34 +327,33 @@ class Journal:
         recent_bytes = self._flow.log_tail_bytes // _RECENT_SHARE
         self._distrust_stored_commit = distrust_stored_commit
         self.entries = state.entries or [Entry(NO_OP, FIRST_INDEX, 0)]
-        """The commands of old ones are empty: they are on disk only."""
+        """The log entries; an entry's command is empty if it was evicted from memory."""
         self._sequences = state.sequences or [0]
-        self._sizes = array("I")  # of the commands up to the newest old one
-        self._checksums = array("I")  # of the same commands
-        self._recent = 0  # list position from which on all commands are in memory
+        self._sizes = array("I")  # size of each command before position `_recent`
+        self._checksums = array("I")  # checksum of each command before position `_recent`
+        self._recent = 0  # all commands from this list position on are in memory
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
-        self._steps: deque[int] = deque()  # last index after each step
+        self._steps: deque[int] = deque()  # the last log index at each aging step
         self._step_bytes = recent_bytes // _STEPS
         self._next_step = 0
         self.vote = state.vote
         self.members = state.members
         self.sequence = log.sequence
-        """Sequence of the newest change; durable once `durable_sequence` has reached it."""
+        """Sequence number of the newest change; it is durable once `durable_sequence` is equal."""
         self.durable_sequence = log.sequence
         self.durable_index = self.entries[-1].log_index
         self.commit = self.getRaftCommitIndex()
-        """SyncObj's commit index; never stored, as it could outlive the entries that it covers."""
+        """SyncObj's commit index. It is not stored, as it could reach disk before its entries."""
         self._applied = applied  # returns the applied index
         self._on_add = on_add
         self.on_cut: Callable[[int], None] | None = None
         self.older_starts = older_starts
-        """Starts of the terms that are older than the entries kept here."""
+        """The starts of terms whose first entries have been trimmed from the log."""
         self._adopting = False
         log.preamble = self._preamble
 
     # -- what SyncObj calls
     def add(self, command: bytes, index: int, term: int) -> None:
-        """Append an entry."""
         if self._adopting:
             return
         entry = Entry(command, index, term)
@@ -371,12 +364,12 @@ class Journal:
         self._on_add(entry)
 
     def clear(self) -> None:
-        """Fail, except while a snapshot is adopted: `reset` has emptied the log then."""
+        """Raise JournalError, except while SyncObj adopts a snapshot that `reset` has recorded."""
         if not self._adopting:
             raise JournalError("SyncObj cleared the log on its own")
 
     def deleteEntriesFrom(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
-        """Remove all entries from list position `at` on, which conflict with a newer leader's."""
+        """Truncate the log from list position `at`, where it conflicts with the leader's log."""
         index = self.entries[0].log_index + at
         if self.on_cut is not None:
             self.on_cut(index)
@@ -386,18 +379,17 @@ class Journal:
         self.durable_index = min(self.durable_index, self.entries[-1].log_index)
 
     def deleteEntriesTo(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
-        """Fail: SyncObj's compaction is turned off."""
+        """Raise JournalError, because SyncObj's own log compaction is disabled."""
         raise JournalError(f"SyncObj compacted its log at {at}")
 
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
-        """Return an entry, or a bounded part of a slice.
+        """Return an entry, or a size-limited prefix of a slice.
 
-        SyncObj slices the whole tail to send, and all that is committed to apply. It continues
-        where a part ended, so a bounded one will do. To see whether to truncate, it slices from an
-        entry on, and needs to find at least two.
+        SyncObj slices all entries that it has to send or apply, and continues where a short result
+        ended. To decide whether to truncate the log, it takes an open-ended slice, which must
+        contain at least two entries if they exist.
 
-        Old entries come without their commands, which SyncObj does not look at: `with_commands`
-        gets them before they are sent.
+        Evicted entries have empty commands; `with_commands` reloads the commands before sending.
         """
         if key.__class__ is int:  # the hot path: a dozen calls for each entry
             return self.entries[key]
@@ -406,7 +398,7 @@ class Journal:
         if key.stop is not None and key.stop < stop:
             stop = key.stop
         found = self.entries[key.start : stop]
-        if len(found) < 2:  # the hot path: a single entry is never too much
+        if len(found) < 2:  # the hot path: a single entry is never limited
             return found
         taken: list[Entry] = []
         size, least = 0, 2 if key.stop is None else 1
@@ -421,33 +413,29 @@ class Journal:
         return len(self.entries)
 
     def setRaftCommitIndex(self, index: int) -> None:  # noqa: N802 (SyncObj's name)
-        """Keep the commit index in memory."""
         self.commit = index
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (SyncObj's name)
-        """Return the first index: after a restart the commit index is learned from the leader."""
+        """Return the first index: after a restart, the commit index must be learned again."""
         return FIRST_INDEX if self._distrust_stored_commit else self.last_index
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
-        """Record term and vote."""
         if term < self.vote.term:
             raise JournalError(f"term {term} after term {self.vote.term}")
         spent = self.vote.spent and term == self.vote.term
         self._set_vote(Vote(term, voted_for, spent, self.vote.rejoined))
 
     def getCurrentTerm(self) -> int:  # noqa: N802 (SyncObj's name)
-        """Return the current term."""
         return self.vote.term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802 (SyncObj's name)
-        """Return whom this node voted for in the current term."""
         return self.vote.voted_for
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 (SyncObj's name)
         """Do nothing: this journal needs no timer."""
 
     def _destroy(self) -> None:
-        """Do nothing: whoever opened the write-ahead log closes it."""
+        """Do nothing: the owner of the write-ahead log closes it."""
 
     # -- what the guards call
     @property
@@ -464,16 +452,16 @@ class Journal:
 
     @property
     def durable(self) -> bool:
-        """Whether all changes are on disk."""
+        """Whether all changes to the log are on disk."""
         return self.durable_sequence >= self.sequence
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of entry `index`; None outside the log kept here."""
+        """Return the term of entry `index`, or None if that entry is not in the log."""
         at = index - self.entries[0].log_index
         return self.entries[at].term if 0 <= at < len(self.entries) else None
 
     def holds(self, index: int, command: bytes) -> bool:
-        """Return whether entry `index`, which `term_at` knows, has this command."""
+        """Return whether entry `index`, which must be in the log, has this command."""
         at = index - self.entries[0].log_index
         ours = self.entries[at].command
         if ours:
@@ -481,11 +469,11 @@ class Journal:
         return (self._sizes[at], self._checksums[at]) == (len(command), crc32(command))
 
     def term_starts(self, last_index: int) -> tuple[TermStart, ...]:
-        """Return where the newest terms began, up to a committed entry."""
+        """Return the first entries of the latest terms, up to the committed entry `last_index`."""
         return term_starts(self.entries, self.older_starts, last_index)
 
     def on_durable(self, sequence: int) -> None:
-        """Note that everything up to `sequence` is on disk."""
+        """Record that all log records up to `sequence` are on disk, and evict old commands."""
         self.durable_sequence = max(self.durable_sequence, sequence)
         at = max(self.durable_index - self.entries[0].log_index, -1) + 1
         while at < len(self.entries) and self._sequences[at] <= self.durable_sequence:
@@ -500,19 +488,20 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Make a rejoined node a voter whose vote in this term is spent; return the sequence."""
+        """Record a finished rejoin, with no vote left in this term; return the record's
+        sequence.
+        """
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
-        """Record the member table."""
         self._append(MEMBERS, pack_members(members))
         self.members = members
 
     def align(self, index: int, term: int, *, keep_suffix: bool = True) -> None:
-        """Make the log continue a snapshot that ends at (index, term); JournalError on a gap.
+        """Make the log continue a snapshot that ends at (index, term); raise JournalError on a gap.
 
-        Entries behind the snapshot are kept. A log that ends before the snapshot, or differs at its
-        end, has nothing committed behind it, and starts again from there.
+        Entries after the snapshot are kept. If the log ends before the snapshot or conflicts with
+        its last entry, the log has no committed entries after the snapshot, and is reset.
         """
         if keep_suffix and self.term_at(index) == term:
             return
@@ -523,13 +512,13 @@ class Journal:
                 "restore the directory, or start with --rejoin",
             )
         if term > self.vote.term:
-            # The record of this term was lost in a crash, the snapshot was not. No vote of this
-            # term was durable, so none was sent.
+            # A crash lost this term's record but not the snapshot. No vote of this term was
+            # durable, so no vote was sent.
             self._set_vote(Vote(term, None, spent=False, rejoined=self.vote.rejoined))
         self.reset(index, term)
 
     def reset(self, index: int, term: int) -> None:
-        """Replace the log by an empty one behind a snapshot that ends at (index, term)."""
+        """Replace the log with an empty log that follows a snapshot ending at (index, term)."""
         sequence = self._append(RESET, _RESET.pack(index, term))
         self.entries = [Entry(NO_OP, index, term)]
         self._sequences = [sequence]
@@ -538,7 +527,7 @@ class Journal:
 
     @contextmanager
     def adopting(self) -> Iterator[None]:
-        """Ignore SyncObj's changes while it loads a snapshot, as `reset` has made them already."""
+        """Ignore SyncObj's log changes while it loads a snapshot; `reset` has already made them."""
         self._adopting = True
         try:
             yield
@@ -546,26 +535,26 @@ class Journal:
             self._adopting = False
 
     def trim(self, index: int, keep_bytes: int) -> int:
-        """Drop entries that the snapshot at `index` covers, but keep `keep_bytes` of them.
+        """Drop the entries that the snapshot at `index` covers, except for the last `keep_bytes`.
 
-        Returns the sequence from which on the log on disk is still needed.
+        Returns the sequence number of the oldest record that is still needed on disk.
         """
         at = self._back_from(min(index, self.last_index) - self.first_index, keep_bytes)
         if at > 0:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
             self._recent = len(self._sizes)
-        # Until the records of `detach` are durable, the old ones count.
+        # The old records are needed until the records that `detach` wrote are durable.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
     def bytes_behind(self, index: int) -> int:
-        """Return the size of the commands that the log has behind entry `index`."""
+        """Return the total size of the commands after entry `index`."""
         at = max(index + 1 - self.first_index, 0)
         recent = self.entries[max(at, self._recent) :]
         return sum(self._sizes[at:]) + sum([len(entry.command) for entry in recent])
 
     def _back_from(self, at: int, size: int) -> int:
-        """Return the list position of the last entry before `size` bytes of commands."""
+        """Return the list position that lies `size` bytes of commands before position `at`."""
         while at > 0:
             size -= len(self.entries[at].command) or self._sizes[at]
             if size < 0:
@@ -575,7 +564,7 @@ class Journal:
 
     # -- commands that are not in memory
     def _forget_commands(self) -> None:
-        """Drop some old commands from memory that are applied, and on disk."""
+        """Evict a batch of old commands from memory, if they are applied and durable."""
         entries = self.entries
         written = bisect_right(self._sequences, self.durable_sequence)
         end = min(min(self._old_index, self._applied()) + 1 - entries[0].log_index, written)
@@ -583,28 +572,28 @@ class Journal:
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
-            # The first entry has no record of its own, and the second one of each term tells
-            # histories apart.
+            # Keep the log's first entry, which has no record on disk, and the second entry of each
+            # term, which distinguishes diverged histories.
             if at and entries[at - 1].term == entries[max(at - 2, 0)].term:
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
 
     def with_commands(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return these successive entries with their commands; StorageError if one is damaged."""
+        """Reload the evicted commands of consecutive entries; raise StorageError on damage."""
         at = entries[0].log_index - self.entries[0].log_index
         return entries if at >= self._recent else list(self.whole(at, at + len(entries)))
 
     def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
-        """Begin a segment; return its first sequence."""
+        """Start a new log segment; return its first sequence number."""
         first = self._log.begin_segment(records)
         self.sequence = self._log.sequence
         return first
 
     def detach(self, index: int, sequence: int) -> bool:
-        """Trim the log to a snapshot at `index`, so that it needs no record below `sequence`.
+        """Trim the log to the snapshot at `index`, so that no record below `sequence` is needed.
 
-        Later entries that have such records are written again. False, and nothing is changed, if
-        they are too many or not in memory: that needs a newer snapshot.
+        Later entries in such records are rewritten. If those entries are too many or were evicted,
+        nothing changes and the result is False; the caller then needs a newer snapshot.
         """
         at = index - self.first_index
         if self._sequences[at] >= sequence:
@@ -623,7 +612,9 @@ class Journal:
         return True
 
     def whole(self, at: int, stop: int) -> Iterator[Entry]:
-        """Yield the entries of a slice with their commands, wherever those are."""
+        """Yield the entries at list positions `at` to `stop`, reading evicted commands from
+        disk.
+        """
         stop = min(stop, len(self.entries))
         while at < stop:
             if self.entries[at].command:
@@ -658,19 +649,21 @@ T = TypeVar("T")
 
 
 class Writer(Protocol):
-    """What writes to disk for the node: `storage.writer.LogWriter`, or the simulator's writer."""
+    """The background disk writer: `storage.writer.LogWriter`, or the simulator's substitute."""
 
     def kick(self) -> None:
-        """Write and fsync what the log has buffered."""
+        """Write and fsync the buffered log records."""
         ...
 
     def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
-        """Run `fn` off the loop, in order of submission, then `done(result)` on it."""
+        """Run `fn` on a worker thread in submission order, then `done(result)` on the event
+        loop.
+        """
         ...
 
 
 class QueuedSnapshot:
-    """A `SnapshotSink` whose blocks are written in order by the writer, while the node goes on."""
+    """A `SnapshotSink` whose blocks are written in order by a background thread."""
 
     def __init__(self, store: SnapshotStore, writer: Writer, index: int, term: int) -> None:
         self._writer = writer
@@ -679,12 +672,10 @@ class QueuedSnapshot:
         writer.submit(lambda: self._create(store, index, term), lambda _: None)
 
     def _create(self, store: SnapshotStore, index: int, term: int) -> None:
-        # Set on the writer's thread, like the blocks: they need not wait for the loop to hear of
-        # it.
+        # The file is set on the writer thread, so queued blocks need not wait for the event loop.
         self._file = store.create(index, term, b"")
 
     def write(self, block: bytes) -> None:
-        """Queue one block."""
         self._backlog += len(block)
 
         def written(_: None) -> None:
@@ -693,15 +684,12 @@ class QueuedSnapshot:
         self._writer.submit(lambda: self._opened().write(block), written)
 
     def backlog_bytes(self) -> int:
-        """Bytes queued and not yet written."""
         return self._backlog
 
     def commit(self, done: Callable[[], None]) -> None:
-        """Make the snapshot durable and the newest one, then call `done`."""
         self._writer.submit(lambda: self._opened().commit(), lambda _: done())
 
     def abort(self) -> None:
-        """Drop what was written."""
         self._writer.submit(lambda: self._opened().abort(), lambda _: None)
 
     def _opened(self) -> SnapshotWriter:
@@ -710,7 +698,7 @@ class QueuedSnapshot:
 
 
 class NodeDisk:
-    """The node's disk, apart from the log's buffer; only `kick` may block, on a fast disk."""
+    """Disk operations for consensus. Only `kick` may block, and only if the disk is fast."""
 
     def __init__(
         self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer
@@ -723,7 +711,7 @@ class NodeDisk:
 
     @property
     def current(self) -> SnapshotFile | None:
-        """The newest durable snapshot; readable until a newer one is committed."""
+        """The newest durable snapshot; it is readable until a newer snapshot is committed."""
         return self._store.current
 
     def pin(self) -> SnapshotFile | None:
@@ -731,32 +719,28 @@ class NodeDisk:
         return self._store.pin()
 
     def unpin(self, snapshot: SnapshotFile) -> None:
-        """Release a pinned snapshot."""
         self._store.unpin(snapshot)
 
     def kick(self) -> None:
-        """Write and fsync what the log has buffered.
-
-        `on_durable` follows; on a fast disk it is called before this returns.
-        """
+        """Write and fsync the log buffer; on a fast disk, `on_durable` runs before this returns."""
         self._writer.kick()
 
     def create(self, index: int, term: int) -> QueuedSnapshot:
-        """Begin a snapshot file."""
+        """Start writing a snapshot file."""
         return QueuedSnapshot(self._store, self._writer, index, term)
 
     def drop_before(self, sequence: int) -> None:
-        """Delete log segments below this sequence."""
+        """Delete the log segments whose records are all below this sequence number."""
         self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
 
     def scrub(self, done: Callable[[Damage | Progress], None], *, anew: bool) -> None:
-        """Check the next piece of the node's files, or `anew` the first."""
+        """Verify the next piece of the node's files; `anew` restarts from the first file."""
         self._writer.submit(lambda: self._scrubber.step(anew=anew), done)
 
     def keep_committed(self, committed: Committed) -> None:
-        """Record an entry that is committed and durable."""
+        """Write a committed, durable entry to the commit index file."""
         self._writer.submit(lambda: self._metadata.remember(committed), lambda _: None)
 
     def keep_term_starts(self, starts: Sequence[TermStart]) -> None:
-        """Record where terms began, before the entries that show it are dropped."""
+        """Store the first entry of each term, before those entries are trimmed from the log."""
         self._writer.submit(lambda: self._metadata.save_term_starts(starts), lambda _: None)

@@ -1,12 +1,12 @@
-"""The only module that imports PySyncObj: builds it, drives it and observes it.
+"""The adapter around PySyncObj; no other module imports that library.
 
-SyncObj keeps nextIndex and matchIndex, the commit rule, vote granting and the apply loop. It is
-driven only through its extension points (`transport=`, the journal, `doTick`), never through
-name-mangled members. `test_pysyncobj_contract.py` tests the behaviour relied on here, so
+SyncObj implements nextIndex and matchIndex, the commit rule, vote granting and the apply loop. It
+is driven only through its extension points (`transport=`, the journal, `doTick`), never through
+name-mangled members. `test_pysyncobj_contract.py` tests the behaviour that kvraft relies on, and
 `check_version` accepts only the tested version.
 
-SyncObj reads two globals of its module, `monotonicTime` and `random`. They decide nothing in
-production, because all of SyncObj's own timeouts are out of reach; the simulator patches both.
+SyncObj reads the module globals `monotonicTime` and `random`, which the simulator replaces. They
+affect no election in production, because SyncObj's own timeouts are effectively infinite.
 """
 
 import hashlib
@@ -34,27 +34,26 @@ _ALWAYS_S: Final = -1.0
 _UNLIMITED: Final = 1 << 60
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 
-# SyncObj's pipe would cost two file descriptors a node and two system calls a command, to wake a
-# poller that does not exist. SyncObj reads this setting again at each command.
+# SyncObj's notification pipe is unused here, and would cost two file descriptors per node and two
+# system calls per command. SyncObj reads this setting again for each command.
 library.PIPE_NOTIFIER_ENABLED = False
 
-# Its own clock is a function in Python, which it calls two dozen times for an entry.
+# SyncObj's own clock is a slower Python function, which it calls two dozen times per entry.
 library.monotonicTime = time.monotonic
 
 
 class UntestedLibraryError(Exception):
-    """The installed PySyncObj is not the one whose behaviour the guards were tested against."""
+    """The installed PySyncObj differs from the version that kvraft was tested with."""
 
 
 class PeerNode(int, Node):  # type: ignore[misc]  # the library carries no types
-    """A node as SyncObj sees it: a number with a name.
+    """A SyncObj node that hashes and compares as a small integer.
 
-    SyncObj looks nodes up a dozen times for an entry, which numbers make cheap. It sends to its
-    peers in the order of a set, which is the same for small numbers in every process.
+    Integers make SyncObj's many lookups per entry cheap. SyncObj also sends to its peers in set
+    order, which for small integers is the same in every process.
     """
 
     def __new__(cls, number: int, name: str) -> Self:
-        """Return node `number`; equal numbers are the same node."""
         del name
         return super().__new__(cls, number)
 
@@ -64,7 +63,7 @@ class PeerNode(int, Node):  # type: ignore[misc]  # the library carries no types
 
 
 class _Machine(library.SyncObj):  # type: ignore[misc]  # the library carries no types
-    """SyncObj with one replicated method, whose number in every command is 0."""
+    """A SyncObj with a single replicated method, whose method ID is 0."""
 
     def __init__(self, on_entry: Callable[[bytes], None], *args: Any, **kwargs: Any) -> None:
         self._on_entry = on_entry
@@ -76,7 +75,7 @@ class _Machine(library.SyncObj):  # type: ignore[misc]  # the library carries no
 
 
 class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
-    """SyncObj's transport: passes on what SyncObj sends, and delivers messages to it."""
+    """SyncObj's transport: forwards SyncObj's outgoing messages, and delivers incoming messages."""
 
     def __init__(self, send: Callable[[str, dict[str, Any]], bool]) -> None:
         super().__init__(None, None, None)
@@ -89,7 +88,7 @@ class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
         self._onMessageReceived(node, message)
 
     def serve(self, node: Node) -> None:
-        """Have SyncObj send its log to a node that it does not count, once that is connected."""
+        """Register a peer as a read-only node: SyncObj replicates to it but does not count it."""
         self._onReadonlyNodeConnected(node)
         self._onNodeDisconnected(node)
 
@@ -104,19 +103,19 @@ class NoPoller:
     """Replaces SyncObj's poller, which would make a needless system call in each tick."""
 
     def subscribe(self, descr: object, callback: object, mask: object) -> NoReturn:
-        """Fail: SyncObj has no sockets here, and its pipe is off."""
+        """Raise an error: SyncObj has no sockets here, and its notification pipe is disabled."""
         raise UntestedLibraryError(f"SyncObj wants to wait for {descr}: {callback}, {mask}")
 
     def unsubscribe(self, descr: object) -> None:
         """Do nothing, as nothing was subscribed."""
 
     def poll(self, timeout: float) -> None:
-        """Return at once; there is nothing to wait for."""
+        """Return immediately, because there are no sockets to wait for."""
 
 
 @cache  # the module cannot change, and the simulator starts nodes often
 def check_version(source: Path | None = None, version: str = VERSION) -> None:
-    """Raise UntestedLibraryError unless PySyncObj is byte for byte the tested one."""
+    """Raise UntestedLibraryError unless PySyncObj is byte for byte the tested version."""
     path = source or Path(library.__file__)
     digest = hashlib.sha256(path.read_bytes()).hexdigest()
     if version != TESTED_VERSION or digest != TESTED_SHA256:
@@ -128,10 +127,7 @@ def check_version(source: Path | None = None, version: str = VERSION) -> None:
 
 
 class SyncObjNode:
-    """One SyncObj instance.
-
-    An exception from it is fatal to the node, because its change may be half done.
-    """
+    """Drives one SyncObj instance. An exception from SyncObj is fatal, as it may corrupt state."""
 
     def __init__(
         self,
@@ -156,15 +152,15 @@ class SyncObjNode:
         self._send_pause = timing.tick_ms / 1000
         self._poll_interval_s = timing.heartbeat_ms / 1000
         self.pressing = False
-        """Whether a majority has voted for this node, or holds what is not committed yet."""
+        """Whether SyncObj has an election to win or entries to commit in its next tick."""
         self._commands = False  # whether there are commands to append
-        # Whether a next index was set; whether SyncObj may still have to send.
+        # Whether a peer's next index has changed, and whether SyncObj may still have to send.
         self._moved = self._sending = False
         self._send_until = self._poll_at = 0.0
         self._machine = self._build(name, on_entry)
 
     def add(self, peer: str) -> None:
-        """Make a peer known, for good; nothing is sent to it before it is `connected`."""
+        """Register a peer permanently; SyncObj sends nothing to it until `connected` is called."""
         if peer not in self._nodes:
             self._nodes[peer] = PeerNode(next(self._numbers), peer)
             self._outlet.serve(self._nodes[peer])
@@ -215,11 +211,11 @@ class SyncObjNode:
 
     @property
     def term(self) -> int:
-        return self._journal.vote.term  # equal to SyncObj's own term, as it records each change
+        return self._journal.vote.term  # SyncObj writes every term change to the journal
 
     @property
     def commit(self) -> int:
-        # Equal to SyncObj's own commit index, as it reports each change.
+        # SyncObj reports every change of its commit index to the journal.
         return self._journal.commit
 
     @property
@@ -229,29 +225,29 @@ class SyncObjNode:
 
     @property
     def behind(self) -> bool:
-        """Whether committed entries wait to be applied."""
+        """Whether there are committed entries that are not yet applied."""
         return bool(self._machine.raftLastApplied < self._journal.commit)
 
     def tick(self) -> None:
-        """Let SyncObj commit, apply and send; never waits."""
+        """Let SyncObj commit, apply and send entries; this call never blocks."""
         commands, self._commands = self._commands, False
         begun = library.monotonicTime() if commands else 0.0
         self.pressing = False
-        # Send what was appended at once. Without new commands, SyncObj would look for entries to
-        # send after applying too, in vain: half of all its looking.
+        # Send new commands immediately. Without new commands, batching stays on, because SyncObj
+        # would otherwise search for entries to send a second time, after applying.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
-        # SyncObj stops taking commands after one pause between sends, so a longer tick may have
-        # left some.
+        # SyncObj stops appending commands after one send interval, so a longer tick may have left
+        # commands in its queue.
         if commands and library.monotonicTime() - begun >= self._send_pause:
             self._commands = True
 
     def tick_if_needed(self, now: float) -> bool:
-        """Tick, if SyncObj has anything to do; return whether more is to be applied at once.
+        """Tick SyncObj if it has work; return whether committed entries remain to be applied.
 
-        It acts on commands, on votes, on entries that may commit and on committed ones to apply.
-        After a peer's position has changed, a leader sends only once a pause since its last send is
-        over, so it is ticked until then, and in any case once a heartbeat.
+        Work means new commands, votes, or entries to commit or apply. A leader is also ticked once
+        per heartbeat interval, and for one send interval after a peer's next index changes, because
+        SyncObj sends only when that interval has passed.
         """
         leads = self.state == LEADER
         if leads and self._moved:
@@ -271,9 +267,9 @@ class SyncObjNode:
 
     # -- actions of this node
     def propose(self, payload: bytes) -> bytes:
-        """On the leader, have a payload appended at the next tick; return its command.
+        """Queue a payload on the leader, to be appended in the next tick; return its command.
 
-        The journal will get this very object, by which the proposal is recognised.
+        The journal receives the same command object, so identity matches an entry to its proposal.
         """
         command = wrap(payload)
         self._commands = True
@@ -281,20 +277,22 @@ class SyncObjNode:
         return command
 
     def campaign(self) -> None:
-        """Campaign in the next term, by delivering a TimeoutNow message to SyncObj."""
+        """Start an election for the next term, by delivering a TimeoutNow message to SyncObj."""
         leader = self._machine._getLeader()  # noqa: SLF001 (public by use; None == None passes)
         self._outlet.deliver(leader, {"type": "timeout_now", "term": self.term})
-        self._outlet.connected(self._quorum)  # SyncObj campaigns only while somebody is connected
+        self._outlet.connected(self._quorum)  # SyncObj campaigns only while a peer is connected
         self.tick()
         self._outlet.disconnected(self._quorum)
 
     def adopt_term(self, term: int) -> None:
-        """Adopt a higher term as follower, by a vote request that SyncObj must refuse."""
+        """Make SyncObj a follower in a higher term, by delivering a vote request that it
+        refuses.
+        """
         message = {"type": "request_vote", "last_log_index": 0, "last_log_term": -1}
         self._outlet.deliver(self._quorum, {**message, "term": term})
 
     def resign(self) -> None:
-        """Step down in this term, by making SyncObj's own check for a lost majority fail."""
+        """Step down without changing the term, by making SyncObj's quorum check fail."""
         self._configuration.leaderFallbackTimeout = _ALWAYS_S
         try:
             self.tick()
@@ -339,18 +337,18 @@ class SyncObjNode:
         )
 
     def snapshot_piece(self, peer: str, term: int, commit: int) -> None:
-        """Deliver part of a snapshot as SyncObj's own protocol would; only tests do this."""
+        """Deliver a snapshot chunk in SyncObj's own protocol; only tests use this method."""
         message = {"type": "append_entries", "serialized": None, "commit_index": commit}
         self._outlet.deliver(self._nodes[peer], {**message, "term": term})
 
     def held(self, index: int) -> None:
-        """Tell SyncObj that a majority holds this log up to `index`."""
+        """Tell SyncObj that a majority has stored the log up to `index`."""
         if index > self.commit:
             self.pressing = True
         self._position(self._quorum, index + 1, reset=False, success=True)
 
     def next_index(self, peer: str, index: int) -> None:
-        """Set the next entry to send to the peer; says nothing about its match."""
+        """Set the peer's next index without changing its match index."""
         self._moved = True
         self._position(self._nodes[peer], index, reset=True, success=False)
 
@@ -367,10 +365,10 @@ class SyncObjNode:
         self._outlet.disconnected(self._nodes[peer])
 
     def load(self, index: int, term: int, commit: int = 0) -> bool:
-        """Tell SyncObj that the state holds all up to (index, term); return whether it agrees.
+        """Tell SyncObj that the state covers the log up to (index, term); return True on success.
 
-        SyncObj reads this from a pickle, which is made here. The journal must already be aligned.
-        `commit`: the log is committed up to here, if that is more.
+        The journal must already be aligned with the snapshot. `commit` is the known commit index,
+        and matters only if it is higher than `index`.
         """
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}
@@ -388,17 +386,17 @@ def _configuration(timing: Timing, on_state: Callable[[int, int], None]) -> Sync
     return SyncObjConf(
         autoTick=False,
         appendEntriesUseBatch=True,  # see `SyncObjNode.tick`
-        appendEntriesPeriod=timing.tick_ms / 1000,  # pause between two looks for entries to send
-        appendEntriesBatchSizeBytes=_UNLIMITED,  # it splits large entries wrongly
-        raftMinTimeout=_NEVER_S,  # `elections` decides when to campaign
+        appendEntriesPeriod=timing.tick_ms / 1000,  # interval between checks for entries to send
+        appendEntriesBatchSizeBytes=_UNLIMITED,  # SyncObj splits large entries incorrectly
+        raftMinTimeout=_NEVER_S,  # the `Elections` class decides when to campaign
         raftMaxTimeout=2 * _NEVER_S,
         connectionTimeout=3 * _NEVER_S,
         leaderFallbackTimeout=_NEVER_S,  # see `SyncObjNode.resign`
         commandsWaitLeader=False,
         commandsQueueSize=0,
         useFork=False,
-        logCompactionMinEntries=_UNLIMITED,  # `snapshots` replaces its snapshots
+        logCompactionMinEntries=_UNLIMITED,  # kvraft takes its own snapshots
         logCompactionMinTime=_NEVER_S,
-        dynamicMembershipChange=False,  # `membership` replaces it
+        dynamicMembershipChange=False,  # kvraft has its own membership changes
         onStateChanged=on_state,
     )

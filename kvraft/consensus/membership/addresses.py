@@ -1,4 +1,4 @@
-"""Where a peer may be: by the settings, by the log, and by what it says itself."""
+"""Peer addresses, as learned from the settings, from the log and from the peers themselves."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,13 +11,13 @@ class Addresses:
     """The addresses in a node's settings, each as HOST:PORT."""
 
     own: str = ""
-    """Where other nodes reach this one; empty: unknown."""
+    """The address at which other nodes reach this node; empty if unknown."""
     peers: Mapping[str, str] = field(default_factory=dict)
-    """The other nodes in `--peers`."""
+    """The addresses of the other nodes in `--peers`."""
     dial: Mapping[str, str] = field(default_factory=dict)
-    """Nothing else is tried for these."""
+    """Address overrides from `--dial`; no other address is tried for these peers."""
     join: str = ""
-    """Some member, to ask for the others."""
+    """The address of any member, from which this node learns the other members."""
 
     @property
     def given(self) -> dict[str, str]:
@@ -26,43 +26,43 @@ class Addresses:
 
 
 class AddressBook:
-    """The address to dial for each peer: one is kept until it fails, then the next is tried."""
+    """Chooses the address to dial for each peer; after a failed dial, it tries the next address."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before`: `Addresses.given` of this node's last run at the address in the log."""
+        """`before` is `Addresses.given` from this node's last run at its address in the log."""
         self._before = before
         self._name = name
         self._settings = settings
         self.recorded: Mapping[str, str] = {}
-        """The addresses in the log, this node's included."""
+        """The members' addresses as recorded in the log, including this node's address."""
         self._heard: dict[str, str] = {}
         self._chosen: dict[str, str] = {}
 
     def address(self, peer: str) -> str:
-        """Return where to dial a peer; empty: that is unknown."""
+        """Return the address to dial for a peer, or "" if no address is known."""
         candidates = self._candidates(peer)
         if self._chosen.get(peer) not in candidates:
             self._chosen[peer] = candidates[0] if candidates else ""
         return self._chosen[peer]
 
     def failed(self, peer: str, address: str) -> None:
-        """Go on to the next address, unless another one was chosen during the dial."""
+        """Switch to the peer's next address, unless the choice changed during the failed dial."""
         if address and address == self.address(peer):
             candidates = self._candidates(peer)
             self._chosen[peer] = candidates[(candidates.index(address) + 1) % len(candidates)]
 
     def hear(self, peer: str, address: str) -> None:
-        """Note where a peer is said to be; what is new is tried next."""
+        """Record a reported address of a peer; a new address is used for the next dial."""
         if address and address != self._heard.get(peer):
             self._heard[peer] = self._chosen[peer] = address
 
     def forget(self, peer: str) -> None:
-        """Drop what was heard of a peer: its name may be used again."""
+        """Discard a peer's reported address, because its name may be reused by a new member."""
         self._heard.pop(peer, None)
         self._chosen.pop(peer, None)
 
     def differences(self) -> list[str]:
-        """Return where the settings say something else than the log, one text each."""
+        """Describe each address in the settings that differs from the address in the log."""
         given = {**self._settings.peers, self._name: self._settings.own}
         return [
             f"{name} is at {self.recorded[name]}, not at {address}"
@@ -81,10 +81,10 @@ class AddressBook:
         return [*dict.fromkeys(filter(None, found))]
 
     def is_elsewhere(self) -> bool:
-        """Return whether the settings put this node, and most that they name, at new addresses.
+        """Return whether the settings give new addresses to this node and at least half its peers.
 
-        Then all have moved, and nobody is at the old ones; or these are copies of a cluster, which
-        must not dial it.
+        In that case the old addresses must not be dialled: either the whole cluster has moved, or
+        these nodes are copies that must not contact the original cluster.
         """
         settings, recorded = self._settings, self.recorded
         if not settings.own or recorded.get(self._name) in (None, "", settings.own):

@@ -1,8 +1,8 @@
-"""Bootstrapping a cluster: when an empty disk may cast its first vote.
+"""Bootstrapping a cluster: the conditions under which a node with an empty disk may first vote.
 
-Every member must have been heard, and none may have data that the new cluster would leave behind.
-A node records this, with the disks that it heard, before its first vote. After a crash of all
-nodes, a disk that is in another member's record may therefore vote too.
+The node must have reached every member, and no member may have data that a new cluster would
+discard. Before its first vote, the node stores the members' disk IDs. After all nodes crash, a node
+may therefore also vote if another member has stored its disk ID.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,7 +17,7 @@ from kvraft.problems import Code, Problem
 class InitialMembers(NamedTuple):
     """The members with which a cluster is bootstrapped."""
 
-    disks: Mapping[str, int]  # 0 for a member that was not heard
+    disks: Mapping[str, int]  # 0 for a member that was not reached
     origin: int  # digest of the backup that a member was restored from; 0 if all are empty
 
 
@@ -28,12 +28,12 @@ class BootstrapCheck:
         self._shared = shared
         self._links = links
         self.stranger: Hello | None = None
-        """The newest HELLO of an unknown node that has data, and lists this node as a member."""
+        """Newest HELLO of an unknown node that has data and lists this node as a member."""
 
     def members(self, mine: Hello, without: Collection[str] | None = None) -> InitialMembers | None:
         """Return the initial members, or None if this node must wait.
 
-        `without`: members that an operator has given up.
+        `without` names the members that an operator has chosen not to wait for.
         """
         heard = self._heard()
         for hello in heard.values():
@@ -48,7 +48,7 @@ class BootstrapCheck:
         return InitialMembers({**disks, mine.name: mine.disk_id}, max(origins))
 
     def obstacles(self, mine: Hello, without: Collection[str] | None = None) -> list[Problem]:
-        """Return what keeps this disk from bootstrapping a cluster."""
+        """Return the problems that prevent this node from bootstrapping a cluster."""
         heard, refusals = self._heard(), self._links.refusals()
         found = []
         for peer in self._shared.peers:
@@ -70,7 +70,7 @@ class BootstrapCheck:
         return found
 
     def _has_others(self, mine: Hello) -> bool:
-        """Return whether a member has data of a cluster in which this disk does not count."""
+        """Return whether a member has data of a cluster that does not list this node's disk."""
         others = [one for one in self._links.seen() if one.members.get(mine.name) != mine.disk_id]
         return any(_data_of(one, mine.name) for one in others)
 
@@ -80,7 +80,7 @@ class BootstrapCheck:
 
 
 def _data_of(hello: Hello, name: str) -> str | None:
-    """Return which data of the peer a new cluster with `name` would leave behind, or None."""
+    """Describe the peer's data that a bootstrap with node `name` would discard, or return None."""
     if hello.cluster_id:
         return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):
@@ -90,7 +90,9 @@ def _data_of(hello: Hello, name: str) -> str | None:
 
 
 def members_changed(stranger: Hello) -> Problem:
-    """Return the warning that the cluster has a member which this node's settings lack."""
+    """Return the warning that the cluster has a member that is missing from this node's
+    settings.
+    """
     such_as = f", such as {stranger.address}" if stranger.address else ""
     cluster_id = f"{stranger.cluster_id:016x}"
     return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)

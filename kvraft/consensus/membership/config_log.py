@@ -1,7 +1,7 @@
-"""Which configuration is in force: the newest one in the log, committed or not (thesis 4.1).
+"""The effective configuration: the newest in the log, committed or not (Raft thesis 4.1).
 
-There is no record of it besides the log and the state. So an entry that is overwritten, or dropped
-for a snapshot, takes its configuration with it.
+Configurations are stored only in the log and the state machine. If an entry is overwritten, or is
+dropped when a snapshot is installed, its configuration no longer applies.
 """
 
 from collections.abc import Mapping, Sequence
@@ -27,7 +27,7 @@ def _change(index: int, term: int, members: Sequence[Listed]) -> _Change:
 
 
 class Configurations:
-    """The configuration of the applied state, and those in the log behind it."""
+    """Tracks the applied configuration and the unapplied configurations in the log."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
@@ -35,22 +35,24 @@ class Configurations:
         self._was_recorded = False
         self.unapplied: list[_Change] = []
         self.listed: Mapping[str, Listed] = {}
-        """What the log says last of each of `names`."""
+        """The newest record in the log for each member in `names`."""
         self.names = shared.configuration.members
-        """The members of all these configurations: any of them may be the next leader's."""
+        """The members of the applied and unapplied configurations, any of which may prevail."""
 
     @property
     def applied(self) -> Configuration:
-        """The configuration of the state, which is committed."""
+        """The configuration of the state machine, which is always committed."""
         return self._applied.configuration
 
     @property
     def is_recorded(self) -> bool:
-        """Whether there was a configuration entry; until then, members are those of `--peers`."""
+        """Whether the log ever had a configuration entry; until then, `--peers` gives the
+        members.
+        """
         return self._was_recorded or bool(self.unapplied)
 
     def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:
-        """Note a new entry and the members that it lists; return whether anything has changed."""
+        """Record a new entry's member list; return whether the unapplied configurations changed."""
         before = self.unapplied
         self.unapplied = [each for each in before if each.log_index < entry.log_index]
         if members:
@@ -60,7 +62,7 @@ class Configurations:
         return has_changed
 
     def set_applied(self, members: Sequence[Listed], index: int, *, is_recorded: bool) -> None:
-        """Take over the members of the state at `index`."""
+        """Adopt the member list that the state machine has at `index`."""
         self._applied, self._was_recorded = _change(index, 0, members), is_recorded
         self._update()
 

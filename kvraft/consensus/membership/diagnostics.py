@@ -1,4 +1,4 @@
-"""Advice for operators: why a node takes no part in its cluster, and what to do about it."""
+"""Advice for operators: why a node does not participate in its cluster, and how to fix that."""
 
 from collections.abc import Callable
 from typing import Final
@@ -22,7 +22,7 @@ STOPPED_ADVICE: Final = (
 
 
 class Diagnostics:
-    """Produces the membership warnings for the status and the log. No decision depends on them."""
+    """Produces the membership warnings for the status and the log; no decision depends on them."""
 
     def __init__(
         self,
@@ -41,14 +41,14 @@ class Diagnostics:
         self._bootstrap = bootstrap
         self._hello = hello
         self.diskless_voters: list[str] = []
-        """The other voters that the member table gave no disk at the last `refresh`."""
-        # The first report comes soon, but leaves a new node a moment to find its peers.
+        """The other voters that had no disk ID in the member table at the last `refresh`."""
+        # The first warning is logged early, but gives a new node a moment to find its peers.
         since_s = (shared.timing.rejoin_report_ms - shared.timing.greet_again_ms) / 1000
         at_once = local.identity.rejoining and not local.identity.addresses.join
         self._reported_at = float("-inf") if at_once else shared.runtime.now() - since_s
 
     def refresh(self) -> None:
-        """Find the voters that have no disk."""
+        """Find the voters that have no disk ID in the member table."""
         shared, disks = self._shared, self._disks.stored.disks
         voters = shared.configuration.voters - {shared.name}
         self.diskless_voters = sorted(voters - disks.keys()) if disks else []
@@ -61,7 +61,7 @@ class Diagnostics:
                 self._shared.runtime.event(str(problem), warning=True)
 
     def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
-        """Return why this node takes no part, or would take none if another node failed."""
+        """Return why this node cannot participate now, or could not if another node failed."""
         if facts.must_join:
             mine = self._hello()
             unknown = self._cluster_unknown(mine) if leader is None else []
@@ -71,7 +71,7 @@ class Diagnostics:
             context = f"{self._shared.name} takes no part yet. Its data directory {what}, and "
             return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
         if leader is not None:
-            # Harmless until another node fails, but the cause would be hard to find then.
+            # A one-way connection is harmless until a node fails, but hard to diagnose then.
             return self._one_way(for_ms=self._shared.timing.rejoin_report_ms)
         found = self._one_way()
         if self.diskless_voters:
@@ -80,7 +80,7 @@ class Diagnostics:
         return found
 
     def _one_way(self, for_ms: int = 0) -> list[Problem]:
-        """Return which peers answer this node and do not dial it, as if they had an old address."""
+        """Warn of peers that accept this node's connection but do not connect back."""
         peers = ", ".join(self._links.one_way(self._shared.runtime.now() - for_ms / 1000))
         if not peers:
             return []
@@ -89,7 +89,7 @@ class Diagnostics:
         return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
 
     def _cluster_unknown(self, mine: Hello) -> list[Problem]:
-        """Return why an empty node has not found the members, where they may have changed."""
+        """Return why a node with an empty disk has not yet found its cluster's current members."""
         name, addresses = mine.name, self._local.identity.addresses
         if mine.cluster_id:
             return []

@@ -1,4 +1,4 @@
-"""What is committed here: remembered over restarts, and compared with what peers have committed."""
+"""Remembers the committed history across restarts, and compares it with the peers' histories."""
 
 from collections.abc import Callable, Sequence
 
@@ -6,14 +6,14 @@ from kvraft.consensus.interface import Committed, Hello, TermStart
 from kvraft.consensus.log.journal import JournalError, Members, first_difference
 from kvraft.consensus.shared import Shared
 
-# SyncObj learns the commit index again after each start. Until then a leader with another history,
-# such as an old copy of two directories, could replace acknowledged entries, and a node that is
-# alone would answer without them. So the newest committed entry is kept on disk: the log is applied
-# up to it at the start, and not overwritten.
+# SyncObj forgets its commit index at a restart. A leader with a different history, for example from
+# old copies of two data directories, could then overwrite acknowledged entries, and an isolated
+# node would serve reads without them. So the newest committed entry is recorded on disk. At startup
+# the log is applied up to that entry, and that part of the log is never overwritten.
 
 
 class CommittedHistory:
-    """The newest entry known to be committed here, compared with what peers have committed."""
+    """Tracks the newest committed entry, and detects peers whose committed history differs."""
 
     def __init__(
         self, shared: Shared, kept: Committed | None, contradicted: Callable[[str], None]
@@ -24,9 +24,9 @@ class CommittedHistory:
         self._keep_at = 0.0
 
     def _newer(self, kept: Committed | None) -> Committed | None:
-        """Return the entry of the member table, if that is newer: it was applied before.
+        """Return the newer of `kept` and the applied entry that last changed the member table.
 
-        The record on disk is late by `keep_commit_ms`, and not synced.
+        The commit index file can be older: it lags by up to `keep_commit_ms`, and is not fsynced.
         """
         journal = self._shared.journal
         index = journal.members.index
@@ -48,10 +48,9 @@ class CommittedHistory:
 
     @property
     def recorded(self) -> int:
-        """Index up to which this log was committed before the start, as recorded; 0: unknown.
+        """The commit index recorded on disk, or 0 if the log does not contain that entry.
 
-        If the entry is the recorded one, all before it are too: logs that agree on an entry are
-        equal up to it.
+        By Raft's Log Matching property, all entries before the recorded entry are committed too.
         """
         kept = self._kept
         if kept is None or self._shared.journal.term_at(kept.log_index) != kept.term:
@@ -76,7 +75,7 @@ class CommittedHistory:
         return Committed(index, term, shared.term)
 
     def keep(self, now: float) -> bool:
-        """Record the newest committed entry, at most every `keep_commit_ms`; False: no news."""
+        """Record the newest committed entry, at most every `keep_commit_ms`; True if written."""
         if now < self._keep_at or not self._shared.switches.keep_committed:
             return False
         newest = self.newest
@@ -88,14 +87,14 @@ class CommittedHistory:
         return True
 
     def can_compare(self, hello: Hello) -> bool:
-        """Return whether a HELLO covers all that is committed here; True if it does not say."""
+        """Return whether the HELLO's commit index has reached ours; True if it has no history."""
         theirs, mine = hello.committed, self.newest
         if not hello.members or mine is None:
             return True
         return theirs is not None and theirs.log_index >= mine.log_index
 
     def compare(self, hello: Hello) -> None:
-        """Stop this node if a member has committed what this node's history cannot contain."""
+        """Stop this node if a member has committed entries that conflict with this node's log."""
         theirs = hello.committed
         if theirs is None or self.newest is None:
             return
@@ -113,21 +112,22 @@ class CommittedHistory:
             self._learn(hello.term_starts)
 
     def is_old(self, hello: Hello, members: Members) -> bool:
-        """Return whether the histories parted after this node's member table last changed.
+        """Return whether this node may be running on an old copy of its data directory.
 
-        Who has a newer table has gone on from there, and this node may run on an old copy.
+        That is the case if the histories diverged after our member table last changed, and the
+        peer's member table is newer.
         """
         parted = self._divergence_index(hello)
         return parted is not None and members.index < parted and hello.members_index > members.index
 
     def differs(self, hello: Hello) -> bool:
-        """Return whether a process has committed other entries than this node."""
+        """Return whether the HELLO's sender has committed different entries than this node."""
         return self._divergence_index(hello) is not None
 
     def is_shown(self, hello: Hello) -> bool:
-        """Return whether a HELLO shows that the process has the newest entry committed here.
+        """Return whether a HELLO proves that its sender has this node's newest committed entry.
 
-        True if it does not say, as from the first release.
+        A HELLO from version 0.1 carries no history, and is trusted.
         """
         mine = self.newest
         if not hello.members or mine is None:
@@ -136,7 +136,7 @@ class CommittedHistory:
         return terms[-1:] == [mine.term]
 
     def _divergence_index(self, hello: Hello) -> int | None:
-        """Return from which entry on the histories are known to differ, or None."""
+        """Return the first index at which the two committed histories differ, or None."""
         theirs, mine = hello.committed, self.newest
         if theirs is None or mine is None:
             return None
@@ -144,14 +144,14 @@ class CommittedHistory:
         return first_difference(self._shared.journal.term_starts(common), hello.term_starts, common)
 
     def _leads_without(self, theirs: Committed) -> bool:
-        """Return whether this node leads without an entry that every leader must have."""
+        """Return whether this node is leader although it lacks an entry that a peer committed."""
         shared, index = self._shared, theirs.log_index
         if not shared.syncobj.is_leader or shared.term < theirs.known_in:
             return False
         return index >= shared.journal.first_index and shared.journal.term_at(index) != theirs.term
 
     def _learn(self, starts: Sequence[TermStart]) -> None:
-        """Take over earlier term starts from a peer, where a snapshot has replaced the log."""
+        """Adopt a peer's older term starts, if installing a snapshot has discarded our own."""
         journal = self._shared.journal
         if journal.term_starts(journal.first_index):
             return

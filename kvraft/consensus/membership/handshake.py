@@ -14,9 +14,9 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
 _DISPUTES: Final = (Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
-"""Refusals that say that this process must not count anywhere."""
+"""Refusal codes that forbid this process to vote or replicate with any peer."""
 _PINGS_SINCE: Final = 4
-"""The first version whose nodes know `Ping`; older ones close a connection on which one comes."""
+"""The first command version that supports `Ping`; older nodes close the connection on a ping."""
 
 
 class Handshake:
@@ -29,27 +29,27 @@ class Handshake:
         self._links = links
         self._membership = membership
         self._rotation = rotation
-        self._distrusted: dict[int, Problem] = {}  # boot ID -> the refusal of that process
+        self._distrusted: dict[int, Problem] = {}  # boot ID -> reason to refuse that process
         self._replacing: set[int] = set()
-        """Boot IDs of processes whose snapshot would replace what is committed here."""
-        self._outdated: dict[str, Problem] = {}  # member -> the refusal of its older kvraft
-        self._reached_id = 0  # the cluster that a dial of this node has reached first
+        """Boot IDs of the processes whose snapshot would replace this node's committed entries."""
+        self._outdated: dict[str, Problem] = {}  # member -> refusal for its outdated version
+        self._reached_id = 0  # ID of the first cluster that this node's dials reached
 
     def is_of_cluster(self, hello: Hello) -> bool:
-        """Return whether a node is of this one's cluster, or of the one that it joins.
+        """Return whether the HELLO's sender belongs to this node's cluster.
 
-        An empty node joins only where its own settings have led it.
+        A node with an empty disk joins only a cluster that it has reached through its own settings.
         """
         cluster_id = self._membership.local.identity.cluster_id or self._reached_id
         return hello.cluster_id == cluster_id != 0
 
     def reached(self, hello: Hello) -> None:
-        """Note which node a dial of this node has reached."""
+        """On a joining node, remember the first cluster ID that an outbound connection reached."""
         if self._membership.local.identity.rejoining:
             self._reached_id = self._reached_id or hello.cluster_id
 
     def outdated(self) -> list[Problem]:
-        """Return why members are refused that run an older kvraft; the first release is silent."""
+        """Return a warning for each member refused as too old; version 0.1 logs no such refusal."""
         away = [peer for peer in self._shared.peers if not self._links[peer].up]
         return [self._outdated[peer] for peer in away if peer in self._outdated]
 
@@ -129,7 +129,7 @@ class Handshake:
         self._links.send(peer, Pong(self._shared.term, message.rival))
 
     def on_pong(self, peer: str, message: Pong) -> None:
-        """Note that the holder of a name is running; rotate the IDs if its rival is a copy."""
+        """Record that a name's holder is alive; rotate the disk IDs if its rival is a copy."""
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return
@@ -138,9 +138,9 @@ class Handshake:
             self._rotation.start()
 
     def distrust(self, peer: str, acknowledged: int) -> None:
-        """Refuse a process that has lost acknowledged entries.
+        """Refuse a process that has lost entries that it acknowledged.
 
-        It may run on an old copy of the disk, so another one with that disk is heard again.
+        The process may run on an old copy, so other processes with the same disk ID are accepted.
         """
         hello = self._links[peer].hello
         assert hello is not None, f"{peer} has answered"
@@ -153,9 +153,9 @@ class Handshake:
         return hello.boot_id if self._shared.switches.distrust_process else hello.disk_id
 
     def may_replace(self, peer: str) -> bool:
-        """Return whether a snapshot of this peer may replace what is committed here.
+        """Return whether this peer's snapshot may replace the entries committed on this node.
 
-        If not, the peer is asked for its HELLO again, and refused if that does not show why.
+        If the peer's HELLO is too old to decide, the connections are reset to get a new HELLO.
         """
         history, hello = self._membership.committed_history, self._links[peer].hello
         if hello is None:
@@ -179,16 +179,16 @@ class Handshake:
                 self._shared.runtime.reset(peer, str(refusal), warning=True)
 
     def refused_by(self, peer: str, reason: Problem | None) -> None:
-        """Note the reason with which a peer refused our dial, or None if it gave none.
+        """Record the peer's reason for refusing our dial; `reason` is None if it gave no reason.
 
-        A peer that has gone may have been right: only its consent ends a dispute.
+        A dispute outlasts an unreachable peer: it ends only when the peer accepts our connection.
         """
         before = self._links[peer].refusal
         if reason is not None or (before is not None and before.code not in _DISPUTES):
             self._set_refusal(peer, reason)
 
     def accepted_by(self, peer: str) -> None:
-        """Drop a peer's refusal: it has accepted our dial, or is dialled no more."""
+        """Clear a peer's refusal, because the peer accepted our dial or is no longer dialled."""
         self._set_refusal(peer, None)
 
     def _set_refusal(self, peer: str, reason: Problem | None) -> None:

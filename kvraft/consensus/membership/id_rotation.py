@@ -1,13 +1,13 @@
-"""Disk ID rotation: the members take new IDs once a copy of one of their disks is in use.
+"""Disk ID rotation: all members switch to new disk IDs when a copy of a member's disk is in use.
 
-A copy presents the ID of the disk that it was copied from, and nothing on it shows that it is a
-copy. So each member draws a new ID, which no copy can have. It stores that ID before it announces
-it, and claims both from then on. The leader registers the new IDs of all members that it is in
-contact with, in one entry. From then on the copies have unknown disks, also after all restart.
+A copied disk presents the same ID as the original, and cannot be told apart from it. So each member
+draws a new random ID, stores it, announces it, and claims both IDs from then on. The leader
+registers the new IDs of all reachable members in one log entry. After that entry, the copies have
+unknown disk IDs, even if all nodes restart.
 
-A member that is away loses its disk in the same entry: one node could otherwise count the member,
-another node its copy, and each would have a majority. Either may come back. The first to hear of
-that entry draws a new ID and joins with it; the other one is refused.
+The same entry unregisters the disk of each unreachable member. Otherwise one node could count that
+member while another node counts its copy, and both could have a majority. Whichever of the two
+processes first receives the entry draws a new ID and rejoins; the other process is refused.
 """
 
 from collections.abc import Mapping
@@ -21,13 +21,13 @@ from kvraft.consensus.messages import NextDisk
 from kvraft.consensus.shared import Shared
 
 ROTATES_SINCE: Final = 4
-"""The first version of a cluster whose members all know `NextDisk`."""
+"""The first cluster version in which all members understand the `NextDisk` message."""
 NO_DISK: Final = 0
-"""In the member table: no disk counts under this name."""
+"""The member table's value for a node name that has no registered disk."""
 
 
 class DiskIdRotation:
-    """Draws and announces this disk's next ID; on the leader, proposes those of all members."""
+    """Draws and announces this disk's next ID; on the leader, proposes all members' new IDs."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -35,16 +35,15 @@ class DiskIdRotation:
         self._membership = membership
         self._local = membership.local
         self._since = shared.runtime.now() if self._local.identity.next_disk_id else None
-        """Since when members have IDs that the table does not list; it survives a restart."""
+        """Start time of the pending disk ID rotation, which resumes after a restart; or None."""
         self._told_at = self._proposed_at = self._runs_until = float("-inf")
 
     @property
     def pending(self) -> bool:
-        """Whether `poll` has anything to do."""
         return self._since is not None
 
     def is_running(self, now: float) -> bool:
-        """Whether this disk has recently drawn an ID that the table does not list yet."""
+        """Return whether this node recently drew a disk ID that the member table still lacks."""
         return now < self._runs_until and bool(self._local.identity.next_disk_id)
 
     @property
@@ -56,7 +55,7 @@ class DiskIdRotation:
         return is_supported and not self.pending and membership.permissions.may_vote
 
     def start(self) -> None:
-        """Start a rotation, if possible: a copy of a member's disk is in use."""
+        """Start a disk ID rotation if possible, because a copy of a member's disk is in use."""
         if not self.may_start:
             return
         self._draw()
@@ -65,8 +64,8 @@ class DiskIdRotation:
         self._shared.runtime.event(text, warning=True)
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
-        """Note a member's next ID, and draw one too."""
-        counts = self._membership.counts(peer)  # by the ID that it has presented before
+        """Record a member's next disk ID, and take part in the rotation."""
+        counts = self._membership.counts(peer)  # judged by the peer's previous disk ID
         self._links.note_next_disk(peer, message.disk_id)
         table = self._membership.disks
         if table.stored.disks.get(peer) == message.disk_id:
@@ -77,9 +76,9 @@ class DiskIdRotation:
             self.start()
 
     def table_changes(self, disks: Mapping[str, int], index: int) -> None:
-        """Draw an ID to join with, if the new table gives this member no disk.
+        """Draw a new disk ID to rejoin with, if the new member table unregisters this node's disk.
 
-        The member was away when a copy was noticed, and its own copy may have any earlier ID.
+        This node missed a rotation, so a copy of its disk may have any of its earlier IDs.
         """
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
@@ -102,18 +101,18 @@ class DiskIdRotation:
             self._links.send(peer, NextDisk(self._shared.term, self._local.identity.next_disk_id))
 
     def poll(self, now: float, *, leading: bool) -> None:
-        """Propose the new IDs, once every member in contact has announced its own."""
+        """Propose the new disk IDs, once every reachable member has announced its next ID."""
         membership, links, shared = self._membership, self._links, self._shared
-        if not self._local.identity.next_disk_id:  # the table lists it
+        if not self._local.identity.next_disk_id:  # the member table now lists the new ID
             self._since = None
             return
         assert self._since is not None, "something is pending"
         limit_s = shared.timing.election_max_ms / 1000
-        if now - self._told_at > limit_s:  # a peer may have missed it while it was reconnecting
+        if now - self._told_at > limit_s:  # a reconnecting peer may have missed the announcement
             self._told_at = now
             self._announce()
         if not leading or now - self._proposed_at <= limit_s or membership.disks.is_changing:
-            return  # a node that joins by an earlier change cannot vote before it has applied that
+            return  # a node that rejoins through a pending change must apply it before it can vote
         disks = {shared.name: self._local.identity.next_disk_id}
         for peer in shared.peers:
             link = links[peer]

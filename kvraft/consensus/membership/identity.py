@@ -9,38 +9,40 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 
 ROTATED_BITS: Final = 32
-"""The low bits of a disk ID, which a rotation replaces; the others identify the disk."""
+"""Number of low bits of a disk ID that a rotation replaces; the high bits never change."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """This node's identity, from its data directory and the start of this process."""
+    """The IDs and stored facts that describe this node's data directory and this process."""
 
     disk_id: int
     boot_id: int
     cluster_id: int
-    """0 until this directory has seen its cluster's bootstrap."""
+    """The cluster's ID; 0 until this node has applied the bootstrap entry."""
     origin: int
-    """Digest of the backup that the state was restored from; 0 if it began empty."""
+    """Digest of the backup that the state was restored from; 0 if the store started empty."""
     rejoining: bool
     command_version: int
     endpoint: str
     cluster_name: str = ""
-    """As all members have agreed on it or, until then, from the settings; empty: unknown."""
+    """The cluster name that all members agreed on, or else the configured name; empty if
+    unknown.
+    """
     memory_limit: int = 0
     """Bytes of memory that this process may use; 0 if unknown."""
     metadata: NodeMetadata = field(default_factory=NodeMetadata)
     committed: Committed | None = None
-    """The newest entry that this disk is known to have committed."""
+    """The newest committed entry that is recorded on this disk."""
     term_starts: Sequence[TermStart] = ()
-    """Starts of terms, which may be older than the log."""
+    """The first entry of each recent term, including terms already trimmed from the log."""
     next_disk_id: int = 0
-    """The ID that this disk takes once the member table lists it; 0: none."""
+    """The disk ID that this node switches to once the member table lists it; 0 if none."""
     addresses: Addresses = field(default_factory=Addresses)
 
 
 class Directory(Protocol):
-    """The data directory. What is saved is durable on return, so the calls block; they are rare."""
+    """The data directory. Each method blocks until the data is durable; the calls are rare."""
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - as stored
         """Save the cluster ID, and whether the node is rejoining."""
@@ -49,11 +51,11 @@ class Directory(Protocol):
         """Save the node metadata."""
 
     def save_name(self, name: str) -> None:
-        """Save the name that the members of the cluster have agreed on."""
+        """Save the cluster name that all members have agreed on."""
 
 
 class LocalNode:
-    """Holds the current identity, and writes every change of it to the data directory."""
+    """Holds this node's `NodeIdentity`, and writes every change to the data directory."""
 
     def __init__(self, identity: NodeIdentity, directory: Directory) -> None:
         self._directory = directory
@@ -63,7 +65,7 @@ class LocalNode:
 
     @property
     def disk_ids(self) -> tuple[int, ...]:
-        """The IDs that this disk had, has, or takes next."""
+        """This disk's past, current and next IDs."""
         metadata = self.identity.metadata
         return self.original_disk_id, *metadata.disk_ids, metadata.next_disk_id
 
@@ -83,5 +85,5 @@ class LocalNode:
 
 
 def family(disk_id: int) -> int:
-    """Return the part that all IDs of a disk share, including those of its copies."""
+    """Return the high bits of a disk ID, which survive rotations and are shared by copies."""
     return disk_id >> ROTATED_BITS

@@ -1,9 +1,9 @@
-"""Drives a node's membership state machine, and says whose votes count.
+"""Drives a node's membership state machine, and decides whose votes count.
 
-A node whose disk is not in the member table, because it lost its disk or is new, sends no vote and
-no ack that counts. It asks the leader to propose `MemberDisk`. Once that entry is committed and its
-log is durable, it becomes active, but without a vote in the present term: with its former disk it
-may have voted already.
+A node whose disk is not in the member table, because the disk or the node is new, sends no votes
+and no acks that count. The node asks the leader to propose `MemberDisk`, and becomes active once
+that entry is committed and its own log is durable. It does not vote in the current term, because it
+may already have voted with its previous disk.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -45,8 +45,8 @@ class Membership:
         self.local = local = LocalNode(identity, directory)
         self.cluster = ClusterName(identity.cluster_name, directory.save_name)
         self.cluster_version = 0
-        """The version that the cluster uses; a node that does not know it cannot read the log."""
-        # The history comes first: the disk table may recover a table whose entry this log lacks.
+        """The command version in use; a node that does not support it cannot read the log."""
+        # Read the history first: `DiskTable` may recover a table whose entry the log lacks.
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
@@ -55,12 +55,13 @@ class Membership:
             shared, links, local, disks, self.bootstrap_check, hello=self.hello
         )
         self._greet_at, self._asked_at = float("inf"), float("-inf")
-        self._voter_from = 0  # sequence of the record that makes this node a voter
+        self._voter_from = 0  # sequence number of the log record that makes this node a voter
         self._is_disputed = False
-        self._ends_at = 0.0  # when to stop, after a member has contradicted the history
+        self._ends_at = 0.0  # time at which to exit after detecting a diverged history
         self._suspects: dict[int, int] = {}
-        """Disks that have lost entries in one process, each with the boot ID of the process whose
-        log was found to be complete since."""
+        """Maps each disk ID whose process lost acknowledged entries to the boot ID of a process
+        whose log has since been verified, or to 0.
+        """
         for entry in shared.journal.entries:
             self._read_entry(entry)
         disks.finish_rotation(disks.stored)
@@ -82,7 +83,7 @@ class Membership:
         )
 
     def _transition(self, event: Event) -> None:
-        """Enter the state that the event has led to; stop the node if the table forbids that."""
+        """Enter the state that follows an event; stop the node if `TRANSITIONS` forbids it."""
         facts = self._observe()
         if not is_legal(self.state, event, facts.state):
             change = f"from {self.state.name} to {facts.state.name} on {event.name}"
@@ -98,24 +99,24 @@ class Membership:
 
     @property
     def unsettled(self) -> bool:
-        """Whether `poll` has anything to do."""
+        """Whether this node is not yet fully active, or some voter has no registered disk."""
         is_active = self.state is State.ACTIVE and self.local.identity.cluster_id
         return not is_active or bool(self.diagnostics.diskless_voters)
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
+        """Whether this node still lacks the backup that the cluster starts from; it must not
+        lead.
+        """
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node may stand for election."""
         is_voter = self._shared.name in self._shared.configuration.voters
         return is_voter and self.permissions.may_vote and not self.lacks_backup
 
     def hello(self) -> Hello:
-        """Return what this node says of itself."""
         identity, committed = self.local.identity, self.committed_history.newest
         known_to = committed.log_index if committed else 0
         listed = self.configurations.listed.get(self._shared.name)
@@ -145,15 +146,15 @@ class Membership:
 
     # -- the permissions of peers
     def counts(self, peer: str) -> bool:
-        """Return whether this peer's votes, acks and heartbeat answers count here."""
+        """Return whether this peer's votes, acks and heartbeat responses count towards a quorum."""
         if not self._shared.switches.disk_identity:
             return True
         hello, disks = self._links[peer].hello, self.disks.current
         if hello is None:
             return False
         if disks:
-            # True for a rejoining node from the moment its entry is applied here; until it is a
-            # voter it sends nothing that counts.
+            # A rejoining peer counts as soon as its disk is registered here. That is safe, because
+            # the peer sends no votes or acks until it is a voter.
             boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
             known = disks.get(peer, 0)
             return boot_id == hello.boot_id and (
@@ -162,28 +163,28 @@ class Membership:
         if hello.rejoining:
             return False
         if not hello.cluster_id and self.disks.initial.get(peer) == hello.disk_id:
-            return True  # known from its HELLO, before its first state was applied
+            return True  # an initial member that has not applied the bootstrap entry yet
         return self.local.identity.cluster_id in (0, hello.cluster_id)
 
     def _is_successor(self, hello: Hello, known: int) -> bool:
-        """Return whether the known disk has rotated its ID in an entry that this node lacks.
+        """Return whether a known disk has rotated its ID in an entry that this node lacks.
 
-        The disk may be needed for a majority before that entry can arrive.
+        That disk may be needed to elect the leader that will deliver the entry.
         """
         is_newer = hello.members_index > self.disks.stored.index
         return is_newer and family(hello.disk_id) == family(known) != 0
 
     def may_lead(self, peer: str) -> bool:
-        """Return whether this peer's appends may be taken, even if our table is outdated."""
+        """Return whether to accept this peer as leader, allowing for an outdated member table."""
         if self.counts(peer) or self.local.identity.cluster_id == 0 or self._is_of_cluster(peer):
             return True
         self._ask_again(peer)
         return False
 
     def may_stand(self, peer: str) -> bool:
-        """Return whether this peer can get a vote here (thesis 4.1).
+        """Return whether this node may vote for the peer (Raft thesis 4.1).
 
-        It may have become a voter by entries that this node lacks, and need its vote.
+        The peer may have become a voter through entries that this node lacks, and need its vote.
         """
         if self.counts(peer):
             return True
@@ -191,7 +192,7 @@ class Membership:
         is_voter = peer in shared.configuration.voters
         known = self.disks.current.get(peer)
         if hello is None or (family(hello.disk_id) == family(known) if known else is_voter):
-            return False  # a copy of a known disk, or a claimant of a name that has no disk
+            return False  # a copy of a known disk, or a voter without a registered disk
         if hello.members_index > self.disks.stored.index and self._is_of_cluster(peer):
             return shared.switches.vote_for_newcomers
         self._ask_again(peer)
@@ -202,29 +203,31 @@ class Membership:
         return hello is not None and hello.cluster_id == self.local.identity.cluster_id
 
     def _ask_again(self, peer: str) -> None:
-        """Ask a peer that leads or campaigns for a new HELLO, if it has joined since its last."""
+        """Reconnect for a new HELLO if a leader or candidate was still joining at its last
+        HELLO.
+        """
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
             self._shared.runtime.reset(peer, "it has joined since it connected")
 
     def suspect(self, disk_id: int) -> None:
-        """Count no process with this disk before its log was compared: one has lost entries."""
+        """Stop counting processes with this disk ID until their log is verified as complete."""
         self._suspects[disk_id] = 0
 
     def has_compared(self, peer: str) -> None:
-        """Note that the peer's log has what it should have."""
+        """Record that the peer's log was verified to contain all entries that it acknowledged."""
         hello = self._links[peer].hello
         if self._suspects and hello is not None and hello.disk_id in self._suspects:
             self._suspects[hello.disk_id] = hello.boot_id
 
     def is_behind(self, hello: Hello) -> bool:
-        """Return whether a member has not heard yet that this disk has rotated its ID."""
+        """Return whether the HELLO's sender has not yet learned of this disk's ID rotation."""
         known = hello.members.get(self._shared.name, 0)
         return known not in (0, self.local.identity.disk_id) and known in self.local.disk_ids
 
     # -- events
     def on_add(self, entry: Entry) -> None:
-        """Note a new log entry, which may change the disks or the configuration."""
+        """Process a new log entry, which may change the member table or the configuration."""
         if self._read_entry(entry):
             self._reconfigured()
 
@@ -237,14 +240,14 @@ class Membership:
         return self.configurations.on_add(entry, listed)
 
     def set_members(self, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
-        """Adopt the member table of the state at `index`."""
+        """Adopt the member table that the state machine has at `index`."""
         if self.disks.apply(Members(cluster_id, index, dict(disks))):
             self._transition(Event.MEMBERS_APPLIED)
 
     def set_configuration(
         self, members: Sequence[Listed], index: int, *, is_recorded: bool
     ) -> None:
-        """Adopt the members of the state at `index`."""
+        """Adopt the member list that the state machine has at `index`."""
         self.configurations.set_applied(members, index, is_recorded=is_recorded)
         self._reconfigured()
         settings, metadata = self.local.identity.addresses, self.local.identity.metadata
@@ -258,13 +261,13 @@ class Membership:
         self._transition(Event.MEMBERS_APPLIED)
 
     def set_disputed(self, *, is_disputed: bool) -> None:
-        """Note whether a peer reports that this process is a duplicate, or has lost entries."""
+        """Record whether a peer reports this process as a duplicate, or as having lost entries."""
         if is_disputed != self._is_disputed:
             self._is_disputed = is_disputed
             self._transition(Event.DISPUTED if is_disputed else Event.CLEARED)
 
     def removed(self) -> None:
-        """Mark this disk as that of a removed member, and end the node."""
+        """Record on disk that this member was removed, and shut the node down."""
         if self.state is not State.REMOVED:
             self.local.save_metadata(replace(self.local.identity.metadata, is_removed=True))
             self._transition(Event.REMOVED)
@@ -272,7 +275,7 @@ class Membership:
             self._shared.runtime.leave()
 
     def _contradicted(self, reason: str) -> None:
-        """Take no further part, and stop after a moment in which the other side can hear of it."""
+        """Stop participating after a history conflict; exit once the peer had time to notice."""
         if not self._ends_at:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
@@ -280,13 +283,13 @@ class Membership:
             self._shared.runtime.event(f"takes part no more: {reason}", warning=True)
 
     def stop_permanently(self, reason: str) -> NoReturn:
-        """Stop until an operator has decided what to keep: this may be the only good copy."""
+        """Stop until an operator decides which data to keep: this may be the only good copy."""
         self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
         self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
 
     # -- bootstrapping and joining
     def poll(self, now: float, leader: str | None) -> None:
-        """Take this node's next step into a cluster, if there is one."""
+        """Advance this node's bootstrap or rejoin, and log the membership warnings."""
         shared, disks = self._shared, self.disks
         if self._ends_at and now > self._ends_at:
             shared.fatal(f"{self.local.identity.metadata.stopped}; {STOPPED_ADVICE}")
@@ -302,7 +305,6 @@ class Membership:
             self._greet_again()
 
     def bootstrap(self, without: Collection[str]) -> str | None:
-        """Bootstrap the cluster without these members, for an operator; return why not, or None."""
         identity, strangers = self.local.identity, sorted(set(without) - set(self._shared.peers))
         if strangers:
             return f"{', '.join(strangers)}: not among the other members"
@@ -319,7 +321,7 @@ class Membership:
         return None
 
     def _record_initial(self, initial: InitialMembers) -> None:
-        """Record the initial members before the first vote, so that it may vote after a crash."""
+        """Store the initial members before the first vote, so that voting survives a crash."""
         identity = self.local.identity
         self.disks.set_initial(initial.disks, initial.origin)
         if identity.rejoining:
@@ -331,13 +333,15 @@ class Membership:
         )
 
     def _greet_again(self) -> None:
-        """Reconnect once, so that a peer that cannot hear all others learns that this node has."""
+        """Reconnect once, so that a peer that cannot reach all members learns the initial
+        members.
+        """
         self._greet_at = float("inf")
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "says again who is heard")
 
     def _finish_joining(self) -> None:
-        """Become active, once all that this node holds is on disk."""
+        """Become an active member once this node's whole log is durable."""
         shared, journal = self._shared, self._shared.journal
         if not self._voter_from:
             is_spent = shared.switches.rejoin_burned_vote
@@ -352,11 +356,11 @@ class Membership:
             shared.runtime.event(text)
 
     def _ask_to_join(self, leader: str | None) -> None:
-        # The leader's own disk may be the one that is replaced, so this node may still lead.
+        # This node may still be the leader, if the unregistered disk is the leader's own.
         if leader is not None and leader != self._shared.name:
             identity = self.local.identity
             disk_id = identity.next_disk_id or identity.disk_id
             join = Join(self._shared.term, disk_id, identity.command_version)
-            # Only with the present table on disk: after a crash, an older one would have this disk
-            # draw another ID, when the leader has given it this one.
+            # Wait until the current table is durable. After a crash, an older table would make this
+            # node draw another disk ID although the leader has registered this ID.
             self._links.send_durable(leader, join)

@@ -7,30 +7,29 @@ from kvraft.consensus.interface import Hello
 from kvraft.problems import COPY_ADVICE, Code, Problem
 
 NODE_NAME_BYTES: Final = 64
-"""Longest name of a node, as it is in every HELLO and status."""
+"""Maximum length of a node name, which is part of every HELLO and status."""
 NODE_NAME_RULE: Final = f"at most {NODE_NAME_BYTES} printable ASCII characters"
 
 
 def is_node_name(name: str) -> bool:
-    """Return whether a node can have this name."""
     return name.isascii() and name.isprintable() and 0 < len(name) <= NODE_NAME_BYTES
 
 
 class ClusterName:
-    """The name that all members have agreed on or, until then, the one in this node's settings.
+    """The cluster name that all members have agreed on or, until then, this node's configured name.
 
-    Until then a missing one means unknown, and never another one: it may not be set everywhere yet,
-    and older nodes do not know names.
+    A missing name means "unknown", never "different": the name may not be configured on every node
+    yet, and older versions do not support cluster names.
     """
 
     def __init__(self, name: str, save: Callable[[str], None]) -> None:
-        """`name`: from the settings, or as it was saved. `save` makes it durable (blocking)."""
+        """`name` is the configured or stored name; `save` stores a name durably, and blocks."""
         self.name = name
         self._save = save
         self._is_agreed = False
 
     def agree(self, name: str) -> str | None:
-        """Note the name in the replicated state; return why this node must stop, or None."""
+        """Adopt the replicated cluster name; return a fatal error if it conflicts with ours."""
         if not name or self._is_agreed:
             return None
         if self.name not in ("", name):
@@ -42,9 +41,9 @@ class ClusterName:
         return None
 
     def lacking(self, hellos: Collection[Hello], version: int) -> list[Problem]:
-        """Return a warning if members without the name keep it from being agreed on.
+        """Return a warning if members without `--cluster` keep the name from taking effect.
 
-        `version`: this node's. While any runs an older one, the name has to wait anyway.
+        There is no warning while a member runs a version older than `version`, this node's version.
         """
         silent = [each.name for each in hellos if not each.cluster_name]
         old = [each.name for each in hellos if each.command_version < version]

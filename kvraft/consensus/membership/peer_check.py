@@ -12,7 +12,7 @@ from kvraft.problems import Code, Problem
 
 
 class Challenge(Enum):
-    """The state of the ping that asks the holder of a name whether it is still running."""
+    """The state of the ping that checks whether the process holding a node name is still alive."""
 
     NONE = auto()
     PENDING = auto()
@@ -21,10 +21,10 @@ class Challenge(Enum):
 
 
 class Effect(Flag):
-    """What the caller does after a decision, besides accepting or refusing the connection."""
+    """Actions that the caller performs in addition to accepting or refusing the connection."""
 
     RECORD_HELLO = auto()  # the bootstrap must consider the peer's data, even after a refusal
-    RECORD_STRANGER = auto()  # a cluster that is unknown here lists this node as a member
+    RECORD_STRANGER = auto()  # an unknown cluster lists this node as a member
     DIAL_JOIN = auto()
     CHALLENGE_HOLDER = auto()
     EVICT_HOLDER = auto()
@@ -35,41 +35,39 @@ NO_EFFECT: Final = Effect(0)
 
 
 class Decision(NamedTuple):
-    """The result of a handshake."""
-
     refusal: Problem | None
     effects: Effect = NO_EFFECT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """What a node knows that bears on one HELLO. "The peer" is the sender of that HELLO."""
+    """The local state needed to decide on one HELLO. "The peer" is the sender of that HELLO."""
 
     own: Hello
     switches: Switches
     cluster_version: int
     applied_index: int
-    own_disk_ids: Collection[int]  # past, present and next
+    own_disk_ids: Collection[int]  # this disk's past, current and next IDs
     must_join: bool
     voters: frozenset[str]
-    members: frozenset[str]  # of the newest configuration
+    members: frozenset[str]  # the members of the newest configuration
     disks: Mapping[str, int]  # the stored member table
-    hellos: Mapping[str, Hello]  # of the other members
+    hellos: Mapping[str, Hello]  # the newest HELLO of each other member
 
-    is_of_cluster: bool  # whether the peer is of this node's cluster, or of the one that it joins
-    is_listed: bool  # whether any configuration that may still count has the peer's name
-    listed_since: int  # the log index at which that name was last added
-    expected_disk: int  # the ID that the peer must present; 0 if the table has none
+    is_of_cluster: bool  # whether the peer is in the cluster that this node is in or joins
+    is_listed: bool  # whether the peer is in the applied or an unapplied configuration
+    listed_since: int  # the log index at which the peer's name was last added
+    expected_disk: int  # the disk ID that the peer must present; 0 if none is registered
     has_expected_disk: bool
     history_differs: bool
     own_history_is_old: bool  # the peer's member table has changed since the histories diverged
-    shows_history: bool  # the HELLO proves that the peer has the newest entry committed here
-    sends_snapshot: bool  # one that would replace entries that are committed here
+    shows_history: bool  # whether the HELLO proves that the peer has our newest committed entry
+    sends_snapshot: bool  # whether the peer sends a snapshot that replaces committed entries
     distrust: Problem | None  # set if the peer has lost entries that it acknowledged
 
     previous: Hello | None  # the process that our dial reached last under the peer's name
-    holder: Hello | None  # the same process, if it is connected and is not the peer
-    holder_ignores_pings: bool  # it runs a version without them
+    holder: Hello | None  # the process that holds the peer's name, if it is a different process
+    holder_ignores_pings: bool  # whether the name's holder is too old to support pings
     challenge: Challenge
     is_rotating: bool  # whether a disk ID rotation has started recently
     may_rotate: bool  # whether this node can start a disk ID rotation
@@ -78,7 +76,7 @@ class View:
 def decide(view: View, hello: Hello) -> Decision:
     """Decide whether to accept a connection, in either direction, with the sender of a HELLO."""
     ours, theirs = view.own.cluster_name, hello.cluster_name
-    # A missing name is unknown, not different. Nothing else in another cluster's HELLO matters.
+    # A missing cluster name means unknown, not different. Ignore the rest of a foreign HELLO.
     if view.switches.cluster_names and ours and theirs and ours != theirs:
         code = Code.CLUSTER_NAME_MISMATCH
         return Decision(code.of(node=hello.name, cluster=theirs, peer_cluster=ours))
@@ -97,7 +95,7 @@ def decide(view: View, hello: Hello) -> Decision:
 
 
 def _check_member(view: View, hello: Hello) -> Decision:
-    """Refuse a node that is not a member, unless this node may only be lagging."""
+    """Refuse a non-member, unless this node may merely lack the entry that added the peer."""
     name, mine, effects = hello.name, view.own.name, NO_EFFECT
     if name == mine:
         return Decision(Code.OWN_NAME.of(node=mine))
@@ -117,7 +115,7 @@ def _check_member(view: View, hello: Hello) -> Decision:
 
 
 def _was_removed(view: View, hello: Hello) -> bool:
-    """Return whether a node is a member by its own table, and its name has been free since."""
+    """Return whether the peer considers itself a member, but was removed by a later log entry."""
     free_at = view.listed_since if view.is_listed else view.applied_index
     return (
         0 < hello.members_index <= free_at
@@ -139,7 +137,7 @@ def _check_compatible(view: View, hello: Hello) -> Problem | None:
         return code.of(
             node=name, version=hello.command_version, cluster_version=view.cluster_version
         )
-    # A node that may vote by its `--peers` must have the same members as its peers.
+    # A node that takes its voters from `--peers` must list the same members as its peers.
     by_the_log = (
         (hello.is_configured or own.is_configured)
         and (hello.cluster_id or hello.rejoining or hello.is_disk(view.disks.get(name)))
@@ -168,7 +166,7 @@ def _check_cluster(own: Hello, hello: Hello) -> Problem | None:
 
 
 def check_disk(view: View, hello: Hello) -> Problem | None:
-    """Refuse a disk that the member table lacks, unless it rejoins or this table is outdated."""
+    """Refuse an unregistered disk, unless the peer is rejoining or our member table is outdated."""
     if not view.switches.disk_identity or view.has_expected_disk or hello.rejoining:
         return None
     name, mine = hello.name, view.own.name
@@ -178,21 +176,22 @@ def check_disk(view: View, hello: Hello) -> Problem | None:
     if same_cluster and (detail := detail or _history_fault(view, hello)):
         return Code.HISTORY_MISMATCH.of(node=name, peer=mine, detail=detail)
     if not view.expected_disk or (same_cluster and hello.members_index > view.own.members_index):
-        return None  # its messages are accepted, but do not count
+        return None  # the peer's messages are accepted, but do not count towards a quorum
     if knows_another:
         return Code.FOREIGN_NODE.of(node=name, peer=mine)
     return Code.DISK_MISMATCH.of(node=name)
 
 
 def _history_fault(view: View, hello: Hello) -> str:
-    """Return what is wrong with the history of a process that does not count here, or ""."""
+    """Describe the fault in the history of a peer with an unregistered disk, or return ""."""
     if not view.switches.compare_leader or not view.disks:
         return ""
     if view.own_history_is_old:
-        return ""  # this node may be the one with an old copy, and stops
+        return ""  # this node may be the outdated copy, and then stops itself
     if view.history_differs:
         return "has committed other entries"
-    # Without a member's word, a node that missed many terms could not follow a new disk.
+    # Trust a member that lists the new disk, or a node that missed many terms could never follow
+    # it.
     is_vouched_for = any(
         other.is_disk(view.disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
         for peer, other in view.hellos.items()
@@ -203,10 +202,10 @@ def _history_fault(view: View, hello: Hello) -> str:
 
 
 def _check_holder(view: View, hello: Hello) -> Decision:
-    """Refuse a process while another one holds its name.
+    """Refuse a process while another process holds its node name.
 
-    Followers send each other nothing, so silence does not show that the holder is gone. It is
-    pinged, and loses the name if it does not answer in time.
+    Followers send no messages to each other, so silence does not prove that the holder is dead. The
+    holder is pinged, and loses the name if it does not respond in time.
     """
     if view.holder is None:
         return Decision(None)
@@ -215,7 +214,7 @@ def _check_holder(view: View, hello: Hello) -> Decision:
         return Decision(contested, Effect.CHALLENGE_HOLDER)
     if challenge is Challenge.PENDING:
         return Decision(contested)
-    # A holder that cannot answer pings is alive for as long as its connection is.
+    # A holder too old to support pings counts as alive while its connection is open.
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
@@ -225,10 +224,10 @@ def _check_holder(view: View, hello: Hello) -> Decision:
 
 
 def _may_be_copy(view: View, hello: Hello) -> bool:
-    """Return whether this may be the copy because of which the disk IDs are rotated.
+    """Return whether the peer may be the copy that triggered the current disk ID rotation.
 
-    The real member is the process that was here before, or one with the ID that it announced.
-    Copies may have drawn other IDs by themselves.
+    The real member is the previously connected process, or a process with the ID that it announced.
+    A copy may have drawn a different ID on its own.
     """
     last = view.previous
     return last is None or (last.boot_id != hello.boot_id and not hello.is_disk(last.next_disk_id))

@@ -1,7 +1,7 @@
-"""Whom a node keeps connections with, and at which address.
+"""The set of peers that a node keeps connections with, and their addresses.
 
-These are the members, and *guests*: nodes of the cluster that are unknown here only because this
-node lags. One of them may be its leader.
+The set contains the members and the *guests*: nodes of the same cluster that this node does not
+know yet because its log lags. A guest may be the current leader.
 """
 
 from collections.abc import Mapping
@@ -16,14 +16,15 @@ from kvraft.consensus.messages import Moved
 from kvraft.consensus.shared import Shared
 
 POLL_INTERVAL_S: Final = 0.25
-"""Pause between two looks. A removed node keeps its connections for one, as the answer to the
-request that removed it may have to get there."""
+"""Interval between checks of the peer set. A removed node keeps its connections for one more
+interval, so that it can still receive the response to the request that removed it.
+"""
 JOIN_PAUSE_S: Final = 1.0
-"""Time without a connection to any peer after which `--join` is dialled."""
+"""Time without a connection to any peer after which the `--join` address is dialled."""
 
 
 class PeerSet:
-    """Has peers dialled, follows those that move, and lets go of those that are no members."""
+    """Dials the peers, tracks their address changes, and disconnects from former members."""
 
     def __init__(
         self, shared: Shared, links: Links, membership: Membership, handshake: Handshake
@@ -37,10 +38,10 @@ class PeerSet:
         self._settings = self._local.identity.addresses
         self._book = AddressBook(shared.name, self._settings, self._local.identity.metadata.given)
         self._dialled: dict[str, str] = {}
-        """Every contact, with the address of its next dial; empty: none is known."""
+        """Maps each peer to the address of its next dial; "" if no address is known."""
         self._since: dict[str, int] = {}
-        self._unlisted: set[str] = set()  # contacts that were no members at the last look
-        self._is_reached = False  # whether a peer reaches this node at its own address
+        self._unlisted: set[str] = set()  # peers that were not members at the last poll
+        self._is_reached = False  # whether a peer has confirmed this node's advertised address
         self._is_started = self._is_joining = False
         self._join_at = 0.0
         self._told: list[str] = []
@@ -48,31 +49,31 @@ class PeerSet:
         """When to call `poll`."""
 
     def start(self) -> None:
-        """Begin to dial, now that the log is read: it may name many that have gone since."""
+        """Start dialling. Call this after replaying the log, which may name removed members."""
         self._is_started = True
         self.reconfigure()
         if self._dialled:
             self._join_at = self._shared.runtime.now() + JOIN_PAUSE_S
 
     def reconfigure(self) -> None:
-        """Dial new members, and those with a new address."""
+        """Dial new members, and members whose address has changed."""
         listed = self._configurations.listed
         self._book.recorded = {name: member.address for name, member in listed.items()}
         for name, member in listed.items():
             if self._since.get(name, member.since) != member.since and name in self._dialled:
-                self._forget(name)  # the name is reused: the connection may be to its old holder
+                self._forget(name)  # the name was reused, so the connection may be stale
             self._since[name] = member.since
         if self._is_started:
             for peer in sorted(self._wanted() | self._dialled.keys()):
                 self._dial(peer)
 
     def _wanted(self) -> set[str]:
-        """Return whom to dial unasked. A node that replays the log meets members that are gone."""
+        """Return the peers to dial. A rejoining node skips log members that may have left since."""
         listed = self._listed()
         return listed & {*self._settings.peers} if self._local.identity.rejoining else listed
 
     def _listed(self) -> set[str]:
-        """Return the other members; while they are unknown, those of the settings too."""
+        """Return the other members, plus the configured peers until a configuration is applied."""
         given = () if self._configurations.applied.voters else self._settings.peers
         return {*self._configurations.names, *given} - {self._shared.name}
 
@@ -85,10 +86,10 @@ class PeerSet:
 
     # -- what peers say
     def on_dialled_by(self, hello: Hello) -> None:
-        """Dial back, where the peer says that it is.
+        """Dial back a peer that connected to this node, at the address that the peer advertises.
 
-        Only a node with the cluster's data is believed: an empty one with a mistyped address
-        would take the place of a member that is down.
+        The address is trusted only if the peer has the cluster's data. Otherwise an empty node with
+        a mistyped address could take the place of a member that is down.
         """
         is_recorded = hello.is_configured or self._configurations.is_recorded
         has_data = self._handshake.is_of_cluster(hello) and not hello.rejoining
@@ -97,7 +98,7 @@ class PeerSet:
         self._dial(hello.name)
 
     def on_introduced(self, hello: Hello) -> None:
-        """Dial the node of `--join` by its name."""
+        """Dial the node at the `--join` address again, now that its name is known."""
         self._stop_joining()
         self._handshake.reached(hello)
         if self._handshake.is_of_cluster(hello):
@@ -114,7 +115,7 @@ class PeerSet:
             self._dial(peer)
 
     def on_moved(self, peer: str, message: Moved) -> None:
-        """Note where a peer reaches a member."""
+        """Record the address at which a peer has reached a member."""
         if not self._membership.counts(peer):
             return
         if message.name == self._shared.name:
@@ -128,10 +129,10 @@ class PeerSet:
 
     # -- addresses for the log
     def to_record(self) -> Mapping[str, str]:
-        """Return the address that the log should have for each member.
+        """Return the address that the log should record for each member.
 
-        One is replaced only by what the member says of itself, and a dial has confirmed. If the
-        cluster is elsewhere now, no old one stays.
+        An address is replaced only if the member advertises a new address and a dial confirms it.
+        If the whole cluster has moved, no old address is kept.
         """
         shared, own = self._shared, self._settings.own
         recorded = {} if self._book.is_elsewhere() else self._book.recorded
@@ -143,7 +144,7 @@ class PeerSet:
         return {**known, **self._confirmed(), shared.name: own}
 
     def _confirmed(self) -> dict[str, str]:
-        """Return the members that are reached where they say that they are, or by an alias."""
+        """Return the advertised addresses of the members reached there or through an alias."""
         return {
             peer: hello.address
             for peer, hello in self._links.hellos().items()
@@ -154,7 +155,7 @@ class PeerSet:
         }
 
     def _is_aliased(self, peer: str) -> bool:
-        """Return whether a peer is reached via `--dial`, or a `--join` that the log lacks."""
+        """Return whether a peer is reached through `--dial`, or an unrecorded `--join` address."""
         by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 
@@ -176,7 +177,7 @@ class PeerSet:
                 self._warn_of_differences()
 
     def _dial_the_rest(self) -> None:
-        """Dial the peers that were skipped, or not trusted, while this node was joining."""
+        """Dial the peers that were skipped or not yet trusted while this node was joining."""
         for peer in sorted(self._wanted() | self._dialled.keys()):
             link = self._links[peer]
             if link.inbound and not link.outbound and link.inbound_hello is not None:
@@ -210,7 +211,7 @@ class PeerSet:
             self._handshake.accepted_by(ANY_MEMBER)
 
     def _announce_moves(self) -> None:
-        """Tell all members: the leader may not find the one that moved, or be that one."""
+        """Send changed addresses to all members, as the leader may not reach the moved member."""
         for name, address in self._confirmed().items():
             if address != self._book.recorded.get(name):
                 for peer in self._shared.peers:

@@ -8,22 +8,22 @@ from typing import Final, NamedTuple
 class State(Enum):
     """How a node relates to its cluster. Voters and learners go through the same states."""
 
-    UNINITIALIZED = auto()  # it has neither bootstrapped a cluster nor received one's data
-    JOINING = auto()  # its disk does not count yet; it asks the leader to register the disk
+    UNINITIALIZED = auto()  # the node has not bootstrapped a cluster or received cluster data
+    JOINING = auto()  # the node asks the leader to register its disk, and cannot vote yet
     ACTIVE = auto()
-    SUSPENDED = auto()  # a peer reports that this process is a duplicate, or has lost entries
+    SUSPENDED = auto()  # a peer reports this process as a duplicate or as missing entries
     DIVERGED = auto()  # a member has committed a different history; the node is about to stop
     REMOVED = auto()
 
 
 class Event(Enum):
-    """What can change the state."""
+    """An event that can change a node's membership state."""
 
     BOOTSTRAPPED = auto()  # the initial members are recorded on this disk
     MEMBERS_APPLIED = auto()  # a member table or a configuration was applied
     JOINED = auto()  # the member table lists the new disk, and the log is durable
     DISPUTED = auto()
-    CLEARED = auto()  # no peer disputes this process any more
+    CLEARED = auto()  # no peer reports this process as a duplicate or as missing entries
     CONTRADICTED = auto()
     REMOVED = auto()
 
@@ -59,14 +59,14 @@ TRANSITIONS: Final[Mapping[State, Mapping[Event, set[State]]]] = {
     State.DIVERGED: {Event.REMOVED: {State.REMOVED}},
     State.REMOVED: {},
 }
-"""The states to which each event may lead. Any event may also leave the state as it is."""
+"""The states to which each event may lead. Any event may also leave the state unchanged."""
 
 
 class Permissions(NamedTuple):
-    """What a node may do in a state."""
+    """The actions that a membership state allows."""
 
     may_replicate: bool  # accept a leader's entries and snapshots, or remain the leader
-    may_vote: bool  # campaign, and send what counts for a majority: votes, acks, heartbeat acks
+    may_vote: bool  # campaign, and send votes and acks that count towards a quorum
 
 
 PERMISSIONS: Final[Mapping[State, Permissions]] = {
@@ -80,7 +80,7 @@ PERMISSIONS: Final[Mapping[State, Permissions]] = {
 
 
 class Facts(NamedTuple):
-    """What determines the state, at startup and after each event. The first true fact decides."""
+    """The facts that determine the membership state; the first true field takes precedence."""
 
     is_removed: bool = False
     has_diverged: bool = False
@@ -102,5 +102,5 @@ class Facts(NamedTuple):
 
 
 def is_legal(old: State, event: Event, new: State) -> bool:
-    """Return whether the event may lead from the old state to the new one."""
+    """Return whether the event may lead from the old state to the new state."""
     return new is old or new in TRANSITIONS[old].get(event, ())

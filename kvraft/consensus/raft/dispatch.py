@@ -1,4 +1,4 @@
-"""Messages from peers: decodes them, compares terms, and passes each on to its handler."""
+"""Decodes messages from peers, checks their terms, and routes each message to its handler."""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -18,8 +18,9 @@ from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.consensus.shared import Shared
 
 TERM_JUMP_MAX: Final = 1 << 20
-"""Largest accepted jump to a higher term. No election causes a larger one, and adopting it could
-use up the terms that are left."""
+"""Largest accepted increase of the term. Elections never cause a larger jump, and adopting such a
+term could exhaust the range of terms.
+"""
 
 _NO_WAKE: Final = frozenset(
     {
@@ -33,11 +34,11 @@ _NO_WAKE: Final = frozenset(
         m.Pong,
     }
 )
-"""Messages whose handlers ask for a turn themselves if one is needed, which is rare."""
+"""Message types that rarely need a tick; their handlers request a tick when necessary."""
 
 
 class Dispatcher:
-    """The way of every message into the engine."""
+    """Routes each incoming message to the component that handles it."""
 
     def __init__(
         self,
@@ -90,7 +91,7 @@ class Dispatcher:
         }
 
     def on_message(self, peer: str, data: bytes) -> None:
-        """Handle one message; ProtocolError if it is malformed or no correct node would send it."""
+        """Handle one message; raise ProtocolError if it is malformed or has an implausible term."""
         if not self._links.may_read(peer, data):
             return
         message = m.decode(data)
@@ -104,14 +105,14 @@ class Dispatcher:
 
     # -- from a leader
     def _from_leader(self, peer: str, message: m.Message) -> bool:
-        """Follow the sender as the leader of its term; False if the message must be ignored."""
+        """Accept the sender as leader of its term; return False if the message must be ignored."""
         shared, elections = self._shared, self._elections
         term = shared.term
         if message.term < term:
             elections.notify_higher_term(peer)
             return False
         if not self._membership.permissions.may_replicate:
-            return False  # and its log must not change any more
+            return False  # the log of a suspended, diverged or removed node must not change
         if not self._membership.may_lead(peer):
             shared.counters["frames_of_other_disks"] += 1
             return False
@@ -140,10 +141,10 @@ class Dispatcher:
             self._receiver.on_chunk(peer, message)
 
     def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
-        """Campaign, as the leader asks.
+        """Start an election at the leader's request.
 
-        A request that was delayed is ignored: if the leader does not hear this node any more, it
-        has given the transfer up.
+        The request is ignored if the leader no longer hears this node, because the request is then
+        delayed and the leader has abandoned the transfer.
         """
         if not self._follower_contact.is_heard(self._shared.runtime.now()):
             return
@@ -152,9 +153,9 @@ class Dispatcher:
 
     # -- to a leader
     def _answers(self, peer: str, message: m.Message, request_term: int) -> LeaderState | None:
-        """Return the leader state if a message answers a request of this term, or else None.
+        """Return the leader state if the message responds to a request of this term, or else None.
 
-        An older ack proves nothing: entries may have been replaced since.
+        An ack from an older term proves nothing, because its entries may have been overwritten.
         """
         shared, term, leader = self._shared, self._shared.term, self._leadership.current
         if message.term > term:
@@ -183,23 +184,23 @@ class Dispatcher:
             leader.replication.snapshot_done(peer, message.index, counts=True)
 
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
-        """Answer a follower's read request, unless this leader's disk hangs.
+        """Handle a follower's read index request, unless this leader's disk hangs.
 
-        The heartbeats that each read causes would keep a silenced leader in power.
+        Each read triggers heartbeats, which would keep a leader with a hanging disk in office.
         """
         leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
             self._reads.on_ask(peer, message)
 
     def _join(self, peer: str, message: m.Join) -> None:
-        """Pass on a request to register a new disk, and forget what the old one acknowledged."""
+        """Forward a request to register a new disk, and discard the old disk's acknowledgements."""
         hello, shared, leader = self._links[peer].hello, self._shared, self._leadership.current
         if leader is None or hello is None or not hello.is_disk(message.disk_id):
             return
         if peer not in shared.peers:
-            return  # it is being removed
+            return  # the peer is being removed
         if self._membership.disks.stored.disks.get(peer) == message.disk_id:
-            return  # it is registered already, and will learn that from the log
+            return  # the disk is already registered, as the peer will learn from the log
         if not self._membership.disks.stored.disks:
             return  # there is no cluster to join yet
         shared.counters["joins_asked"] += 1
@@ -209,7 +210,7 @@ class Dispatcher:
     # -- elections
     @property
     def leader_alive(self) -> bool:
-        """Whether a leader was heard a moment ago or, on a leader, a majority."""
+        """Whether this follower recently heard a leader, or this leader recently heard a quorum."""
         if leader := self._leadership.current:
             now, limit = self._shared.runtime.now(), self._shared.timing.election_min_ms
             return leader.contact.has_quorum(now, limit)

@@ -18,20 +18,20 @@ from kvraft.consensus.messages import (
 from kvraft.consensus.shared import Shared
 
 # -- Heartbeats
-#
-# Each heartbeat has a number, which the answer repeats. Contact with a peer dates from when the
-# answered heartbeat was *sent*: messages that were delayed on the way then prove nothing about the
-# present. A leader steps down by these times, and reads are confirmed by these answers.
+# Each heartbeat has a number, which the response echoes. The last contact with a peer is the time
+# at which the acknowledged heartbeat was *sent*, so a delayed response cannot fake recent contact.
+# The leader uses these times to decide when to step down, and the responses to confirm reads.
 
 
 _NEVER, _ALWAYS = float("-inf"), float("inf")
 _HEARTBEATS_KEPT = 8_192
-"""Heartbeats whose time of sending is kept; answers to older ones are ignored. Each round of reads
-sends one, so thousands may be sent within the longest election timeout."""
+"""Number of heartbeats whose send time is kept; responses to older heartbeats are ignored. Each
+read round sends a heartbeat, so thousands may be sent within one election timeout.
+"""
 
 
 class LeaderContact:
-    """The leader's record of which followers answered which round of heartbeats."""
+    """The leader's record of which followers acknowledged which heartbeat round."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -40,7 +40,7 @@ class LeaderContact:
         now = shared.runtime.now()
         self._sent_at: dict[int, float] = {}
         self._echoed: dict[str, int] = {}
-        # The voters count as in contact, as they have just answered.
+        # A new leader treats its voters as in contact, because the election has just finished.
         counting = filter(membership.counts, shared.peers)
         self._contact = dict.fromkeys(counting, now) | {shared.name: _ALWAYS}
         self._quorum_at = shared.configuration.reached(self._contact, _NEVER)
@@ -48,13 +48,13 @@ class LeaderContact:
         self._due = now
 
     def forget(self, peer: str) -> None:
-        """Discard what the peer's former disk answered."""
+        """Discard the heartbeat responses that the peer sent with its previous disk."""
         self._echoed.pop(peer, None)
         self._contact.pop(peer, None)
         self._count()
 
     def reconfigure(self) -> None:
-        """Count only the current members."""
+        """Discard the heartbeat responses of nodes that are no longer members."""
         for peer in self._contact.keys() - {self._shared.name, *self._shared.peers}:
             self.forget(peer)
         self._count()
@@ -64,7 +64,7 @@ class LeaderContact:
             self.beat(now)
 
     def beat(self, now: float) -> None:
-        """Send a round of heartbeats to all."""
+        """Send a round of heartbeats to all peers."""
         shared = self._shared
         self._due = now + shared.timing.heartbeat_ms / 1000
         shared.last_heartbeat += 1
@@ -76,7 +76,7 @@ class LeaderContact:
             self._links.send(peer, Heartbeat(term, shared.last_heartbeat, heard, commit))
 
     def on_ack(self, peer: str, message: HeartbeatAck) -> bool:
-        """Record an answer of the present term; return False if it does not count."""
+        """Record a heartbeat response of this term; return False if the response does not count."""
         if message.number > self._shared.last_heartbeat or not self._membership.counts(peer):
             self._shared.counters["acks_uncounted"] += 1
             return False
@@ -91,26 +91,26 @@ class LeaderContact:
         return True
 
     def _count(self) -> None:
-        """Update `_quorum_at`, which is read far more often than it changes."""
+        """Recompute the cached time of the last quorum contact, which is read very often."""
         self._quorum_at = self._shared.configuration.reached(self._contact, _NEVER)
 
     def age(self, peer: str, now: float) -> float | None:
-        """Return the seconds since the newest heartbeat that the peer answered was sent."""
+        """Return the seconds since the send time of the peer's newest acknowledged heartbeat."""
         at = self._contact.get(peer)
         return None if at is None else now - at
 
     def has_quorum(self, now: float, within_ms: int) -> bool:
-        """Return whether a majority was in contact within that time."""
+        """Return whether a majority was in contact within the last `within_ms` milliseconds."""
         return self._quorum_at > now - within_ms / 1000
 
     def has_answers(self, number: int) -> bool:
-        """Return whether a majority answered round `number` or a later one."""
+        """Return whether a majority has acknowledged heartbeat round `number` or a later round."""
         answered = [peer for peer, newest in self._echoed.items() if newest >= number]
         return self._shared.configuration.is_quorum([self._shared.name, *answered])
 
 
 class FollowerContact:
-    """Answers heartbeats, and knows whether the leader receives the answers."""
+    """Responds to heartbeats, and tracks whether the leader receives the responses."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -120,12 +120,14 @@ class FollowerContact:
         self._heard_at = _NEVER
 
     def reset(self) -> None:
-        """Start with another leader or term; the leader counts as hearing this node for now."""
+        """Start over for a new leader or term, assuming at first that the leader hears this
+        node.
+        """
         self._answered.clear()
         self._heard_at = self._shared.runtime.now()
 
     def on_heartbeat(self, leader: str, message: Heartbeat) -> None:
-        """Answer at once: a late answer would say less, and none needs the disk."""
+        """Acknowledge a heartbeat immediately; the response does not have to wait for the disk."""
         if not message.number:
             return
         now = self._shared.runtime.now()
@@ -142,19 +144,19 @@ class FollowerContact:
 
 
 # -- Elections
-#
-# SyncObj's own election timer never fires. It grants and counts votes; this adds what it lacks:
-# PreVote, no votes against a live leader, and stepping down when a higher term is heard. If the
-# connection to the leader is lost, followers do not wait for the whole timeout.
+# SyncObj's own election timer never fires; SyncObj only grants votes. `Elections` adds PreVote,
+# refuses votes while a leader is alive, and steps down on seeing a higher term. If the connection
+# to the leader closes, followers start an election without waiting for the full timeout.
 
 
 _QUICK_CAMPAIGNS = 4
-"""Most campaigns in quick succession after a timeout. If links are slow they all fail, so each
-further one waits for a whole timeout."""
+"""Maximum number of elections retried in quick succession. On a slow network quick retries all
+fail, so each further election waits for a full election timeout.
+"""
 
 
 class Elections:
-    """When to campaign, and whom to vote for; a leader only answers requests here."""
+    """Decides when this node campaigns, and which candidate it votes for."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -163,7 +165,7 @@ class Elections:
         self.leader: str | None = None
         self.leader_seen = _NEVER
         self.reason = "started"
-        """Why the role changes next, as events tell it."""
+        """The reason for the next role change, for the log."""
         self._drawn_timeout = self._timeout()
         self._deadline = shared.runtime.now() + self._split_delay()
         self._quick_campaigns = 0
@@ -173,13 +175,15 @@ class Elections:
         self._refusals: set[str] = set()
         self._asked_at = _NEVER
         self._forced_term = 0
-        self._suspected_until: float | None = None  # when a suspected leader must have answered
-        self._fast = False  # whether the leader died, so that nobody waits for the timeout
+        self._suspected_until: float | None = None  # deadline for reaching a suspected leader
+        self._fast = False  # whether the leader is known dead, so that the timeout is skipped
         self._fast_end = _NEVER
 
     # -- hearing a leader
     def hear(self, peer: str, now: float) -> bool:
-        """Note a sign of life from this term's leader; return True if it was not known to lead."""
+        """Record a message from this term's leader; return True if the leader is new to this
+        node.
+        """
         self.leader_seen = now
         self._deadline = now + self._drawn_timeout
         if peer == self.leader:
@@ -193,7 +197,7 @@ class Elections:
 
     @property
     def leader_alive(self) -> bool:
-        """Return whether a follower must refuse votes, as its leader was heard a moment ago."""
+        """Whether this follower heard its leader so recently that it must refuse to vote."""
         age = self._shared.runtime.now() - self.leader_seen
         return age < self._shared.timing.election_min_ms / 1000
 
@@ -213,9 +217,9 @@ class Elections:
 
     # -- fast failover: a process that died is noticed by its lost connection
     def lost_leader_connection(self) -> None:
-        """Suspect the leader, whose connection to this node is lost, and dial it.
+        """Suspect the leader, because its connection to this node has closed, and dial it.
 
-        If it does not answer within `redial_grace_ms`, this node campaigns.
+        If the leader does not respond within `redial_grace_ms`, this node campaigns.
         """
         shared = self._shared
         if shared.switches.fast_failover and self._suspected_until is None and not self._fast:
@@ -224,18 +228,18 @@ class Elections:
             shared.runtime.dial_now(self.leader)
 
     def lost_own_connection(self, peer: str) -> None:
-        """Dial a suspected leader at once, as our connection to it is lost too."""
+        """Redial a suspected leader immediately, because our connection to it has closed too."""
         if self._suspected_until is not None and peer == self.leader:
             self._shared.runtime.dial_now(peer)
 
     def leader_answered(self) -> None:
-        """Suspect the leader no more: the same process has answered a new connection."""
+        """Stop suspecting the leader, because the same process has accepted a new connection."""
         self._suspected_until = None
 
     def leader_unreachable(self, why: str) -> bool:
-        """Campaign soon, without waiting for the timeout; return False if it was not suspected.
+        """Schedule an early election; return False if the leader was not suspected.
 
-        Followers begin one after the other, by name, so that they do not split the vote.
+        Followers campaign one after another in name order, so that they do not split the vote.
         """
         if self._suspected_until is None:
             return False
@@ -253,7 +257,7 @@ class Elections:
 
     # -- time limits
     def poll(self, now: float, *, may_campaign: bool) -> bool:
-        """Campaign if it is time to; return True if the leader was given up."""
+        """Start an election if one is due; return True if the leader is now considered lost."""
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("does not answer a new connection")
@@ -339,7 +343,7 @@ class Elections:
 
     # -- vote
     def campaign_for_transfer(self) -> None:
-        """Campaign on the leader's request; the others vote although they hear a leader."""
+        """Campaign for a leadership transfer; peers grant this vote although a leader is alive."""
         self._forced_term = self._shared.term + 1
         self.reason = f"{self.leader} hands leadership over"
         self._campaign()
@@ -358,10 +362,10 @@ class Elections:
             self._count_votes()
 
     def _count_votes(self) -> None:
-        """Lead if a majority has voted.
+        """Become leader if a majority has voted for this node.
 
-        Others are asked only once this node's own vote is on disk. The only voter has to wait for
-        that here: it could otherwise lead one term twice, and send a learner two logs of that term.
+        Vote requests are sent only once this node's own vote is durable. A single voter must wait
+        for that fsync here; otherwise it could lead one term twice, and send a learner two logs.
         """
         shared = self._shared
         if self._is_only_voter and not shared.journal.durable and shared.switches.lone_vote_durable:
@@ -377,7 +381,7 @@ class Elections:
             self.request_votes()
 
     def request_votes(self) -> None:
-        """Ask who has not answered to vote in this term, once the vote for itself is on disk."""
+        """Request votes from the peers that have not responded, once our own vote is durable."""
         shared, journal = self._shared, self._shared.journal
         forced = self._forced_term == shared.term
         request = VoteRequest(shared.term, journal.last_index, journal.last_term, forced)
@@ -396,13 +400,15 @@ class Elections:
         if sticky or self._is_spent(message.term) or not self._vote(peer, message):
             self._links.send(peer, VoteAnswer(message.term, granted=False))
             return
-        self._prevotes = None  # or a late answer would make it stand against who it has elected
+        self._prevotes = None  # a late pre-vote must not start a campaign against this peer
         self._deadline = shared.runtime.now() + self._timeout()
         answer = VoteAnswer(message.term, granted=True)
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
 
     def _vote(self, peer: str, message: VoteRequest) -> bool:
-        """Let SyncObj decide; but repeat a vote already given, as its answer may be lost."""
+        """Let SyncObj decide the vote. A repeated request succeeds too, as responses can be
+        lost.
+        """
         syncobj, journal = self._shared.syncobj, self._shared.journal
         if message.term > self._shared.term:
             self.reason = f"{peer} stands for election in it"
@@ -419,14 +425,14 @@ class Elections:
             self._votes.add(peer)
             self._count_votes()
             return
-        # By PreVote a majority would have voted for this node, so the vote was split: retry soon.
+        # A majority granted the pre-vote, so this refusal indicates a split vote: retry soon.
         self._refusals.add(peer)
         if self._quick_campaigns < _QUICK_CAMPAIGNS:
             self._deadline = min(self._deadline, shared.runtime.now() + self._split_delay())
 
     # -- terms
     def notify_higher_term(self, peer: str) -> None:
-        """Tell a peer in an older term of the present one, which it may not learn otherwise."""
+        """Send the current term to a peer in an older term, which may not learn it otherwise."""
         if self._shared.switches.higher_term_notice:
             self._links.send(peer, HigherTerm(self._shared.term))
 
@@ -446,7 +452,7 @@ class Elections:
     def _may_answer(self, peer: str, request: PreVoteRequest | VoteRequest) -> bool:
         membership = self._membership
         if membership.lacks_backup and request.last_index == FIRST_INDEX:
-            return False  # it lacks the backup too, though it may not know that there is one
+            return False  # the candidate lacks the restored backup too, possibly unknowingly
         return membership.permissions.may_vote and membership.may_stand(peer)
 
     def _is_up_to_date(self, index: int, term: int) -> bool:

@@ -14,7 +14,7 @@ from kvraft.consensus.shared import Shared
 
 
 class LeaderState:
-    """Everything that this node knows only as the leader of one term."""
+    """The state that exists only while this node is the leader of one term."""
 
     def __init__(
         self,
@@ -38,24 +38,24 @@ class LeaderState:
         self.proposals = Proposals(shared)
 
     def reconfigure(self) -> None:
-        """Follow the newest configuration."""
+        """Update the leader's components after the configuration has changed."""
         self.replication.reconfigure()
         self.contact.reconfigure()
         self.lagging.reconfigure()
 
     def forget(self, peer: str) -> None:
-        """Discard what the peer's former disk has answered."""
+        """Discard the acknowledgements that the peer sent with its previous disk."""
         self.contact.forget(peer)
         self.replication.forget_match(peer)
 
     def close(self) -> None:
-        """Stop sending, and answer the pending proposals."""
+        """Stop sending, and fail the pending proposals."""
         self.sender.stop_all()
         self.replication.close()
         self.proposals.fail()
 
 
 class Leadership:
-    """Gives the parts that outlive a term access to the current `LeaderState`."""
+    """Gives long-lived components access to the current `LeaderState`; None on a follower."""
 
     current: LeaderState | None = None

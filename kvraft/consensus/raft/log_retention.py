@@ -1,8 +1,8 @@
-"""Followers that are far behind: what they lack, and which part of the log is kept for them.
+"""Tracks lagging followers, and retains the part of the log that they still need.
 
-A follower that gets a snapshot needs the log behind it afterwards. If the leader has dropped that
-meanwhile, it needs the next snapshot, and so on for as long as writes go on. So the log stays on
-disk for a follower that gets nearer, within a limit.
+After installing a snapshot, a follower needs the log entries that follow it. If the leader has
+trimmed those entries, the follower needs another snapshot, and under constant writes never catches
+up. So the leader retains the log, up to a limit, for a follower that is making progress.
 """
 
 from collections import deque
@@ -18,25 +18,26 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
 POLL_INTERVAL_S: Final = 0.25
-"""Pause between two looks at the followers."""
+"""Interval between checks of the followers' replication lag."""
 BEHIND_POLLS: Final = 8
-"""A follower is a laggard once it lacks what was committed so many looks ago."""
+"""A follower counts as lagging once it lacks entries committed this many polls ago."""
 NEAR_POLLS: Final = 2
-"""It is none any more once it has what was committed so many looks ago."""
+"""A follower stops counting as lagging once it has the entries committed this many polls ago."""
 WARNED_POLLS: Final = 4
-"""A laggard is warned of after so many looks: most are back by then."""
+"""Number of polls before a lagging follower causes a warning; most recover within that time."""
 ENTRY_BYTES: Final = 2 << 10
-"""What an entry counts towards the limit besides its command. Its index stays in memory, and takes
-less than a tenth of this."""
+"""Overhead charged per entry against the log retention limit. Each retained entry also takes
+memory, though less than a tenth of this amount.
+"""
 
 
 class Position(NamedTuple):
-    """How far a follower is."""
+    """A follower's replication progress."""
 
     log_index: int
-    """Its log equals ours up to here, or will once it has the snapshot that is on its way."""
+    """The follower's log matches up to this index, or will once its snapshot is installed."""
     snapshot_bytes: int = 0
-    """The size of that snapshot; 0: there is none."""
+    """Size of the snapshot being sent to the follower; 0 if there is none."""
     received_bytes: int = 0
     may_be_loading: bool = False
 
@@ -45,16 +46,16 @@ class Position(NamedTuple):
 class _LaggingFollower:
     position: Position
     behind_polls: int = 0
-    """For how many looks in a row it has been a laggard."""
+    """Number of consecutive polls in which the follower was lagging."""
     lacks_bytes: int = 0
     least_bytes: float = inf
-    """The least that it has lacked since it connected, or began or finished a snapshot."""
+    """The follower's smallest lag since it connected, or started or finished a snapshot."""
     awaited_until: float = -inf
-    """The log is kept for it until then."""
+    """Time until which the log is retained for the follower."""
 
 
 class LaggingFollowers:
-    """Watches the followers in one term as leader."""
+    """Tracks the followers' replication lag during one term as leader."""
 
     def __init__(
         self, shared: Shared, links: Links, replication: Replication, sender: SnapshotSender
@@ -64,11 +65,10 @@ class LaggingFollowers:
         self._replication = replication
         self._sender = sender
         self._followers: dict[str, _LaggingFollower] = {}
-        self._commits = deque([0] * BEHIND_POLLS, BEHIND_POLLS)  # the commit index at each look
+        self._commits = deque([0] * BEHIND_POLLS, BEHIND_POLLS)  # the commit index at each poll
         self.reconfigure()
 
     def reconfigure(self) -> None:
-        """Watch the current members."""
         self._followers = {
             peer: self._followers.get(peer) or _LaggingFollower(self._position(peer))
             for peer in self._shared.peers
@@ -80,7 +80,7 @@ class LaggingFollowers:
         self._commits.append(self._shared.syncobj.commit)
 
     def watch_all(self, now: float) -> None:
-        """Note which followers lag, and which of them are catching up."""
+        """Update which followers are lagging, and which of those are catching up."""
         for peer, follower in self._followers.items():
             self._watch(peer, now)
             if follower.behind_polls == WARNED_POLLS:
@@ -98,14 +98,14 @@ class LaggingFollowers:
         if position == before:
             return
         patience_s = self._shared.timing.lagging_follower_ms / 1000
-        if position.may_be_loading:  # it says nothing meanwhile, and may restart to do so
+        if position.may_be_loading:  # a loading follower is silent, and may even restart
             load_s = position.snapshot_bytes / self._shared.flow.load_bytes
             follower.awaited_until = now + patience_s + load_s
         elif follower.lacks_bytes < follower.least_bytes:
             follower.least_bytes, follower.awaited_until = follower.lacks_bytes, now + patience_s
 
     def needed(self, index: int, now: float, limit_bytes: int) -> int:
-        """Return from which entry on the log must stay; `index` at most."""
+        """Return the oldest log index that must be retained for a follower, or else `index`."""
         journal = self._shared.journal
         for follower in self._followers.values():
             has = follower.position.log_index
@@ -116,14 +116,14 @@ class LaggingFollowers:
         return index
 
     def lacking(self) -> dict[str, int]:
-        """Return the bytes that each laggard lacks now, if the log still has what it needs."""
+        """Return the lag in bytes of each lagging follower that can catch up from the log."""
         behind = [peer for peer, follower in self._followers.items() if follower.behind_polls]
         first = self._shared.journal.first_index
         positions = {peer: self._position(peer) for peer in behind}
         return {peer: self._lacks(at) for peer, at in positions.items() if at.log_index >= first}
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning for each follower that has been a laggard for a while, and still is."""
+        """Yield a warning for each follower that has been lagging for several polls."""
         for peer, follower in self._followers.items():
             if follower.behind_polls >= WARNED_POLLS and self._is_behind(peer):
                 yield self._warning(peer)
@@ -156,20 +156,22 @@ class LaggingFollowers:
 
 
 class LogRetention:
-    """Trims the log behind snapshots; on a leader, only as far as lagging followers allow."""
+    """Trims the log after snapshots; a leader retains the entries that lagging followers need."""
 
     def __init__(self, shared: Shared, lagging: Callable[[], LaggingFollowers | None]) -> None:
         """`lagging` returns None unless this node leads."""
         self._shared = shared
         self._lagging = lagging
-        self._untrimmed = 0  # index of the snapshot before which the log is kept for a follower
+        self._untrimmed = 0  # index of the snapshot whose log trim is postponed, or 0
         self.poll_at = -inf
         """When to call `poll`."""
         self.limit_bytes = 0
-        """Most log that is kept for a follower; the application knows how much room there is."""
+        """Maximum bytes of log retained for a follower; set by the application from free space."""
 
     def poll(self, now: float) -> None:
-        """Drop what was kept once no follower needs it: the next snapshot may be far off."""
+        """Trim the retained log once no follower needs it, without waiting for the next
+        snapshot.
+        """
         self.poll_at, index = now + POLL_INTERVAL_S, self._untrimmed
         if lagging := self._lagging():
             lagging.poll(now)
@@ -178,7 +180,9 @@ class LogRetention:
             self._drop(index)
 
     def trim(self, index: int) -> None:
-        """Drop the log that the new snapshot at `index` covers, unless a follower needs it."""
+        """Drop the entries that the new snapshot at `index` covers, unless a follower needs
+        them.
+        """
         now = self._shared.runtime.now()
         if lagging := self._lagging():
             lagging.watch_all(now)

@@ -1,9 +1,9 @@
-"""Read barriers by ReadIndex (Raft thesis 6.4), for the leader's and for followers' reads.
+"""Read barriers by ReadIndex (Raft thesis 6.4), for reads on the leader and on followers.
 
-All barriers that wait share one attempt. On the leader that is a round of heartbeats sent after
-they were requested, once an entry of its own term is committed. A follower asks the leader, with a
-nonce, and ignores the answer if leader or term have changed since. A failed attempt is repeated
-until the barrier is older than an election timeout.
+All waiting barriers share one attempt. On the leader, an attempt is a heartbeat round that starts
+after the barriers were requested and after an entry of the leader's term is committed. A follower
+asks the leader for the read index, and ignores the response if the leader or term has changed. A
+failed attempt is retried until the barrier is older than an election timeout.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ from kvraft.consensus.shared import Shared
 
 @dataclass(slots=True)
 class _Waiting:
-    """A barrier of this node, or a follower's request."""
+    """A waiting local read barrier, or a follower's request for a read index."""
 
     since: float
     done: BarrierDone | None
@@ -27,7 +27,7 @@ class _Waiting:
 
 @dataclass(slots=True)
 class _Attempt:
-    """Barriers that share a round or a request; `index` is 0 until it is known."""
+    """The barriers that share one heartbeat round or request; `index` is 0 until it is known."""
 
     barriers: list[_Waiting]
     asked_at: float
@@ -43,9 +43,9 @@ class Reads:
     def __init__(
         self, shared: Shared, links: Links, leadership: Leadership, first_nonce: int
     ) -> None:
-        """`first_nonce` is random, so that an answer to this node's former process fits no request.
+        """`first_nonce` is random, so that a response meant for a previous process is ignored.
 
-        A leader may hold a request of a process that was killed, and answer it to the next one.
+        A leader may hold the request of a killed process, and respond to the restarted process.
         """
         self._shared = shared
         self._links = links
@@ -54,15 +54,15 @@ class Reads:
         self._attempt: _Attempt | None = None  # the attempt whose read index is not confirmed yet
         self._applying: list[_Attempt] = []  # attempts whose read index is not applied yet
         self.waiting = False
-        """Whether there may be something to do here; in most turns there is not."""
+        """Whether any barrier may be pending; most loop iterations skip `poll` because of it."""
         self._nonce = first_nonce
 
     def ask(self, done: BarrierDone) -> None:
-        """Queue a barrier; `poll` starts it together with all others of this turn."""
+        """Queue a barrier; `poll` starts it together with all others of this loop iteration."""
         self._queue(_Waiting(self._shared.runtime.now(), done))
 
     def on_ask(self, peer: str, message: ReadAsk) -> None:
-        """Handle a follower's request on the leader, by a round that begins after this moment."""
+        """Queue a follower's request on the leader; only a later heartbeat round can confirm it."""
         now = self._shared.runtime.now()
         self._queue(_Waiting(now, None, peer, message.nonce))
 
@@ -79,7 +79,9 @@ class Reads:
         self._applying.append(attempt)
 
     def restart(self) -> None:
-        """Queue the barriers under way again, as leader, term or a connection has changed."""
+        """Requeue the unconfirmed barriers, because the leader, term or a connection has
+        changed.
+        """
         attempt = self._attempt
         if attempt is not None:
             self._queued[:0] = attempt.barriers
@@ -88,7 +90,7 @@ class Reads:
             self._queued = [one for one in self._queued if one.done is not None]
 
     def poll(self, now: float, leader: str | None) -> None:
-        """Start what is queued, and fail what is too old."""
+        """Start an attempt for the queued barriers, and fail the barriers that have timed out."""
         self.waiting = bool(self._queued or self._attempt or self._applying)
         self._expire(now)
         if self._attempt is not None:
@@ -100,14 +102,14 @@ class Reads:
                 self._ask_leader(now, leader)
 
     def finish(self) -> None:
-        """Complete the barriers that are confirmed by now, and whose index is applied."""
+        """Complete the barriers whose read index is confirmed and applied."""
         shared = self._shared
         attempt, leader = self._attempt, self._leadership.current
         if attempt and attempt.number and leader and leader.contact.has_answers(attempt.number):
             self._attempt = None
             self._applying.append(attempt)
             if self._queued:
-                shared.runtime.wake()  # start the next round, for the barriers queued since
+                shared.runtime.wake()  # start the next round for the barriers queued meanwhile
         if not self._applying:
             return
         applied = shared.syncobj.applied
@@ -130,7 +132,7 @@ class Reads:
         shared, commit = self._shared, self._shared.syncobj.commit
         own_term = shared.journal.term_at(commit) == shared.term
         if not own_term and shared.switches.own_term_barrier:
-            return  # wait for this term's no-op to be committed; else the barriers expire
+            return  # wait until this term's no-op is committed, or the barriers time out
         if shared.switches.barrier_fresh_round:
             leader.contact.beat(now)
         barriers, self._queued = self._queued, []
@@ -145,13 +147,13 @@ class Reads:
         self._attempt = _Attempt(barriers, now, nonce=self._nonce, leader=leader)
 
     def _repeat_if_overdue(self, attempt: _Attempt, now: float) -> None:
-        """Repeat an unanswered request to the leader; rounds repeat with each heartbeat."""
+        """Retry an unanswered request to the leader; heartbeat rounds need no explicit retry."""
         limit = self._shared.timing.election_min_ms / 1000
         if attempt.nonce and now - attempt.asked_at > limit and self._shared.switches.ask_again:
             self.restart()
 
     def _expire(self, now: float) -> None:
-        """Fail the barriers that are too old; in each group the oldest comes first."""
+        """Fail the barriers that are older than an election timeout; each list is oldest first."""
         horizon = now - self._shared.timing.election_max_ms / 1000
         groups = [self._queued, *(attempt.barriers for attempt in self._applying)]
         if self._attempt is not None:

@@ -1,8 +1,8 @@
-"""Damage on the disk of a running node: looked for, and replaced from the node's own memory.
+"""Finds damaged files on a running node, and replaces them from the node's own memory.
 
-What cannot be read any more is in the node's state as well. So a new snapshot replaces a damaged
-one, and the log up to its end. A new segment begins with term, vote and members as this process
-knows them; nothing is taken from other nodes, which cannot know how this one has voted.
+The state machine holds all data of the damaged files, so a new snapshot replaces a damaged snapshot
+or log segment. A new segment starts with the term, vote and members from this process's memory.
+Nothing is fetched from other nodes, which cannot know how this node has voted.
 """
 
 from collections.abc import Iterator
@@ -21,37 +21,36 @@ REPAIRED: Final = "the damaged files are replaced, and a pass over all files has
 
 
 class Repair:
-    """Has the node's files scrubbed, and replaces those that are damaged."""
+    """Runs the scrubber over the node's files, and replaces the damaged files."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
         self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
-        """When to call `poll`."""
         self.snapshot: SnapshotFile | None = None
-        """A snapshot that is damaged; it must be replaced while it is the newest."""
-        self._log_below = 0  # the log is damaged below this sequence, which begins a segment
-        self._drop_at: int | None = None  # once this sequence is durable, that part can go
-        self._asked = False  # for a snapshot that is not done yet
-        self._scrubbing = False  # a step is on its way
+        """A damaged snapshot, which must be replaced if it is still the newest snapshot."""
+        self._log_below = 0  # the log is damaged below this sequence number, a segment's first
+        self._drop_at: int | None = None  # delete damaged segments once this sequence is durable
+        self._asked = False  # whether a requested snapshot is still in progress
+        self._scrubbing = False  # whether a scrub step is in progress
         self._pause_until = -inf
-        self._found: dict[Part, str] = {}  # since the last pass that found nothing
-        self._is_new_pass = False  # the scrubber must not go on where it was
+        self._found: dict[Part, str] = {}  # damage found since the last clean scrub pass
+        self._is_new_pass = False  # whether the scrubber must restart from the first file
 
     def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
-        """Note that a snapshot cannot be read."""
+        """Record that a snapshot is unreadable, so that it is replaced."""
         if self.snapshot is not snapshot:
             self.snapshot = snapshot
             self._note(Part.SNAPSHOT, error)
 
     def log_damaged(self, error: StorageError) -> None:
-        """Note that old entries cannot be read."""
+        """Record that old log entries are unreadable, and start a new segment."""
         if not self._log_below:
             self._log_below = self._shared.journal.begin_segment()
             self._note(Part.LOG, error)
 
     def _note(self, part: Part, error: StorageError) -> None:
         shared = self._shared
-        if part in self._found:  # what has replaced it is damaged too
+        if part in self._found:  # the replacement file is damaged too
             self._pause_until = shared.runtime.now() + shared.timing.repair_pause_ms / 1000
         self._found[part] = error.fact
         self._is_new_pass = True
@@ -60,12 +59,12 @@ class Repair:
         shared.runtime.event(f"{error.fact}; {REPAIRING}; check its disk", warning=True)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning for each damage whose replacement was not read back yet."""
+        """Yield a warning for each damaged file whose replacement has not been verified yet."""
         for fact in self._found.values():
             yield Code.FILE_DAMAGED.of(node=self._shared.name, detail=fact)
 
     def poll(self, now: float) -> None:
-        """Take the next step of a repair, or else of the scrubber."""
+        """Run the next step of a repair or, if nothing is damaged, of the scrubber."""
         self._poll_soon()
         current = self._shared.disk.current
         if self._scrubbing or now < self._pause_until:
@@ -99,7 +98,7 @@ class Repair:
                 shared.runtime.event(REPAIRED)
 
     def take_snapshot(self) -> None:
-        """Take a snapshot, unless one is on its way, it is too early, or it would be dropped."""
+        """Take a snapshot, unless one is in progress, repairs are paused, or a newer one exists."""
         shared, current = self._shared, self._shared.disk.current
         is_behind = current is not None and shared.syncobj.applied < current.index
         if not (self._asked or is_behind) and shared.runtime.now() >= self._pause_until:
@@ -110,7 +109,7 @@ class Repair:
         self._asked = False
 
     def _replace_log(self, index: int) -> None:
-        """Make the damaged segments needless, given a snapshot up to `index`; then delete them."""
+        """Detach the log from its damaged segments using the snapshot at `index`; delete them."""
         shared, journal = self._shared, self._shared.journal
         if self._drop_at is not None:
             if journal.durable_sequence >= self._drop_at:

@@ -1,4 +1,4 @@
-"""Log replication: proposals and appends on the leader, and their reception by a follower."""
+"""Log replication: proposals and appends on the leader, and their handling on followers."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -18,15 +18,14 @@ from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
 
 # -- Proposals
-#
-# SyncObj's own callbacks may never fire, or report a wrong result, so none is given to it. What it
-# appends shows in the journal, in the order proposed, and what it applies is matched by index. A
-# leader that is deposed answers at once: NOT_LEADER for a proposal that was not appended,
-# LEADERSHIP_LOST (unknown) for one that was.
+# SyncObj's own callbacks may never fire or may report a wrong result, so they are not used.
+# Proposals are matched to journal entries by order, and to applied entries by index. A deposed
+# leader fails its proposals immediately: with NOT_LEADER if the entry was not appended, and with
+# LEADERSHIP_LOST (outcome unknown) if it was.
 
 
 class Proposals:
-    """This leader's proposals; each is answered exactly once."""
+    """This leader's pending proposals; each proposal's callback is called exactly once."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
@@ -34,11 +33,11 @@ class Proposals:
         self._queued: deque[tuple[bytes, ProposeDone]] = deque()
         self._appended: dict[int, ProposeDone] = {}
         self.holding = False
-        """Whether new proposals are held back, until a leadership transfer has ended."""
+        """Whether new proposals are held back because a leadership transfer is in progress."""
 
     @property
     def in_log(self) -> bool:
-        """Whether every proposal is in the log; SyncObj appends them at its next tick."""
+        """Whether no proposal is waiting for SyncObj's next tick to be appended to the log."""
         return not self._queued
 
     def propose(self, payload: bytes, done: ProposeDone) -> None:
@@ -51,7 +50,7 @@ class Proposals:
         self._queued.append((self._shared.syncobj.propose(payload), done))
 
     def release(self) -> None:
-        """Propose what was held back; the leadership transfer has failed."""
+        """Submit the proposals that were held back, because the leadership transfer has failed."""
         self.holding = False
         held, self._held = self._held, []
         for payload, done in held:
@@ -69,13 +68,13 @@ class Proposals:
         self._appended[entry.log_index] = done
 
     def on_applied(self, index: int, result: object) -> None:
-        """Answer the proposal that became entry `index`, if it was made here."""
+        """Complete the proposal that became entry `index`, if this leader proposed that entry."""
         done = self._appended.pop(index, None)
         if done is not None:
             done(Applied(index, result))
 
     def fail(self) -> None:
-        """Answer every pending proposal; this node has lost leadership."""
+        """Fail every pending proposal, because this node has lost leadership."""
         if not self._shared.switches.single_callback:
             return
         # SyncObj drops the queued commands before it can lead again; `on_add` checks that.
@@ -86,27 +85,25 @@ class Proposals:
 
 
 # -- Follower
-#
-# SyncObj truncates the log behind prevLogIdx even where the entries match, which could remove
-# committed entries. So entries that are here already are cut off an append before SyncObj gets it,
-# and it truncates only from the first entry that really conflicts. A conflict with a committed
-# entry stops the node.
+# SyncObj truncates the log after prevLogIdx even if the entries match, which could remove committed
+# entries. So entries that the log already has are removed from an append before SyncObj sees it,
+# and SyncObj truncates only at a real conflict. A conflict with a committed entry stops the node.
 
 
 class AppendReceiver:
-    """Appends from a leader: checks them against the log, has SyncObj store them, and answers."""
+    """Checks a leader's appends against the log, passes them to SyncObj, and responds."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
         self._links = links
         self._membership = membership
         self._leader = ""
-        self._matched = (0, 0)  # (term, index): up to there our log equals that term's leader's
-        self._commit = 0  # newest commit index that is known to cover only matching entries
+        self._matched = (0, 0)  # (term, index) up to which our log matches that term's leader
+        self._commit = 0  # highest commit index known to cover only matching entries
 
     # -- commit
     def note_commit(self, peer: str, term: int, commit: int) -> None:
-        """Take over a leader's commit index, as far as our log is known to match its log."""
+        """Adopt the leader's commit index, up to the index where our log is known to match."""
         self._leader = peer
         if self._matched[0] == term:
             self._commit = max(self._commit, min(commit, self._matched[1]))
@@ -114,13 +111,13 @@ class AppendReceiver:
             self.follow(peer, term)
 
     def follow(self, peer: str, term: int) -> None:
-        """Tell SyncObj who leads and what is committed, by an append without entries."""
+        """Tell SyncObj the leader and the commit index, by delivering an empty append."""
         last = self._shared.journal.last_index, self._shared.journal.last_term
         self._shared.syncobj.append(peer, term, last, (), self._commit)
 
     # -- appends
     def on_append(self, peer: str, message: Append) -> None:
-        """Store the entries that are missing here, or refuse the append; then answer."""
+        """Store the missing entries of an append or reject it, and respond to the leader."""
         if not self._shared.switches.normalise_appends:
             self._pass_unchanged(peer, message)
             return
@@ -128,7 +125,7 @@ class AppendReceiver:
         end = message.previous_index + len(message.entries)
         skip = max(journal.first_index - message.previous_index, 0)
         if skip > len(message.entries):
-            # All entries are covered by our snapshot: they are committed, hence equal.
+            # Our snapshot covers all these entries, so they are committed and must match.
             self._accept(peer, message, end)
             return
         previous = message.previous_index + skip
@@ -143,7 +140,9 @@ class AppendReceiver:
             self._accept(peer, message, end)
 
     def _store(self, peer: str, message: Append, skip: int) -> None:
-        """Append the entries that are not here yet; the first `skip` of the message are."""
+        """Append the entries that the log lacks, ignoring the first `skip` entries of the
+        message.
+        """
         journal, entries = self._shared.journal, message.entries
         base = message.previous_index
         first_given = skip
@@ -164,16 +163,16 @@ class AppendReceiver:
             )
         term, end = journal.term_at(previous), base + len(entries)
         assert term is not None
-        commit = max(self._commit, min(message.commit, end))  # with them, our log matches up to end
+        commit = max(self._commit, min(message.commit, end))  # the log will match up to `end`
         self._shared.syncobj.append(peer, message.term, (previous, term), entries[skip:], commit)
         if journal.last_index != end:
             self._shared.fatal("SyncObj refused a normalised append")
 
     def _conflict(self, peer: str, message: Append, previous: int, ours: int) -> None:
-        """Refuse an append whose previous entry differs from ours.
+        """Reject an append whose previous entry conflicts with our log.
 
-        The answer names the first entry of the conflicting term, so that the leader goes back one
-        term at a time, not one entry.
+        The response names the first entry of the conflicting term, so that the leader backtracks by
+        whole terms instead of single entries.
         """
         floor, journal = self._settled, self._shared.journal
         if previous <= floor:
@@ -201,14 +200,16 @@ class AppendReceiver:
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 
     def announce(self) -> None:
-        """Acknowledge what this node holds, now that its acks count; nothing else would ask."""
+        """Acknowledge the log unprompted after joining, because earlier responses did not count."""
         term, end = self._matched
         if term == self._shared.term and self._leader:
             ack = AppendAck(term, term, 0, True, end)
             self._links.send_durable(self._leader, ack)
 
     def _pass_unchanged(self, peer: str, message: Append) -> None:
-        """Give the append to SyncObj unchanged (switch `normalise_appends` off, in tests only)."""
+        """Pass the append to SyncObj unchanged; used only by tests that turn `normalise_appends`
+        off.
+        """
         journal = self._shared.journal
         base = message.previous_index
         end = base + len(message.entries)
@@ -222,15 +223,13 @@ class AppendReceiver:
 
     @property
     def _settled(self) -> int:
-        """Index up to which the log is committed, and must never change."""
         return self._membership.committed_history.settled
 
 
 # -- Leader
-#
-# SyncObj decides which entries to send; this decides whether they may leave now. To pause a
-# follower, SyncObj is told that it is disconnected. The terms are those of etcd-io/raft: match,
-# next, and the states Probe, Replicate and Snapshot (the last one is `Pause.SNAPSHOT` here).
+# SyncObj chooses the entries to send, and `Replication` decides whether they may be sent now. A
+# follower is paused by telling SyncObj that it is disconnected. The terms follow etcd-io/raft:
+# match, next, and the states Probe, Replicate and Snapshot (here `Pause.SNAPSHOT`).
 
 
 class State(Enum):
@@ -254,35 +253,38 @@ class Follower:
     """A follower's progress, as the leader of one term knows it."""
 
     match: int = 0
-    """Highest index up to which its log, durable on its disk, equals ours; counts for commit."""
+    """Highest index known to be durable on the follower and equal to the leader's log."""
     has_lost: bool = False
-    """It came back without entries below `match`, which counts again once it shows them."""
+    """Whether the follower lost entries below `match`; it does not count until it has them
+    again.
+    """
     next: int | None = None
-    """Index of the next entry to send; None until something was sent in this term."""
+    """Index of the next entry to send; None until the first append of this term."""
     resume_at: int = 1
-    """The next index to send if everything in flight is lost."""
+    """The index to resume from if all appends in flight are lost."""
     commit_sent: int = 0
-    """Newest commit index that was sent to it."""
+    """Newest commit index sent to the follower."""
     state: State = State.PROBE
     probe_sequence: int = 0
     """Sequence number of the unanswered probe, 0 if there is none."""
     probe_sent_at: float = 0.0
     probe_must_match: bool = False
-    """The probe follows an entry that the follower has acknowledged; a refusal means that its disk
-    has lost data."""
+    """Whether the probe follows an entry that the follower has acknowledged. A rejection then means
+    that the follower's disk has lost data.
+    """
     probe_empty: bool = False
-    """Probe without entries: those sent before may only be delayed, and are not sent twice."""
+    """Whether to probe without entries, because the entries already sent may only be delayed."""
     stale_upto: int = 0
-    """Refusals of appends up to this sequence number are stale: the leader has gone back since."""
+    """Rejections of appends up to this sequence number are stale: the leader has backtracked."""
     in_flight: deque[tuple[int, float]] = field(default_factory=deque)
-    """Unanswered appends: sequence number and time of sending."""
+    """Sequence number and send time of each unanswered append."""
     paused: Pause | None = None
     missed: bool = False
-    """Whether an append was dropped because this leader's disk hung; SyncObj takes it for sent."""
+    """Whether an append that SyncObj considers sent was dropped because the leader's disk hung."""
 
 
 class Replication:
-    """Sends appends to all followers in one term as leader, and evaluates their answers."""
+    """Sends appends to all followers during one term as leader, and handles their responses."""
 
     def __init__(
         self,
@@ -300,7 +302,7 @@ class Replication:
         self._handshake = handshake
         self._sender = sender
         self._reported = 0
-        """Up to where SyncObj knows that a majority holds the log."""
+        """The highest index reported to SyncObj as stored on a majority."""
         self.followers = {
             peer: Follower(stale_upto=shared.last_append, resume_at=shared.journal.last_index + 1)
             for peer in peers
@@ -309,14 +311,14 @@ class Replication:
             self.refresh(peer)
 
     def close(self) -> None:
-        """Have SyncObj send to no follower; this node has lost leadership."""
+        """Stop SyncObj from sending to any follower, because this node has lost leadership."""
         for peer in self.followers:
             self._shared.syncobj.disconnected(peer)
 
     def reconfigure(self) -> None:
-        """Replicate to the current members only.
+        """Replicate only to the members of the newest configuration.
 
-        So a voter never holds the entry that removes it, and never has to lead without a vote.
+        A voter thus never receives the entry that removes it, and never has to lead as a non-voter.
         """
         shared = self._shared
         for peer in [each for each in self.followers if each not in shared.peers]:
@@ -328,10 +330,7 @@ class Replication:
             self.restart(peer)
 
     def restart(self, peer: str) -> None:
-        """Probe again after a connection to or from the peer was lost or replaced.
-
-        Appends in flight may be lost, and so may their answers.
-        """
+        """Probe a follower again after a connection change, which may have lost appends or acks."""
         follower = self.followers.get(peer)
         if follower is None:
             return
@@ -344,9 +343,10 @@ class Replication:
             self.refresh(peer)
 
     def stop_snapshot(self, peer: str) -> None:
-        """Stop sending a snapshot. If all of it has left, the next probe asks whether it arrived.
+        """Stop sending a snapshot. If it was fully sent, the next probe checks whether it arrived.
 
-        A follower that is short of memory restarts to load it, and needs no newer one then.
+        A follower that is short of memory restarts to load a snapshot, and needs no second
+        snapshot.
         """
         out = self._sender.sending(peer)
         if out is not None and out.is_sent:
@@ -354,7 +354,7 @@ class Replication:
         self._sender.stop(peer)
 
     def forget_match(self, peer: str) -> None:
-        """Discard the peer's acks: it has another disk now."""
+        """Reset the peer's match index, because the peer now has a different disk."""
         if peer in self.followers:
             self.followers[peer].match = 0
 
@@ -367,7 +367,7 @@ class Replication:
 
     # -- sending, when SyncObj asks for it
     def on_append(self, peer: str, message: dict[str, Any]) -> bool:
-        """Send what SyncObj wants sent, where it may leave now; SyncObj assumes that it did."""
+        """Send an append for SyncObj if flow control allows; SyncObj always assumes it was sent."""
         shared, follower = self._shared, self.followers[peer]
         if message["term"] != shared.term:
             return False
@@ -380,7 +380,7 @@ class Replication:
             self._send_snapshot(peer)
             return True
         previous, entries = message["prevLogIdx"], message["entries"]
-        if previous is None:  # SyncObj's next index is beyond our log: set it right
+        if previous is None:  # SyncObj's next index is past the end of the log: correct it
             shared.syncobj.next_index(peer, shared.journal.last_index + 1)
             return True
         if entries and follower.next is not None and follower.next - 1 > previous:
@@ -400,7 +400,7 @@ class Replication:
                 entries = shared.journal.with_commands(entries)
             except StorageError as error:
                 self._pause(peer, Pause.SNAPSHOT)
-                # An older snapshot is of no use: the log behind it is dropped with the damage.
+                # An older snapshot is useless, because the log after it is damaged.
                 self._sender.replace_entries(peer, shared.syncobj.applied, error)
                 return
         now = shared.runtime.now()
@@ -441,7 +441,7 @@ class Replication:
 
     def _parts(self, entries: Sequence[Entry]) -> list[tuple[Entry, ...]]:
         """Split entries into appends of at most `append_bytes`."""
-        if len(entries) == 1:  # the hot path; `Proposals.propose` sees to it that one always fits
+        if len(entries) == 1:  # the hot path; `Proposals.propose` ensures that one entry fits
             return [tuple(entries)]
         limit, parts = self._shared.flow.append_bytes, []
         part: list[Entry] = []
@@ -458,7 +458,7 @@ class Replication:
 
     # -- answers
     def on_answer(self, peer: str, message: AppendAck | Progress) -> None:
-        """Handle a follower's answer to an append of this term."""
+        """Handle a follower's response to an append of this term."""
         shared, follower = self._shared, self.followers[peer]
         in_flight = follower.in_flight
         while in_flight and in_flight[0][0] <= message.sequence:
@@ -489,9 +489,9 @@ class Replication:
             self._resume(peer, follower)
 
     def note_position(self, peer: str, index: int, *, counts: bool) -> None:
-        """Note that the peer's log equals ours up to `index`.
+        """Record that the peer's log matches the leader's log up to `index`.
 
-        `counts`: it is durable on a voter's disk, so it counts towards commit.
+        `counts` means that the entries are durable on an active member, and count towards commit.
         """
         follower = self.followers[peer]
         follower.resume_at = max(follower.resume_at, index + 1)
@@ -506,7 +506,7 @@ class Replication:
         if is_stale and self._shared.switches.probe:
             return
         if follower.probe_must_match and follower.probe_sequence == message.sequence:
-            # It has lost entries that it acknowledged, and may have forgotten its votes as well.
+            # The follower has lost acknowledged entries, and may have forgotten its votes too.
             follower.has_lost = True
             self._handshake.distrust(peer, follower.match)
             return
@@ -516,13 +516,13 @@ class Replication:
     def _probe_from(
         self, peer: str, follower: Follower, index: int, *, empty: bool = False
     ) -> None:
-        """Return to probing, from `index` or, if that is higher, from behind the peer's match.
+        """Return to probing from `index`, but not from before the peer's match index.
 
-        `empty`: send no entries with the probe, because those in flight may only be delayed.
+        `empty` sends the probe without entries, because the entries in flight may only be delayed.
         """
         index = max(min(index, self._shared.journal.last_index + 1), follower.match + 1)
         follower.resume_at = index
-        if follower.state is State.REPLICATE or not empty:  # else an earlier probe's answer is good
+        if follower.state is State.REPLICATE or not empty:  # else keep earlier probes valid
             follower.stale_upto = self._shared.last_append
         follower.state = State.PROBE
         follower.probe_sequence, follower.probe_empty = 0, empty
@@ -533,7 +533,7 @@ class Replication:
 
     # -- pausing
     def _pause(self, peer: str, why: Pause) -> None:
-        """Tell SyncObj that the peer is disconnected; that also ends a burst it is sending."""
+        """Pause a follower by telling SyncObj that it is disconnected, which also ends a burst."""
         self.followers[peer].paused = why
         self._shared.syncobj.disconnected(peer)
 
@@ -569,9 +569,9 @@ class Replication:
 
     # -- commit
     def report_majority(self) -> bool:
-        """Tell SyncObj how far a majority holds the log on disk; True if it may now commit.
+        """Tell SyncObj the highest index durable on a majority; return True if it can commit.
 
-        Any majority will do, with or without this leader's own disk (Raft thesis 10.2.1).
+        The majority does not have to include the leader's own disk (Raft thesis 10.2.1).
         """
         shared, journal = self._shared, self._shared.journal
         durable = shared.switches.leader_counts_own_disk
@@ -587,7 +587,7 @@ class Replication:
         return commits
 
     def send_commit(self, least: int) -> None:
-        """Send the commit index to every follower that has not been sent `least` or more."""
+        """Send the commit index to each follower whose last sent commit index is below `least`."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
             if follower.commit_sent < least and not self._shared.disk_stalled:
@@ -596,7 +596,7 @@ class Replication:
 
     # -- time limits
     def poll(self, now: float) -> None:
-        """Probe followers whose answer is overdue: the append or the answer may be lost."""
+        """Probe followers whose response is overdue, as the append or the response may be lost."""
         if not self._shared.switches.ask_again:
             return
         timing = self._shared.timing
@@ -615,15 +615,15 @@ class Replication:
 
 
 # -- Commits, of which the next append tells the followers, or a message of its own
-#
-# A message at once would wake them just when the caller's next write needs the processor.
+# A separate message for each commit would wake the followers just when the client's next write
+# needs the processor.
 
 
 _NEVER = float("inf")
 
 
 class CommitNotices:
-    """Tells followers of commits that no append has carried for `tell_commit_ms`."""
+    """Sends the commit index to followers if no append has carried it for `tell_commit_ms`."""
 
     def __init__(self, shared: Shared, replication: Replication) -> None:
         self._shared = shared
@@ -631,12 +631,12 @@ class CommitNotices:
         self.newest = shared.journal.commit
         """The newest commit index for which a notice was scheduled."""
         self.check_at = _NEVER
-        """When to call `send`."""
-        self._notify_at = _NEVER  # when followers must know of the newest commit
+        """Time at which the engine must call `send`."""
+        self._notify_at = _NEVER  # deadline for sending the newest commit index
         self._due = 0  # the commit index that every follower must have been sent at `check_at`
 
     def schedule(self) -> None:
-        """Note that the leader's commit index has grown."""
+        """Schedule a notice, because the leader's commit index has advanced."""
         self.newest = self._shared.syncobj.commit
         pause_s = self._shared.timing.tell_commit_ms / 1000
         self._notify_at = self._shared.runtime.now() + pause_s
@@ -645,9 +645,9 @@ class CommitNotices:
             self._shared.runtime.wake_in(pause_s)
 
     def send(self, now: float) -> None:
-        """Send the commit index to followers that lack it.
+        """Send the commit index to the followers that lack it.
 
-        While more is being committed, only to those that lack the one of the last check.
+        While commits continue, it goes only to followers that lack the previous check's index.
         """
         commit = self._shared.syncobj.commit
         if now >= self._notify_at:

@@ -1,4 +1,4 @@
-"""Snapshots: sent to a follower that is too far behind, received, and taken of the own state."""
+"""Snapshots: sending them to lagging followers, installing them, and taking local snapshots."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -15,25 +15,24 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.snapshot_file import SnapshotFile
 
 # -- Leader: sending
-#
-# Chunks are sent ahead of their answers, up to a window, while writes go on. If a connection to or
-# from the peer is lost, or answers are overdue, the sender goes back to what was acknowledged.
+# Chunks are pipelined up to a window size, while writes continue. If a connection with the follower
+# closes or acks are overdue, the sender resumes from the last acknowledged offset.
 
 
 @dataclass(slots=True)
 class Outgoing:
-    """A snapshot on its way to a follower."""
+    """A snapshot that is being sent to a follower."""
 
     snapshot: SnapshotFile
     acked: int = 0
     sent: int = 0
     asked_at: float = 0.0
     patience_s: float = 0.0
-    """Seconds to wait for an answer; doubles after each missing one."""
+    """Seconds to wait for an ack; the timeout doubles after each missing ack."""
 
     @property
     def is_sent(self) -> bool:
-        """Whether all of it has left: the follower may be loading it."""
+        """Whether the whole snapshot has been sent, so that the follower may be loading it."""
         return self.sent >= self.snapshot.state_bytes
 
 
@@ -46,10 +45,10 @@ class SnapshotSender:
         self._repair = repair
         self._to: dict[str, Outgoing] = {}
         self._waiting: dict[str, int] = {}
-        """Followers that need a new snapshot, and the first index at which it may end."""
+        """Maps each follower that waits for a new snapshot to the snapshot's minimum index."""
 
     def start(self, peer: str, least: int = 0) -> None:
-        """Send the newest snapshot, or a new one if that ends before `least`, or is damaged."""
+        """Send the newest snapshot; take a new snapshot first if it is damaged or below `least`."""
         self.stop(peer)
         current = self._shared.disk.current
         if current is None or current.index < least or current is self._repair.snapshot:
@@ -65,7 +64,7 @@ class SnapshotSender:
         self.pump(peer)
 
     def replace_entries(self, peer: str, last: int, error: StorageError) -> None:
-        """Send a snapshot in place of entries up to `last`, which the log's damage may concern."""
+        """Send a snapshot instead of the entries up to `last`, because the log is damaged."""
         self._repair.log_damaged(error)
         self.start(peer, last)
 
@@ -76,7 +75,7 @@ class SnapshotSender:
             self._shared.disk.unpin(out.snapshot)
 
     def sending(self, peer: str) -> Outgoing | None:
-        """Return the snapshot that is on its way to a peer."""
+        """Return the snapshot that is being sent to the peer, if any."""
         return self._to.get(peer)
 
     def stop_all(self) -> None:
@@ -99,7 +98,7 @@ class SnapshotSender:
                 self.start(peer, out.snapshot.index)
                 return
             if not self._send(peer, out, data) or total == 0:
-                return  # continued by `on_writable` or by the time limit
+                return  # `on_writable` or the timeout resumes sending
             out.sent += len(data)
 
     def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
@@ -127,7 +126,7 @@ class SnapshotSender:
         return False
 
     def poll(self, now: float) -> None:
-        """Send a window again whose answer is overdue, and new snapshots that are done."""
+        """Start sending newly taken snapshots, and resend chunks whose acks are overdue."""
         for peer, least in list(self._waiting.items()):
             self.start(peer, least)
         if not self._to or not self._shared.switches.ask_again:
@@ -141,11 +140,10 @@ class SnapshotSender:
 
 
 # -- Follower: receiving
-#
-# A snapshot is written to disk, made the newest one there, and loaded beside the live state, which
-# it then replaces; only then does SyncObj hear of it. SyncObj's own transfer moves the commit index
-# with every chunk, leaves gaps after a reconnect, and ignores a failed load, which stops the node
-# here.
+# A received snapshot is written to disk, made the current snapshot, and loaded beside the live
+# state, which it then replaces. SyncObj is informed only after that. SyncObj's own transfer is not
+# used: it advances the commit index with every chunk, leaves gaps after a reconnect, and ignores a
+# failed load.
 
 
 class _Stage(Enum):
@@ -192,20 +190,21 @@ class SnapshotReceiver:
         self.incoming: _Incoming | None = None
         """The snapshot that is being received or installed."""
         self.disk_busy = False
-        """Whether this node's own snapshot is being committed. Of two at once, the older one could
-        win."""
+        """Whether a local snapshot is being committed. Two commits must not overlap, because the
+        older snapshot could end up as the current snapshot.
+        """
         self._waiting: list[Callable[[], None]] = []
 
     @property
     def index(self) -> int:
-        """Last index of the snapshot that is being committed here, or 0."""
+        """Last index of the received snapshot that is being committed or loaded, or 0."""
         incoming = self.incoming
         if incoming is None or incoming.stage is _Stage.RECEIVING:
             return 0
         return incoming.index
 
     def on_chunk(self, peer: str, message: SnapshotChunk) -> None:
-        """Take the next chunk, and say which is due after it."""
+        """Store the next snapshot chunk, and schedule an ack with the next expected offset."""
         shared = self._shared
         if not shared.switches.clamp_snapshot_commit:
             shared.syncobj.snapshot_piece(peer, message.term, message.commit)
@@ -223,7 +222,7 @@ class SnapshotReceiver:
         incoming = self.incoming
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
-            return  # it is complete; the answer follows once it is installed
+            return  # the snapshot is complete, and is acknowledged once it is installed
         if message.offset == 0 and (incoming is None or not incoming.includes(message)):
             incoming = self._begin(peer, message)
         if incoming is None or not incoming.includes(message):
@@ -237,20 +236,20 @@ class SnapshotReceiver:
         incoming.owes_ack = True
 
     def drop(self, peer: str) -> None:
-        """Drop a partly received snapshot; after a reconnect the sender starts again."""
+        """Discard a partly received snapshot; the leader starts over after a reconnect."""
         incoming = self.incoming
         if incoming and incoming.peer == peer and incoming.stage is _Stage.RECEIVING:
             incoming.sink.abort()
             self.incoming = None
 
     def poll(self) -> bool:
-        """Continue the installation; return whether there is more to do at once."""
+        """Continue installing a received snapshot; return True if more work is ready now."""
         incoming = self.incoming
         if incoming is None or incoming.stage is _Stage.COMMITTING:
             return False
         if self._is_known(incoming.index, incoming.snapshot_term):
-            # The log has reached its end meanwhile, so it is not needed. A newer one may be on disk
-            # already, which it must not replace.
+            # The log has caught up with the snapshot, which is no longer needed. It must not
+            # replace a newer snapshot that may already be on disk.
             if incoming.stage is _Stage.RECEIVING:
                 incoming.sink.abort()
             self._finish(incoming)
@@ -272,7 +271,7 @@ class SnapshotReceiver:
         return False
 
     def _unreadable(self, error: StorageError) -> None:
-        """Give up the snapshot that is being loaded; the sender's next question begins it again."""
+        """Abandon loading an unreadable snapshot; the leader's next retry restarts the transfer."""
         current = self._shared.disk.current
         assert current is not None
         self._repair.snapshot_damaged(current, error)
@@ -290,7 +289,7 @@ class SnapshotReceiver:
         return self.incoming
 
     def _acknowledge(self, incoming: _Incoming) -> None:
-        """Acknowledge a chunk, but only while the disk keeps up: that makes the sender wait."""
+        """Acknowledge a chunk only while the disk keeps up, which throttles the sender."""
         flow = self._shared.flow
         room = flow.snapshot_window * flow.snapshot_chunk_bytes
         if incoming.owes_ack and incoming.sink.backlog_bytes() <= room:
@@ -301,7 +300,7 @@ class SnapshotReceiver:
             self._links.send(incoming.peer, ack)
 
     def _durable(self, incoming: _Incoming) -> None:
-        """Load the snapshot, which is now the newest on disk."""
+        """Start loading the received snapshot, which is now the current snapshot on disk."""
         current = self._shared.disk.current
         assert current is not None
         if self._is_known(incoming.index, incoming.snapshot_term):
@@ -315,8 +314,7 @@ class SnapshotReceiver:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
             shared.fatal(f"leads, and lacks snapshot {index} that another leader sent")
-        # A log that ends before the snapshot, or differs at its end, has nothing committed behind
-        # it.
+        # A log that lacks the snapshot's last entry has no committed entries after the snapshot.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):
             shared.fatal(f"SyncObj did not adopt snapshot {index}")
@@ -326,14 +324,14 @@ class SnapshotReceiver:
         self._finish(incoming)
 
     def when_done(self, told: Callable[[], None]) -> None:
-        """Call `told` once no snapshot is being committed or installed here."""
+        """Call `told` as soon as no snapshot is being committed or installed on this node."""
         if self.index or self.disk_busy:
             self._waiting.append(told)
         else:
             told()
 
     def notify_waiting(self) -> None:
-        """Call those that wait for the end of an installation or a commit."""
+        """Run the callbacks that wait for a snapshot installation or commit to finish."""
         waiting, self._waiting = self._waiting, []
         for told in waiting:
             self.when_done(told)
@@ -344,7 +342,7 @@ class SnapshotReceiver:
         self._installed(incoming.peer, incoming.term, incoming.index)
 
     def _installed(self, peer: str, term: int, index: int) -> None:
-        """Tell the sender, once the log's record of the snapshot is durable."""
+        """Confirm the installation to the leader, once the log's record of it is durable."""
         shared = self._shared
         if not self._membership.permissions.may_vote:
             self._links.send_durable(peer, Progress(shared.term, term, 0, True, index))
@@ -361,35 +359,31 @@ class SnapshotReceiver:
 
 @dataclass(slots=True)
 class OwnSnapshot:
-    """The sink of this node's own snapshot; drops it if a newer one is arriving from the leader."""
+    """The sink for a local snapshot; discards it if the leader is sending a newer snapshot."""
 
     shared: Shared
     receiver: SnapshotReceiver
     trim: Callable[[int], None]
-    """Drops the log that a snapshot up to this index covers."""
+    """Drops the log entries that a snapshot at the given index covers."""
     index: int
     sink: SnapshotSink
 
     def write(self, block: bytes) -> None:
-        """Queue one block of the state's encoding."""
         self.sink.write(block)
 
     def backlog_bytes(self) -> int:
-        """Bytes queued and not yet written."""
         return self.sink.backlog_bytes()
 
     def abort(self) -> None:
-        """Discard the snapshot."""
         self.sink.abort()
 
     def commit(self, done: Callable[[], None]) -> None:
-        """Make the snapshot durable and trim the log behind it, then call `done`."""
         current, receiver = self.shared.disk.current, self.receiver
-        # One that ends at the same entry is replaced: it may be damaged, which nobody has noticed.
+        # A snapshot with the same index is replaced, because it may have undetected damage.
         is_older = current is not None and current.index > self.index
         if is_older or receiver.index >= self.index or receiver.disk_busy:
             self.sink.abort()
-            self.receiver.when_done(done)  # another attempt before that would be dropped too
+            self.receiver.when_done(done)  # an earlier retry would be discarded too
             return
         self.receiver.disk_busy = True
         self.sink.commit(lambda: self._committed(done))

@@ -18,14 +18,14 @@ class _Transfer:
 
 
 class Transfer:
-    """The transfer of leadership, one at a time; new proposals wait while it lasts."""
+    """Runs one leadership transfer at a time; new proposals are held back during the transfer."""
 
     def __init__(self, shared: Shared, links: Links, leadership: Leadership) -> None:
         self._shared = shared
         self._links = links
         self._leadership = leadership
         self.current: _Transfer | None = None
-        """The transfer under way; it lasts until another node is heard to lead."""
+        """The transfer in progress; it lasts until a new leader is heard or the deadline passes."""
 
     def start(self, to: str | None, done: TransferDone) -> None:
         shared, leader = self._shared, self._leadership.current
@@ -57,7 +57,7 @@ class Transfer:
         self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:
-        """Return whether a peer answers now; a silent one would keep proposals waiting."""
+        """Return whether a peer responded recently; an unresponsive target would stall writes."""
         age = leader.contact.age(peer, now)
         limit = self._shared.timing.transfer_contact_ms / 1000
         return self._links[peer].outbound and age is not None and age <= limit
@@ -84,7 +84,8 @@ class Transfer:
                 leader.proposals.release()
         elif not transfer.told and leader is not None and leader.proposals.in_log:
             last = shared.journal.last_index
-            follower = leader.replication.followers.get(transfer.to)  # it may have been removed
+            # None if the target was removed
+            follower = leader.replication.followers.get(transfer.to)
             # Let pending proposals finish first, unless they wait for this node's hanging disk.
             half = shared.timing.election_max_ms / 2000
             answered = shared.syncobj.applied == last or now > transfer.deadline - half
@@ -92,7 +93,7 @@ class Transfer:
                 transfer.told = self._links.send(transfer.to, TimeoutNow(shared.term))
 
     def following(self, leader: str) -> None:
-        """End the transfer, as another node leads."""
+        """Finish the transfer, because another node has become leader."""
         transfer, self.current = self.current, None
         if transfer is not None:
             other = NotHandedOver(f"{leader} leads instead of {transfer.to}")

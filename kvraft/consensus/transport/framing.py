@@ -1,4 +1,4 @@
-"""A connection between peers: handshake, byte stream and socket."""
+"""The wire format of a peer connection (handshake and framing), and socket helpers."""
 
 import asyncio
 import contextlib
@@ -29,11 +29,10 @@ from kvraft.net.listener import open_sockets
 from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor
-#
-# Prelude: magic, version u16, kind u8, body length u16, crc32 u32 of all else. The prelude never
-# changes, and a refusal is plain text unless the HELLO says `reads_codes`, so that every version
-# can read why another one refuses it. Later versions append fields to the body of HELLO, and older
-# ones skip them; `version` changes only when that is not enough.
+# Prelude: magic, version u16, kind u8, body length u16, crc32 u32 of everything else. The prelude
+# never changes, and a refusal is plain text unless the HELLO sets `reads_codes`, so every version
+# can read why it was refused. Later versions append fields to the HELLO body, and older versions
+# skip those fields. `version` changes only when appending fields is not enough.
 
 
 HELLO_VERSION = 1
@@ -44,39 +43,41 @@ SAME_ON_ALL = "give --peer-tls-* to all nodes or to none"
 _PRELUDE = struct.Struct(">4sHBHI")
 _CHECKED = struct.Struct(">4sHBH")  # the prelude without its checksum
 _HELLO, _ACK, _REFUSED = 1, 2, 3
-_FIXED = struct.Struct(">QQQQHHH?QBH")  # ids, versions, membership, lengths of name and endpoint
+_FIXED = struct.Struct(">QQQQHHH?QBH")  # IDs, versions, membership, name and endpoint lengths
 _ADDED = struct.Struct(">IQQQBB")  # since 0.2: MiB of memory, committed entry, two counts
-_START = struct.Struct(">QQI")  # start of a term: index, term, digest; the newest that fit
-_MEMBER = struct.Struct(">QB")  # disk id, bytes of the name that follows
-_TAG = struct.Struct(">BB")  # since 0.3, behind all else: which field, bytes that follow; or none
+_START = struct.Struct(">QQI")  # the start of a term: index, term, digest
+_MEMBER = struct.Struct(">QB")  # disk ID, length of the name that follows
+_TAG = struct.Struct(">BB")  # since 0.3, optional fields at the end: tag, length
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
 _CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
-"""What versions before 0.3 read; no cluster with a configuration in its log has one of them."""
+"""HELLO size limit before version 0.3; such nodes cannot be in a cluster that changed members."""
 MAX_ADDRESS_BYTES = 255
 MAX_NAME_BYTES = 64
 MAX_ENDPOINT_BYTES = 400
-"""More than a host name and a port can have; what is left is for other fields."""
+"""Enough for any host name and port, while leaving room in a HELLO for the other fields."""
 MAX_REASON_BYTES = 512
 
 
 class UnknownHelloVersionError(ProtocolError):
-    """The other side's HELLO has a version that this one cannot read; the text says what to do."""
+    """The peer's HELLO has a format version that this node cannot read."""
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """Encode the dialler's only handshake message; ValueError if a field is out of range."""
+    """Encode the dialler's handshake message; raise ValueError if a field is out of range."""
     return _framed(_HELLO, _hello_body(hello))
 
 
 def encode_ack(hello: Hello) -> bytes:
-    """Encode the acceptor's consent; ValueError if a field is out of range."""
+    """Encode the response that accepts a HELLO; raise ValueError if a field is out of range."""
     return _framed(_ACK, _hello_body(hello))
 
 
 def encode_refused(refusal: Problem, *, with_code: bool) -> bytes:
-    """Encode the acceptor's refusal, cut to the length that the dialler reads."""
+    """Encode the response that refuses a HELLO, truncated to the length that the dialler
+    accepts.
+    """
     if with_code:
         body = refusal.encode()[:MAX_BODY_BYTES]
     else:
@@ -85,19 +86,19 @@ def encode_refused(refusal: Problem, *, with_code: bool) -> bytes:
 
 
 class HelloReader:
-    """Reads one handshake message, in whatever portions it arrives."""
+    """Reads one handshake message, which may arrive in any number of fragments."""
 
     def __init__(self, *, answer: bool) -> None:
         self._kinds = (_ACK, _REFUSED) if answer else (_HELLO,)
         self._held = b""
 
     def feed(self, data: bytes) -> Hello | Problem | None:
-        """Return the message once it is complete.
+        """Add received bytes, and return the handshake message once it is complete.
 
-        ProtocolError: the bytes are no handshake message, or more follows them.
-        UnknownHelloVersionError: it is one of another version.
+        Raises ProtocolError if the bytes are not exactly one handshake message, and
+        UnknownHelloVersionError if the message has an unsupported version.
         """
-        self._held += data  # its size is checked below
+        self._held += data  # the size of the buffer is checked below
         if self._held[:1] in TLS_RECORDS:
             raise ProtocolError(f"it uses TLS, and this node does not; {SAME_ON_ALL}")
         if not _MAGIC.startswith(self._held[: len(_MAGIC)]):
@@ -171,7 +172,7 @@ def _added(hello: Hello, room: int) -> bytes:
 
 
 def _tagged(hello: Hello) -> bytes:
-    """Encode the fields that are sent only where they say something."""
+    """Encode the optional HELLO fields; empty fields are omitted."""
     flags = _CONFIGURED * hello.is_configured | _LEARNER * hello.is_learner
     flags |= _READS_CODES * hello.reads_codes
     fields = {
@@ -219,7 +220,7 @@ def _hello(body: bytes) -> Hello:
     added = body[endpoint_at + endpoint_size :]
     hello = _with_added(first, added) if added else first
     texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
-    if not "".join(texts).isprintable():  # they are logged
+    if not "".join(texts).isprintable():  # these texts are written to the log
         raise ProtocolError("a HELLO with unprintable text")
     return hello
 
@@ -258,7 +259,7 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
 
 
 def _read_tagged(data: bytes, at: int) -> dict[int, bytes]:
-    """Read the fields from `at` on, by tag; those of a later version are not looked at."""
+    """Read the tagged fields from offset `at`; the caller ignores tags of later versions."""
     fields = {}
     while at < len(data):
         tag, size = _TAG.unpack_from(data, at)
@@ -277,14 +278,13 @@ def _text(data: bytes) -> str:
 
 
 # -- The byte stream of one direction, without I/O
-#
-# A message is cut into pieces of at most `Flow.piece_bytes`. Control and bulk messages each stay in
-# order. A control message overtakes bulk at the next piece, so that a heartbeat never waits for an
-# append of megabytes.
+# A message is split into pieces of at most `Flow.piece_bytes`. Control messages stay in order, and
+# so do bulk messages. A control message overtakes bulk messages at the next piece boundary, so that
+# a heartbeat never waits for a large append.
 #
 # Piece: counter u64, (length << 8 | flags) u32, crc32 u32, payload. The counter starts at 0 on each
-# connection, so that bytes which a proxy dropped or repeated are noticed at the next header. The
-# CRC covers the payload and is seeded with the length word, so it covers that too.
+# connection, so bytes that a proxy dropped or repeated are detected at the next header. The CRC
+# covers the payload and is seeded with the length word, which it therefore covers too.
 
 
 _HEADER = struct.Struct(">QII")
@@ -303,7 +303,7 @@ def _checked(flow: Flow) -> Flow:
 
 
 class _SendLane:
-    """The queued control or bulk messages, in order; the first may be partly sent."""
+    """The queue of either control or bulk messages; the first message may be partly sent."""
 
     __slots__ = ("buffered", "flags", "limit", "queue", "sent")
 
@@ -311,12 +311,12 @@ class _SendLane:
         self.flags = flags
         self.limit = limit
         self.queue: deque[bytes] = deque()
-        self.sent = 0  # bytes of queue[0] that have left
-        self.buffered = 0  # including headers, so that the number of tiny messages is bounded too
+        self.sent = 0  # bytes of queue[0] that have been sent
+        self.buffered = 0  # queued bytes including headers, which also bounds tiny messages
 
 
 class LinkSender:
-    """Queues messages, up to a limit, and cuts them into pieces."""
+    """Queues outgoing messages up to a size limit, and splits them into pieces."""
 
     def __init__(self, flow: Flow) -> None:
         self._flow = _checked(flow)
@@ -326,11 +326,11 @@ class LinkSender:
         self._refused_cost = 0
 
     def __bool__(self) -> bool:
-        """Return whether anything waits to be sent."""
+        """Return whether any message is queued."""
         return bool(self._control.queue or self._bulk.queue)
 
     def push(self, message: bytes, *, bulk: bool) -> bool:
-        """Queue one message; False if there is no room. ValueError if it is empty or too large."""
+        """Queue a message; return False if the queue is full. A bad size raises ValueError."""
         size = len(message)
         if not 0 < size <= self._flow.message_bytes:
             raise ValueError(
@@ -347,7 +347,7 @@ class LinkSender:
         return True
 
     def take_writable(self) -> bool:
-        """Return, once, that the bulk message refused last would fit now."""
+        """Return True once, as soon as the last rejected bulk message would fit into the queue."""
         lane, cost = self._bulk, self._refused_cost
         if not cost or (lane.queue and lane.buffered + cost > lane.limit):
             return False
@@ -355,7 +355,7 @@ class LinkSender:
         return True
 
     def next_bytes(self, limit: int) -> bytes:
-        """Return pieces, control messages first, up to the one that reaches `limit` bytes."""
+        """Return about `limit` bytes of encoded pieces, with control messages first."""
         parts: list[bytes | memoryview] = []
         room = limit
         if self._control.queue:
@@ -402,12 +402,12 @@ class LinkSender:
 
 
 class LinkReceiver:
-    """Checks pieces and joins them to messages; holds at most one message of each kind."""
+    """Verifies pieces and reassembles messages; holds one partial message per queue at most."""
 
     def __init__(self, flow: Flow) -> None:
         self._flow = _checked(flow)
         self.pieces = 0
-        """Pieces received so far, which is also the counter that the next one must have."""
+        """Number of pieces received, which is also the expected counter of the next piece."""
         self._held: list[bytes] = []
         self._held_bytes = 0
         self._need = HEADER_BYTES
@@ -416,9 +416,9 @@ class LinkReceiver:
         self._broken = ""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Take received bytes, and return the messages that are complete, in order.
+        """Add received bytes, and return the completed messages in order.
 
-        ProtocolError if the stream is damaged; every later call then raises it too.
+        Raises ProtocolError if the stream is damaged; every later call then raises it too.
         """
         if self._broken:
             raise ProtocolError(self._broken)
@@ -509,17 +509,17 @@ COUNTERS = (
 
 
 class EventLimiter:
-    """Passes log lines on, but those about one subject at most once per `repeat_ms`."""
+    """Rate-limits log lines: at most one line per subject in each `repeat_ms` interval."""
 
     def __init__(self, event: EventSink, now: Callable[[], float], repeat_ms: int) -> None:
         self._event = event
         self._now = now
         self._repeat_s = repeat_ms / 1_000
-        # subject -> time of the last line, number of lines left out since
+        # subject -> (time of the last line, number of lines suppressed since)
         self._said: dict[str, tuple[float, int]] = {}
 
     def say(self, subject: str, text: str, *, warning: bool = False) -> None:
-        """Report `text`. Subjects are a fixed set (kinds, peer names), never a stranger's text."""
+        """Log `text`. `subject` must come from a bounded set, never from an unknown sender."""
         now = self._now()
         last, left_out = self._said.get(subject, (-self._repeat_s, 0))
         if now - last < self._repeat_s:
@@ -531,20 +531,20 @@ class EventLimiter:
 
 
 class Outbox:
-    """Has connections write once the work that queued their messages is done."""
+    """Defers socket writes until the work that queued the messages has finished."""
 
     def __init__(self) -> None:
         self._flushes: list[Callable[[], None]] = []
         self._is_corked = False
 
     def add(self, flush: Callable[[], None]) -> None:
-        """Call `flush` at the end of `corked`, or else in the next turn of the loop."""
+        """Call `flush` at the end of `corked`, or else in the next loop iteration."""
         if not (self._is_corked or self._flushes):
             asyncio.get_running_loop().call_soon(self._flush)
         self._flushes.append(flush)
 
     def corked(self, work: Callable[[T], None], argument: T) -> None:
-        """Call `work`, then write what it has queued, which saves a turn of the loop."""
+        """Call `work`, then write the messages that it queued, which saves a loop iteration."""
         self._is_corked = True
         try:
             work(argument)
@@ -560,26 +560,26 @@ class Outbox:
 
 
 class TlsContexts(Protocol):
-    """The contexts for the next connection; they change when certificates are renewed."""
+    """The TLS contexts for new connections; they change when certificates are reloaded."""
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For accepting a peer."""
+        """The TLS context for inbound connections."""
         ...
 
     @property
     def client(self) -> ssl.SSLContext:
-        """For dialling one."""
+        """The TLS context for outbound connections."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Plane:
-    """Settings, counters and log of a node's peer connections."""
+    """The settings, counters and log that all peer connections of a node share."""
 
     consensus: LinkListener
     peers: Collection[str]
-    """Those that are dialled now."""
+    """The names of the peers that this node currently dials."""
     timing: Timing
     flow: Flow
     events: EventLimiter
@@ -588,11 +588,11 @@ class Plane:
     """Called with the name and the boot ID of a peer after each handshake."""
     tls: "TlsContexts | None"
     tls_optional: bool
-    """Whether peers may connect without TLS too, while it is being turned on or off."""
+    """Whether peers may also connect without TLS, while a cluster turns TLS on or off."""
     counters: dict[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTERS, 0))
 
     def malformed(self, peer: str, error: Exception) -> None:
-        """Count and report bytes that violate the protocol."""
+        """Count and log a protocol violation by a peer."""
         self.counters["malformed_frames"] += 1
         self.events.say("malformed", f"closed a connection of {peer}: {error}")
 
@@ -601,29 +601,30 @@ class Plane:
 
 
 EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - refused where it makes no sense
-"""Hosts that a node can listen on, but cannot be reached at."""
+"""Wildcard hosts, on which a node can listen but which peers cannot dial."""
 _KEEPALIVES = 3  # unanswered keepalives that end an idle connection
 _UNNAMED = {"TCP_RTO_MIN_US": 45} if sys.platform == "linux" else {}
-"""Socket options for which Python has no name."""
+"""Socket options for which Python's `socket` module has no constant."""
 _SEGMENT_BYTES = 1_220
-"""Largest TCP segment. Every path carries it, as IPv6 guarantees packets of 1,280 bytes; where
-larger ones vanish (a tunnel, a switch without jumbo frames), the first large value would block a
-link. Set by whoever listens, for both sides."""
+"""Maximum TCP segment size, set by the listener for both directions. Every path carries it, as IPv6
+guarantees packets of 1,280 bytes. On a path that silently drops larger packets (a tunnel, a switch
+without jumbo frames), the first large value would otherwise block the connection.
+"""
 
 
 class Address(NamedTuple):
-    """Where to listen or dial."""
+    """A host and port to listen on or to dial."""
 
     host: str
     port: int
 
     def __str__(self) -> str:
-        """Return HOST:PORT, an IPv6 host in brackets."""
+        """Return HOST:PORT, with an IPv6 host in brackets."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
     def is_named(self) -> bool:
-        """Whether the host is a name, which can lead elsewhere later."""
+        """Whether the host is a DNS name, whose IP address can change."""
         try:
             ip_address(self.host)
         except ValueError:
@@ -632,7 +633,7 @@ class Address(NamedTuple):
 
 
 def read_address(text: str) -> Address:
-    """Read HOST:PORT (an IPv6 host in brackets); ValueError says what is wrong."""
+    """Parse HOST:PORT, with an IPv6 host in brackets; raise ValueError if the text is invalid."""
     host, colon, port = text.strip().rpartition(":")
     if not colon or not host or not port.isascii() or not port.isdigit():
         raise ValueError(f"expected HOST:PORT, got {text!r}")
@@ -643,14 +644,14 @@ def read_address(text: str) -> Address:
     if re.search(r"[\s/=;,@'\"]", host) or (":" in host and address.is_named):
         raise ValueError(f"expected HOST:PORT, got {text!r}")
     try:
-        host.encode("idna")  # raises what a look-up would raise
+        host.encode("idna")  # raises the same error as a DNS lookup would
     except UnicodeError:
         raise ValueError(f"{host!r} is no name that a host can have") from None
     return address
 
 
 class PeerListenError(Exception):
-    """The peer port cannot be opened; the text names address and cause."""
+    """The peer listener cannot be opened; the message names the address and the cause."""
 
 
 _NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
@@ -659,10 +660,10 @@ _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 def cause(error: OSError) -> str:
-    """Return the usual text of an error; asyncio's own texts repeat the address."""
+    """Describe a connection error without the address, which asyncio's own messages repeat."""
     if isinstance(error, ssl.SSLError) and error.reason in _NOT_TLS:
         return f"it does not use TLS, and this node does; {SAME_ON_ALL}"
-    # Raised by asyncio in a TLS handshake.
+    # asyncio raises this bare error when the peer closes during a TLS handshake.
     if type(error) is ConnectionResetError and not error.args:
         return f"it ended the TLS handshake, and may not use TLS; {SAME_ON_ALL}"
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _NOT_YET_VALID:
@@ -673,7 +674,7 @@ def cause(error: OSError) -> str:
 
 
 def tune(transport: asyncio.BaseTransport, timing: Timing, flow: Flow) -> None:
-    """Set the socket options of a peer connection, as far as the system has them."""
+    """Set the socket options of a peer connection, skipping options that the system lacks."""
     sock = transport.get_extra_info("socket")
     tcp = socket.IPPROTO_TCP
     keepalive_s = max(1, timing.keepalive_ms // 1_000)
@@ -685,19 +686,19 @@ def tune(transport: asyncio.BaseTransport, timing: Timing, flow: Flow) -> None:
         (tcp, "TCP_KEEPCNT", _KEEPALIVES),
         (tcp, "TCP_USER_TIMEOUT", timing.unacknowledged_ms),
         (tcp, "TCP_RTO_MIN_US", timing.resend_ms * 1_000),
-        # A heartbeat cannot overtake what waits in the kernel: keep that to two pieces.
+        # A heartbeat cannot overtake data in the kernel's buffer, so limit that to two pieces.
         (tcp, "TCP_NOTSENT_LOWAT", 2 * flow.piece_bytes),
     )
     for level, name, value in options:
         option = getattr(socket, name, _UNNAMED.get(name))
         if option is not None:
-            # Not known to an old kernel, or the socket is closed.
+            # An old kernel may not know the option, or the socket may be closed.
             with contextlib.suppress(OSError):
                 sock.setsockopt(level, option, value)
 
 
 async def uses_tls(sock: socket.socket) -> bool:
-    """Wait for a connection's first byte, and return whether it begins TLS."""
+    """Wait for a connection's first byte, and return whether that byte starts a TLS record."""
     loop = asyncio.get_running_loop()
     readable = asyncio.Event()
     loop.add_reader(sock, readable.set)
@@ -709,7 +710,7 @@ async def uses_tls(sock: socket.socket) -> bool:
 
 
 async def listen(address: Address) -> list[socket.socket]:
-    """Return listening sockets for every address that `address` leads to, or PeerListenError."""
+    """Listen on every IP address that `address` resolves to; raise PeerListenError on failure."""
     try:
         return await open_sockets(*address, segment_bytes=_SEGMENT_BYTES)
     except OSError as error:

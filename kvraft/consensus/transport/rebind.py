@@ -1,7 +1,7 @@
-"""A node that listens for peers at a host name follows that name to its present address.
+"""Rebinds the peer listener when its host name resolves to a new IP address.
 
-Addresses change while nodes run: a container is connected to its network again, or a machine gets
-another lease. Peers look names up at each dial, and would find nobody there.
+An address can change while a node runs, for example when a container is reconnected or a DHCP lease
+changes. Peers resolve the name for each dial, and would find no listener at the new address.
 """
 
 import asyncio
@@ -12,11 +12,11 @@ from kvraft.consensus.transport.framing import Address, EventLimiter, PeerListen
 from kvraft.net.listener import Listener
 
 POLL_INTERVAL_S = 1.0
-"""Pause between two looks, while a peer does not reach this node."""
+"""Interval between DNS lookups of the node's own name, while some peer is not connected."""
 
 
 class ListenerRebinder:
-    """Moves a listener to where its host name leads."""
+    """Moves a listener to the IP addresses that its host name currently resolves to."""
 
     def __init__(
         self,
@@ -25,7 +25,7 @@ class ListenerRebinder:
         misses_peers: Callable[[], bool],
         events: EventLimiter,
     ) -> None:
-        """Follow `at` from now on, but look only while `misses_peers`."""
+        """Start tracking `at`; the name is resolved only while `misses_peers` returns True."""
         self._at = at
         self._listener = listener
         self._misses_peers = misses_peers
@@ -33,7 +33,6 @@ class ListenerRebinder:
         self._task = asyncio.create_task(self._follow(), name=f"follow {at.host}")
 
     async def close(self) -> None:
-        """Stop."""
         self._task.cancel()
         await asyncio.wait([self._task])
 
@@ -50,7 +49,9 @@ class ListenerRebinder:
                     self._events.say("own name", text)
 
     async def _move(self) -> None:
-        """Listen at the name's new addresses; leave the old ones once there is one."""
+        """Listen on the name's new addresses, and close the old sockets once a new socket is
+        open.
+        """
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         present = {str(info[4][0]) for info in infos}
         for host in sorted(present - self._listener.hosts):

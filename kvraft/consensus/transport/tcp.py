@@ -1,6 +1,4 @@
-"""Peer connections on TCP: a node dials each peer, and sends only on connections that it
-dialled.
-"""
+"""Peer connections over TCP: a node dials each peer, and sends only on outbound connections."""
 
 import asyncio
 import random
@@ -45,7 +43,9 @@ from kvraft.problems import Code, Problem
 
 
 class InboundConnection(asyncio.Protocol):
-    """A connection that a peer dialled: checks its HELLO, answers it, then receives messages."""
+    """A connection that a peer dialled: checks the peer's HELLO, responds, and receives
+    messages.
+    """
 
     def __init__(
         self,
@@ -58,9 +58,9 @@ class InboundConnection(asyncio.Protocol):
         self._accepted = accepted
         self._lost = lost
         self.greeted: asyncio.Future[None] = self._loop.create_future()
-        """Done once the handshake is over: accepted, refused or lost."""
+        """Completes when the handshake is accepted or refused, or the connection is lost."""
         self.ended: asyncio.Future[None] = self._loop.create_future()
-        """Done once the connection is lost."""
+        """Completes when the connection is lost."""
         self.hello: Hello | None = None
         self._transport: asyncio.Transport | None = None
         self._reader = HelloReader(answer=False)
@@ -69,7 +69,7 @@ class InboundConnection(asyncio.Protocol):
 
     @property
     def made(self) -> bool:
-        """Whether it was ever connected, so that `ended` will be set."""
+        """Whether the connection was ever established; only then will `ended` complete."""
         return self._transport is not None
 
     @property
@@ -81,7 +81,6 @@ class InboundConnection(asyncio.Protocol):
         return f"a stranger at {Address(*name[:2])}" if name else "a stranger"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Note the connection, and wait for HELLO."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         if self._dead:
@@ -90,7 +89,7 @@ class InboundConnection(asyncio.Protocol):
         tune(transport, self._plane.timing, self._plane.flow)
 
     def data_received(self, data: bytes) -> None:
-        """Handle a HELLO, or messages after it."""
+        """Handle the HELLO or, after the handshake, messages."""
         if self._dead:
             return
         try:
@@ -104,15 +103,13 @@ class InboundConnection(asyncio.Protocol):
             self._plane.malformed(self.peer, error)
             self.abort()
         except OSError as error:
-            # An error here is this node's fault; asyncio would take it for a problem of the
-            # connection.
+            # This OSError comes from the node itself; asyncio would mistake it for a network error.
             self._loop.call_exception_handler(
                 {"message": f"a message of {self.peer} failed", "exception": error}
             )
             self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's signature
-        """Report the loss of the connection."""
         self.ended.set_result(None)
         self._dead = True
         self._done()
@@ -120,9 +117,9 @@ class InboundConnection(asyncio.Protocol):
             self._lost(self)
 
     def abort(self) -> None:
-        """Close now and deliver nothing more; the loss is reported in a later turn of the loop."""
+        """Close immediately and stop delivering; the loss is reported in a later loop iteration."""
         self._dead = True
-        # Aborting a transport that is lost makes asyncio report the loss twice.
+        # Aborting an already closed transport makes asyncio report the loss twice.
         if self._transport is not None and not self.ended.done():
             self._transport.abort()
         self._done()
@@ -152,7 +149,7 @@ class InboundConnection(asyncio.Protocol):
         self._accepted(self)
 
     def _check(self, hello: Hello) -> Problem | None:
-        if hello.meant_for:  # before its connection can replace the one that it means for this node
+        if hello.meant_for:  # a misdirected dial must not replace the peer's real connection
             mine = self._plane.consensus.hello().name
             if mine not in (hello.meant_for, hello.name):
                 return Code.WRONG_NODE.of(node=hello.name, peer=mine)
@@ -164,7 +161,7 @@ class InboundConnection(asyncio.Protocol):
         self._dead = True
         assert self._transport is not None
         self._transport.write(encode_refused(refused, with_code=with_code))
-        # If the peer does not read the answer, the acceptor's time limit applies.
+        # If the peer does not read the refusal, the handshake timeout closes the connection.
         self._transport.close()
 
     def _deliver(self, data: bytes) -> None:
@@ -189,17 +186,17 @@ class InboundConnection(asyncio.Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DialFailure:
-    """Why a dial failed."""
-
     reason: str
     refused: bool = False
-    """Whether a HELLO check refused it, on either side; dialling again at once would not help."""
+    """Whether either side refused the HELLO, so that an immediate retry would not help."""
     by_peer: Problem | None = None
-    """The peer's reason, if the peer refused."""
+    """The peer's reason, if the peer refused the HELLO."""
 
 
 class OutboundConnection(asyncio.Protocol):
-    """A connection that this node dialled: says HELLO, then sends. Every failure ends in `lost`."""
+    """A connection that this node dialled: sends HELLO, then messages. A failure completes
+    `lost`.
+    """
 
     def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         loop = asyncio.get_running_loop()
@@ -219,21 +216,20 @@ class OutboundConnection(asyncio.Protocol):
 
     # -- asyncio's side
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send HELLO."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         if self._dead:
             transport.abort()
             return
         tune(transport, self._plane.timing, self._plane.flow)
-        # A heartbeat cannot overtake what waits in the transport, so let one write wait at most.
+        # A heartbeat cannot overtake data in the transport's buffer, so buffer one write at most.
         # The limit is 1, because asyncio's TLS pauses at `size >= high`, and with 0 never resumes.
         transport.set_write_buffer_limits(high=1, low=0)
         meant_for = "" if self._peer == ANY_MEMBER else self._peer
         transport.write(encode_hello(replace(self._plane.consensus.hello(), meant_for=meant_for)))
 
     def data_received(self, data: bytes) -> None:
-        """Handle the answer to HELLO; the peer must send nothing else."""
+        """Handle the response to HELLO; the peer must send nothing else on this connection."""
         if self._dead:
             return
         try:
@@ -243,33 +239,31 @@ class OutboundConnection(asyncio.Protocol):
             self.abort(str(error))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the loss of the connection; the dialler waits for `lost`."""
         self.lost.set_result(None)
         self._fail(DialFailure(str(exc) if exc else "closed by the other side"))
         self.drop()
 
     def pause_writing(self) -> None:
-        """Stop writing: the transport holds unsent bytes."""
         self._paused = True
 
     def resume_writing(self) -> None:
-        """Continue writing, but later, as this may be called from inside `write`."""
+        """Resume writing later, because asyncio may call this method from inside `write`."""
         self._paused = False
         self._schedule_flush()
 
     # -- the node's side
     @property
     def made(self) -> bool:
-        """Whether it was ever connected, so that `lost` will be set."""
+        """Whether the connection was ever established; only then will `lost` complete."""
         return self._transport is not None
 
     @property
     def up(self) -> bool:
-        """Whether messages may be sent."""
+        """Whether the handshake has succeeded and the connection is still open."""
         return self._up and not self._dead
 
     def send(self, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message; it leaves with the others in the outbox."""
+        """Queue a message, to be written when the outbox is flushed."""
         if not self._up or self._dead:
             return False
         if not self._sender.push(message, bulk=bulk):
@@ -283,22 +277,22 @@ class OutboundConnection(asyncio.Protocol):
         return True
 
     def abort(self, reason: str) -> None:
-        """Close now; `on_outbound_down` follows in a later turn of the loop."""
+        """Close immediately; `on_outbound_down` follows in a later loop iteration."""
         self._fail(DialFailure(reason))
         self._dead = True
-        # Aborting a transport that is lost makes asyncio report the loss twice.
+        # Aborting an already closed transport makes asyncio report the loss twice.
         if self._transport is not None and not self.lost.done():
             self._transport.abort()
 
     def drop(self) -> None:
-        """Close and report it now; not to be called from within consensus."""
+        """Close and notify consensus immediately; must not be called from within consensus."""
         self.abort("dropped")
         if self._up:
             self._up = False
             self._plane.consensus.on_outbound_down(self._peer)
 
     def close(self) -> None:
-        """Close once everything queued is sent, without a report; `lost` follows."""
+        """Close after sending all queued messages, without notifying consensus."""
         if self.up and self._transport is not None:
             while self._sender:
                 self._write()
@@ -355,7 +349,7 @@ class OutboundConnection(asyncio.Protocol):
             self._plane.outbox.add(self._flush)
 
     def flush(self) -> None:
-        """Write what is queued, as far as the transport takes it."""
+        """Write queued messages until the transport's buffer is full."""
         transport = self._transport
         if transport is not None:
             while self._sender and self.up and not (self._paused or transport.is_closing()):
@@ -375,16 +369,15 @@ class OutboundConnection(asyncio.Protocol):
 
 
 # -- Name resolution
-#
-# A dead name server must not separate nodes whose addresses have not changed. Nor must a slow one:
-# a resolver waits 5 s for a dead server before it asks the next, and a dial has far less.
+# A dead or slow DNS server must not disconnect nodes whose addresses have not changed. A resolver
+# waits 5 s for a dead server before it asks the next server, far longer than the dial timeout.
 
 
 class Lookup:
-    """The addresses of one peer; the one that answered last comes first."""
+    """Resolves and caches a peer's IP addresses; the last working address comes first."""
 
     def __init__(self, at: Address, patience_ms: int) -> None:
-        """`patience_ms`: how long to wait for the name server if an older answer is known."""
+        """`patience_ms` is the time to wait for DNS if an earlier result is cached."""
         self._at = at
         self._patience_s = patience_ms / 1_000
         self._known: Sequence[Address] = ()
@@ -392,10 +385,10 @@ class Lookup:
         self._is_name = at.is_named
 
     async def addresses(self) -> Sequence[Address]:
-        """Return the addresses to dial, in order; OSError if the name could never be resolved."""
+        """Return the addresses to dial, in order; raise OSError if the name has never resolved."""
         if not self._is_name:
             return [self._at]
-        if self._asking is None:  # one look-up at a time, as each blocks a thread
+        if self._asking is None:  # one lookup at a time, because each lookup blocks a thread
             self._asking = asyncio.create_task(self._ask(), name=f"look up {self._at.host}")
         asking = self._asking
         await asyncio.wait([asking], timeout=self._patience_s if self._known else None)
@@ -407,18 +400,18 @@ class Lookup:
         return self._known
 
     def failed(self) -> None:
-        """Move the first address to the end: nobody was reached there."""
+        """Move the first address to the end of the list, because dialling it has failed."""
         self._known = [*self._known[1:], *self._known[:1]]
 
     def close(self) -> None:
-        """Stop waiting for the name server."""
+        """Cancel the pending DNS lookup."""
         if self._asking is not None:
             self._asking.cancel()
 
     async def _ask(self) -> None:
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         found = dict.fromkeys(Address(*info[4][:2]) for info in infos)
-        # Name servers shuffle addresses. A new one comes first, as the peer may have moved there.
+        # DNS servers shuffle addresses. A new address comes first, as the peer may have moved.
         rank = {address: place for place, address in enumerate(self._known)}
         self._known = sorted(found, key=lambda address: rank.get(address, -1))
 
@@ -427,12 +420,14 @@ class Lookup:
 
 
 class Acceptor:
-    """Accepts connections: limits those without a HELLO, and keeps the newest one of each peer."""
+    """Accepts connections, limits unfinished handshakes, and keeps each peer's newest
+    connection.
+    """
 
     def __init__(self, plane: Plane, at: Address, sockets: list[socket.socket]) -> None:
-        """`sockets` listen `at` that address."""
+        """`sockets` are the listening sockets for the address `at`."""
         self._plane = plane
-        # Connections without HELLO, in order of arrival.
+        # Connections that have not sent a HELLO yet, in order of arrival.
         self._strangers: dict[asyncio.Task[None], InboundConnection] = {}
         self._unclaimed: set[socket.socket] = set()  # accepted sockets whose task has not started
         self._inbound: dict[str, InboundConnection] = {}
@@ -446,18 +441,17 @@ class Acceptor:
         )
 
     def connection(self, peer: str) -> InboundConnection | None:
-        """Return the peer's current connection."""
         return self._inbound.get(peer)
 
     def drop(self, peer: str) -> None:
-        """Close a peer's connection and report it now; not to be called from within consensus."""
+        """Close a peer's connection and notify consensus; must not be called from consensus."""
         connection = self._inbound.pop(peer, None)
         if connection is not None:
             connection.abort()
             self._plane.consensus.on_inbound_down(peer)
 
     async def close(self) -> None:
-        """Stop listening and close all connections, without reports."""
+        """Stop listening and close all connections, without notifying consensus."""
         self._closing = True
         if self._own_address is not None:
             await self._own_address.close()
@@ -482,7 +476,7 @@ class Acceptor:
 
     def _admit(self, sock: socket.socket) -> None:
         if len(self._strangers) >= self._plane.flow.handshakes:
-            # Close the oldest: a peer says HELLO within a round trip, so it is not the oldest.
+            # Close the oldest connection: a real peer sends its HELLO within a round trip.
             oldest = next(iter(self._strangers))
             oldest.cancel()
             del self._strangers[oldest]
@@ -503,14 +497,14 @@ class Acceptor:
         task.add_done_callback(settle)
 
     async def _greet(self, sock: socket.socket, connection: InboundConnection) -> None:
-        """Let a new connection do TLS and HELLO, or close it at the time limit."""
+        """Run the TLS and HELLO handshakes of a new connection, within the handshake timeout."""
         contexts = self._plane.tls
         try:
             async with asyncio.timeout(self._plane.timing.handshake_ms / 1_000):
                 if self._plane.tls_optional and not await uses_tls(sock):
                     contexts = None
                 tls = None if contexts is None else contexts.server
-                self._unclaimed.remove(sock)  # the transport owns it from now on
+                self._unclaimed.remove(sock)  # the transport now owns the socket
                 await self._loop.connect_accepted_socket(lambda: connection, sock, ssl=tls)
                 await connection.greeted
         except TimeoutError:
@@ -526,8 +520,7 @@ class Acceptor:
             connection.abort()
             return
         if hello.name in self._inbound:
-            # The peer has dialled again, so it has given up the old connection, even if we see it
-            # open.
+            # The peer has dialled again, so its old connection is dead even if it looks open.
             self._plane.counters["inbound_replaced"] += 1
             self.drop(hello.name)
         self._plane.boot_seen(hello.name, hello.boot_id)
@@ -543,7 +536,7 @@ class Acceptor:
 
 
 class Dialer:
-    """Keeps one outbound connection to one peer: dials, waits for its loss, pauses, dials again."""
+    """Maintains the outbound connection to one peer, redialling whenever the connection is lost."""
 
     def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         self._plane = plane
@@ -552,30 +545,30 @@ class Dialer:
         self._lookup = Lookup(address, plane.timing.lookup_ms)
         self._urgent = asyncio.Event()
         self._without_tls: set[Address] = set()
-        """Where to dial this peer without TLS, if that is optional."""
+        """The addresses at which to dial this peer without TLS, while TLS is optional."""
         self.connection: OutboundConnection | None = None
         self.failure: Problem | None = None
-        """Why the last dial failed, unless the peer refused it, which consensus reports."""
+        """Why the last dial failed; None if the peer refused it, which consensus reports itself."""
         self.failing_since = 0.0
         self._task = asyncio.create_task(self._run(), name=f"dial {peer}")
 
     def dial_now(self) -> None:
-        """Skip the current pause, or the one after the current connection."""
+        """Skip the current retry delay, or the delay after the current connection closes."""
         self._urgent.set()
 
     def move(self, address: Address) -> None:
-        """Dial another address from the next attempt on."""
+        """Use a different address from the next dial on."""
         self._next_address = address
 
     def abort(self) -> None:
-        """Stop dialling, and close now; the loss is reported in a later turn of the loop."""
+        """Stop dialling and close immediately; the loss is reported in a later loop iteration."""
         self._task.cancel()
         self._lookup.close()
         if self.connection is not None:
             self.connection.abort("it is no member")
 
     async def close(self) -> None:
-        """Stop dialling, and close once everything queued is sent, within `close_ms`."""
+        """Stop dialling, and close after sending the queued messages for at most `close_ms`."""
         self._task.cancel()
         await asyncio.wait([self._task])
         self._lookup.close()
@@ -600,10 +593,10 @@ class Dialer:
             if failure is None:
                 self.failure = None
                 up_at = now()
-                await asyncio.shield(connection.lost)  # `close` waits for it too
+                # shielded, because `close` also awaits `lost`
+                await asyncio.shield(connection.lost)
                 lived_ms = (now() - up_at) * 1_000
-                # Dial again at once after a connection that lasted, but not if it is closed again
-                # and again.
+                # Redial immediately after a long-lived connection, but not if connections flap.
                 pause_ms = 0 if lived_ms > timing.refused_redial_ms else timing.redial_ms
             else:
                 self._failed(failure)
@@ -611,7 +604,7 @@ class Dialer:
             await self._pause(pause_ms)
 
     async def _dial(self, connection: OutboundConnection) -> DialFailure | None:
-        """Connect and shake hands; return None on success (it may be lost again by then)."""
+        """Connect and run the handshake; return None on success, or else the failure."""
         self._plane.counters["dials"] += 1
         limit_ms = self._plane.timing.handshake_ms
         awaited = "address"
@@ -625,10 +618,10 @@ class Dialer:
             connection.abort(f"no {awaited} within {limit_ms} ms")
         except OSError as error:
             connection.abort(cause(error))
-        return connection.handshake.result()  # None if it was acknowledged just at the time limit
+        return connection.handshake.result()  # None if the handshake succeeded just at the timeout
 
     async def _connect(self, connection: OutboundConnection, addresses: Sequence[Address]) -> None:
-        """Connect to the first address where somebody listens."""
+        """Connect to the first address that accepts the connection."""
         contexts = None if self._address in self._without_tls else self._plane.tls
         tls = None if contexts is None else contexts.client
         for address in addresses:
@@ -656,8 +649,8 @@ class Dialer:
             why += " (it must be a member's port for peers, with TLS on both sides or on none)"
         problem = Code.PEER_UNREACHABLE.of(peer=self._peer, address=self._address, detail=why)
         self.failure = problem if failure.by_peer is None else None
-        if not failure.refused:  # a refusal was reported already
-            if self._plane.tls_optional:  # try the other way at this address next time
+        if not failure.refused:  # a refusal has already been logged
+            if self._plane.tls_optional:  # alternate between TLS and plain TCP at this address
                 self._without_tls ^= {self._address}
             self._plane.events.say(f"unreachable {self._peer}", str(problem))
         self._plane.consensus.on_dial_failed(self._peer, str(self._address), failure.by_peer)
@@ -671,13 +664,12 @@ class Dialer:
 
 
 # -- The transport
+# Node A dials node B, and only A's messages travel on that connection; B sends only the response to
+# HELLO. So a one-way partition is one blocked connection, and "up" means that B itself has
+# responded, not a proxy in front of B.
 #
-# Node A dials B, and only A's messages travel on that connection; B sends nothing on it but the
-# answer to HELLO. So a one-way partition is one blocked connection, and "up" means that B itself
-# has answered, not a proxy in front of it.
-#
-# All methods and callbacks run on the loop's thread. An exception from a consensus callback reaches
-# the loop's exception handler, which `kvraft.node.server` makes fatal.
+# All methods and callbacks run on the event loop's thread. An exception from a consensus callback
+# reaches the loop's exception handler, which `kvraft.node.server` makes fatal.
 
 
 class PeerTransport:
@@ -706,15 +698,15 @@ class PeerTransport:
         self._tls_optional = tls_optional
         self._outbox = Outbox()
         self.corked = self._outbox.corked
-        """Runs work that may send; not to be called from within consensus."""
+        """Runs a function and then writes its messages; must not be called from consensus."""
         self._plane: Plane | None = None
         self._acceptor: Acceptor | None = None
         self._dialers: dict[str, Dialer] = {}
         self.address = listen_on
-        """The address for peers; once started, with the port that the system chose."""
+        """The listening address; after `start`, it includes the port that the system chose."""
 
     async def start(self, consensus: LinkListener) -> None:
-        """Listen, and dial every peer from now on; PeerListenError if the port cannot be opened."""
+        """Start listening and dialling the peers; raise PeerListenError if listening fails."""
         sockets = await listen(self._listen_on)
         self.address = Address(*sockets[0].getsockname()[:2])
         now = asyncio.get_running_loop().time
@@ -734,7 +726,7 @@ class PeerTransport:
         self._dialers = {name: Dialer(plane, name, at) for name, at in self._addresses.items()}
 
     async def close(self) -> None:
-        """Stop, and give queued messages `close_ms` to be sent. No callback comes after this."""
+        """Stop, allowing `close_ms` for queued messages to be sent. No callbacks follow."""
         acceptor, self._acceptor = self._acceptor, None
         dialers, self._dialers = self._dialers, {}
         if acceptor is not None:
@@ -742,36 +734,33 @@ class PeerTransport:
 
     @property
     def counters(self) -> Mapping[str, int]:
-        """Counters since the start."""
         return self._plane.counters if self._plane else dict.fromkeys(COUNTERS, 0)
 
     def failures(self) -> list[Problem]:
-        """Return why peers have not been reached for a while."""
+        """Return a warning for each peer that has been unreachable for `rejoin_report_ms`."""
         before = asyncio.get_running_loop().time() - self._timing.rejoin_report_ms / 1_000
         dialers = self._dialers.values()
         return [each.failure for each in dialers if each.failure and each.failing_since <= before]
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message; False if the outbound connection is down or, for bulk, full.
+        """Queue a message; return False if the outbound connection is down or, for bulk, full.
 
-        ValueError if it is empty, or larger than `Flow.message_bytes`.
+        Raises ValueError if the message is empty or larger than `Flow.message_bytes`.
         """
         dialer = self._dialers.get(peer)
         connection = dialer.connection if dialer else None
         return connection is not None and connection.send(message, bulk=bulk)
 
     def flush(self) -> None:
-        """Send what is queued now, before the work that queued it is done."""
         for dialer in self._dialers.values():
             connection = dialer.connection
             if connection is not None:
                 connection.flush()
 
     def dial_at(self, peer: str, address: str) -> None:
-        """Keep a connection to this peer; its next dial goes to this address."""
         try:
             self._addresses[peer] = at = read_address(address)
-        except ValueError as error:  # it comes from another node
+        except ValueError as error:  # the address may come from another node, so it can be invalid
             self._event(f"cannot dial {peer}: {error}", warning=True)
             return
         if peer in self._dialers:
@@ -780,19 +769,19 @@ class PeerTransport:
             self._dialers[peer] = Dialer(self._plane, peer, at)
 
     def forget(self, peer: str) -> None:
-        """Dial a peer no more, and close both connections; the callbacks come in a later turn."""
+        """Stop dialling a peer and close both connections; the callbacks follow asynchronously."""
         self._addresses.pop(peer, None)
         if peer in self._dialers:
             self._dialers.pop(peer).abort()
         self._close_inbound(peer)
 
     def dial_now(self, peer: str) -> None:
-        """Skip the pause before the next dial; does nothing to a connection that is up."""
+        """Skip the delay before the next dial; an open connection is not affected."""
         if peer in self._dialers:
             self._dialers[peer].dial_now()
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
-        """Close both connections of a peer now; the callbacks come in a later turn."""
+        """Close both connections with a peer now; the callbacks follow asynchronously."""
         if self._plane is None or peer not in self._dialers:
             return
         text = f"closing the connections of {peer}: {reason}"
@@ -808,10 +797,10 @@ class PeerTransport:
             inbound.abort()
 
     def _boot_seen(self, peer: str, boot_id: int) -> None:
-        """Close connections of this peer's former process, which are dead.
+        """Close the dead connections of the peer's previous process, identified by its boot ID.
 
-        Boot ids have no order. If the one just seen was the older after all, because a proxy held
-        back the HELLO of a dead process, its connection ends by itself, and all are dialled again.
+        Boot IDs have no order. If a proxy delayed the HELLO of a dead process, that process looks
+        newer, but its connection soon closes and the live process is dialled again.
         """
         outbound = self._dialers[peer].connection if peer in self._dialers else None
         if outbound and outbound.up and outbound.ack and outbound.ack.boot_id != boot_id:
