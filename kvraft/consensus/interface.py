@@ -170,16 +170,13 @@ class SnapshotSource(Protocol):
     @property
     def index(self) -> int:
         """Log index of the last entry that the snapshot covers."""
-        ...
 
     @property
     def term(self) -> int:
         """Term of the last entry that the snapshot covers."""
-        ...
 
     def read(self, offset: int, size: int) -> bytes:
         """Return up to `size` bytes of the state's encoding; empty at the end."""
-        ...
 
 
 class SnapshotSink(Protocol):
@@ -187,11 +184,9 @@ class SnapshotSink(Protocol):
 
     def write(self, block: bytes) -> None:
         """Queue one block of the state's encoding."""
-        ...
 
     def backlog_bytes(self) -> int:
         """Return the number of queued bytes, so that the encoder can pause for a slow disk."""
-        ...
 
     def commit(self, done: Callable[[], None]) -> None:
         """Fsync the snapshot, make it the current snapshot, trim the log, then call `done`.
@@ -199,11 +194,9 @@ class SnapshotSink(Protocol):
         If a newer snapshot exists or is being installed, this snapshot is discarded, and `done` is
         still called. `ConsensusStatus.snapshot_index` tells which snapshot is current.
         """
-        ...
 
     def abort(self) -> None:
         """Discard the partly written snapshot."""
-        ...
 
 
 class Loading(Protocol):
@@ -211,7 +204,6 @@ class Loading(Protocol):
 
     def step(self) -> bool:
         """Load for about a millisecond; return True when done. Raises if the state is malformed."""
-        ...
 
 
 class Listed(Protocol):
@@ -220,22 +212,18 @@ class Listed(Protocol):
     @property
     def name(self) -> str:
         """The member's node name."""
-        ...
 
     @property
     def address(self) -> str:
         """The address at which other nodes reach this member; empty if unknown."""
-        ...
 
     @property
     def is_learner(self) -> bool:
         """Whether the member receives the log without voting."""
-        ...
 
     @property
     def since(self) -> int:
         """The applied index at the time when the member was added."""
-        ...
 
 
 class Application(Protocol):
@@ -243,50 +231,39 @@ class Application(Protocol):
 
     def apply(self, index: int, payload: bytes) -> object:
         """Apply a committed entry, once per index and in order. An exception stops the node."""
-        ...
 
     def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
         """Return the disk IDs and the configuration that a newly appended entry sets.
 
         Either part may be empty. The result is None for entries that do not concern membership.
         """
-        ...
 
     def begin_load(self, source: SnapshotSource) -> Loading:
         """Start to build a state from `source`; the live state stays in use."""
-        ...
 
     def adopt(self, loading: Loading, index: int) -> None:
         """Replace the live state with the loaded state, which covers the log up to `index`."""
-        ...
 
     def take_snapshot(self, deadline: float, done: Callable[[object], None]) -> None:
         """Take a snapshot of the current state; call `done` once, on success or on failure."""
-        ...
 
     def on_leading(self, term: int) -> None:
         """Called once this node is leader and has applied an entry of its term; it may propose."""
-        ...
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:
         """Called when this node steps down or its leader changes; `leader` is None if unknown."""
-        ...
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
         """Propose `MemberDisk` for a member with a new disk. Leader only; calls may repeat."""
-        ...
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
         """Propose the members' rotated disk IDs in one log entry. Called only on the leader."""
-        ...
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
         """Handle an application message from a peer, such as a forwarded request."""
-        ...
 
     def on_peer_lost(self, peer: str) -> None:
         """Called when a connection with the peer closes; messages in flight may be lost."""
-        ...
 
 
 class EventSink(Protocol):
@@ -294,7 +271,6 @@ class EventSink(Protocol):
 
     def __call__(self, text: str, *, warning: bool = False) -> None:
         """Log one line; `warning` means that an operator should investigate."""
-        ...
 
 
 class Runtime(Protocol):
@@ -302,58 +278,45 @@ class Runtime(Protocol):
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
-        ...
 
     def random(self) -> float:
         """Return a uniform random number in [0, 1)."""
-        ...
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
         """Queue a message for a peer; return False if the connection is down or, for bulk, full.
 
         Control messages (`bulk=False`) overtake queued bulk messages at the next piece boundary.
         """
-        ...
 
     def flush(self) -> None:
         """Send the queued messages now, because the caller is about to wait for the disk."""
-        ...
 
     def dial_at(self, peer: str, address: str) -> None:
         """Keep a connection to the peer, and use this address for the next dial."""
-        ...
 
     def forget(self, peer: str) -> None:
         """Stop dialling the peer, and close the connections in both directions."""
-        ...
 
     def dial_now(self, peer: str) -> None:
         """Dial the peer immediately, skipping the retry delay."""
-        ...
 
     def reset(self, peer: str, reason: str, *, warning: bool = False) -> None:
         """Close both connections with the peer, and log the reason, optionally as a warning."""
-        ...
 
     def wake(self) -> None:
         """Schedule one call of `Consensus.tick` after the current callback returns."""
-        ...
 
     def wake_in(self, seconds: float) -> None:
         """Schedule a call of `Consensus.tick` after about this many seconds."""
-        ...
 
     def event(self, text: str, *, warning: bool = False) -> None:
         """Log an event, such as a role change, a refused peer or a log conflict."""
-        ...
 
     def leave(self) -> None:
         """Shut the node down gracefully, because it was removed from its cluster."""
-        ...
 
     def fatal(self, reason: str) -> NoReturn:
         """Stop the node immediately, without sending any queued messages."""
-        ...
 
 
 class LinkListener(Protocol):
@@ -361,57 +324,46 @@ class LinkListener(Protocol):
 
     def hello(self) -> Hello:
         """Return the HELLO that describes this node in a handshake."""
-        ...
 
     def check_hello(self, hello: Hello) -> Problem | None:
         """Return the reason to refuse a connection with the HELLO's sender, or None to accept."""
-        ...
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
         """Called when the peer has accepted our connection; messages can now be sent to it."""
-        ...
 
     def on_introduced(self, hello: Hello) -> None:
         """Called with the HELLO of the node at the `--join` address; that connection then
         closes.
         """
-        ...
 
     def on_outbound_down(self, peer: str) -> None:
         """Called when our connection to the peer closes; messages in flight may be lost."""
-        ...
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
         """Called when this node has accepted a connection from the peer."""
-        ...
 
     def on_inbound_down(self, peer: str) -> None:
         """Called when the peer's connection to this node closes."""
-        ...
 
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
         """Handle one message; `more` means that further messages of the same socket read follow.
 
         A malformed message raises `ProtocolError`, which closes the connection.
         """
-        ...
 
     def on_piece(self, peer: str) -> None:
         """Called when part of a large message arrives, so that a slow peer is not taken for
         dead.
         """
-        ...
 
     def on_writable(self, peer: str) -> None:
         """Called when a full connection has room for bulk messages again."""
-        ...
 
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
         """Called when a dial is refused, closed or times out; this can trigger a fast failover.
 
         `refusal` is the peer's reason, if the peer gave a reason.
         """
-        ...
 
 
 class Consensus(LinkListener, Protocol):
@@ -420,36 +372,29 @@ class Consensus(LinkListener, Protocol):
     # -- what the node above asks
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         """Propose an entry, to be sent in the next tick. Leader only; `done` is called once."""
-        ...
 
     @property
     def term(self) -> int:
         """The current term. Reading it is cheap, because every response header contains it."""
-        ...
 
     @property
     def role(self) -> Role:
         """This node's current role. Reading it is cheap enough for every request."""
-        ...
 
     def read_barrier(self, done: BarrierDone) -> None:
         """Start a ReadIndex barrier (Raft thesis 6.4) in the next tick; a follower asks the leader.
 
         `done` is called once, within an election timeout.
         """
-        ...
 
     def status(self) -> ConsensusStatus:
         """Return the current consensus status; the call is cheap."""
-        ...
 
     def transfer_leadership(self, to: str | None, done: TransferDone) -> None:
         """Transfer leadership to `to`, or else to the most up-to-date voter; then call `done`."""
-        ...
 
     def bootstrap(self, without: Collection[str]) -> str | None:
         """Bootstrap the cluster without the given members; return an error text on failure."""
-        ...
 
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
@@ -458,22 +403,18 @@ class Consensus(LinkListener, Protocol):
 
         `name` is the cluster name, if all members have agreed on a name.
         """
-        ...
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
         """Adopt the member list of the state machine; call this before `set_members`.
 
         `is_recorded` is True if the list comes from a configuration entry, not from the bootstrap.
         """
-        ...
 
     def addresses(self) -> Mapping[str, str]:
         """Return the peer address to record in the log for each member; "" if it is unknown."""
-        ...
 
     def known_peers(self) -> Mapping[str, Hello]:
         """Return this node's HELLO, and the newest HELLO of each member reached since startup."""
-        ...
 
     def quorum_reachable(self) -> bool:
         """Return False if requests must currently fail with NO_QUORUM.
@@ -481,31 +422,25 @@ class Consensus(LinkListener, Protocol):
         A leader needs contact with a majority. A follower must have heard the leader, and have been
         heard by it, within an election timeout; otherwise it could not forward requests.
         """
-        ...
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
         """Start a snapshot of the applied state; return its log index and the sink to write to."""
-        ...
 
     def keep_log(self, limit_bytes: int) -> None:
         """Set how many bytes of log may be retained for a lagging follower; initially 0."""
-        ...
 
     def lagging_followers(self) -> Mapping[str, int]:
         """Return the lag in bytes of each lagging follower that can catch up. Leader only."""
-        ...
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message to a peer; return False if the message was not queued.
 
         A full connection rejects bulk messages. Too many queued control messages close it.
         """
-        ...
 
     # -- what the driver calls
     def tick(self) -> None:
         """Run timers, elections and apply; call it after each event batch and every `tick_ms`."""
-        ...
 
 
 class ApplyError(Exception):

@@ -653,13 +653,11 @@ class Writer(Protocol):
 
     def kick(self) -> None:
         """Write and fsync the buffered log records."""
-        ...
 
     def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
         """Run `fn` on a worker thread in submission order, then `done(result)` on the event
         loop.
         """
-        ...
 
 
 class QueuedSnapshot:

@@ -565,12 +565,10 @@ class TlsContexts(Protocol):
     @property
     def server(self) -> ssl.SSLContext:
         """The TLS context for inbound connections."""
-        ...
 
     @property
     def client(self) -> ssl.SSLContext:
         """The TLS context for outbound connections."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
