@@ -414,7 +414,7 @@ class RaftEngine:
         if left:
             self._shared.runtime.wake()
 
-    # -- the parts
+    # -- components
     def _build_parts(self, identity: NodeIdentity, directory: Directory) -> None:
         shared = self._shared
         self._links = Links(shared, self._epoch_ended, self._disk_of)
@@ -516,7 +516,7 @@ class RaftEngine:
             ):
                 history.compare(hello)
 
-    # -- in each turn
+    # -- periodic work
     def _watch_time(self, now: float) -> None:
         self._watch_disk(now)
         if now >= self._retention.poll_at:

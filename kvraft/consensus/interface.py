@@ -332,9 +332,7 @@ class LinkListener(Protocol):
         """Called when the peer has accepted our connection; messages can now be sent to it."""
 
     def on_introduced(self, hello: Hello) -> None:
-        """Called with the HELLO of the node at the `--join` address; that connection then
-        closes.
-        """
+        """Called with the HELLO of the node at the `--join` address, whose connection closes."""
 
     def on_outbound_down(self, peer: str) -> None:
         """Called when our connection to the peer closes; messages in flight may be lost."""
@@ -352,9 +350,7 @@ class LinkListener(Protocol):
         """
 
     def on_piece(self, peer: str) -> None:
-        """Called when part of a large message arrives, so that a slow peer is not taken for
-        dead.
-        """
+        """Called when part of a large message arrives, which shows that the peer is alive."""
 
     def on_writable(self, peer: str) -> None:
         """Called when a full connection has room for bulk messages again."""
@@ -369,7 +365,7 @@ class LinkListener(Protocol):
 class Consensus(LinkListener, Protocol):
     """Consensus as the rest of the node uses it: proposals, read barriers, snapshots, members."""
 
-    # -- what the node above asks
+    # -- called by the replica
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         """Propose an entry, to be sent in the next tick. Leader only; `done` is called once."""
 
@@ -438,7 +434,7 @@ class Consensus(LinkListener, Protocol):
         A full connection rejects bulk messages. Too many queued control messages close it.
         """
 
-    # -- what the driver calls
+    # -- called by the driver
     def tick(self) -> None:
         """Run timers, elections and apply; call it after each event batch and every `tick_ms`."""
 

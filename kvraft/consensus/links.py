@@ -205,7 +205,7 @@ class Links:
                 self._held = deque(held for held in self._held if held.peer != peer)
         self._on_epoch(peer)
 
-    # -- identities
+    # -- disk IDs
     def note_next_disk(self, peer: str, disk_id: int) -> None:
         """Record the next disk ID that the peer has announced."""
         self._change_hellos(peer, lambda hello: replace(hello, next_disk_id=disk_id))

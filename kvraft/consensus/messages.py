@@ -48,9 +48,7 @@ class _AppendAnswer(Message):
     sequence: int
     success: bool
     index: int
-    """On success, the last index that matches the leader's log; otherwise the index to retry
-    from.
-    """
+    """On success, the last index that matches the leader's log; else the index to retry from."""
 
 
 @_message
@@ -103,9 +101,7 @@ class HigherTerm(Message):
 
 @_message
 class Heartbeat(Message):
-    """A heartbeat, also used to confirm reads; `heard` is the receiver's last acknowledged
-    number.
-    """
+    """A heartbeat, also used to confirm reads; `heard` is the last number that was acknowledged."""
 
     number: int
     heard: int
@@ -171,9 +167,7 @@ class ReadAnswer(Message):
 
 @_message
 class Ping(Message):
-    """Checks that the receiver is alive, after the process with boot ID `rival` claimed its
-    name.
-    """
+    """Checks that the receiver is alive, because the process `rival` has claimed its name."""
 
     rival: int
 
@@ -207,7 +201,7 @@ class ApplicationMessage(Message):
     payload: bytes
 
 
-# -- Their binary form
+# -- Binary encoding
 # A message consists of a type byte, a version byte, the sender's term and a body. Lengths are
 # checked before anything is built, and received data is never unpickled. Input that is not exactly
 # one message raises `ProtocolError`.

@@ -13,8 +13,7 @@ class Timing:
     """
 
     heartbeat_ms: int = 100
-    """Interval between heartbeats: a fifth of the minimum election timeout, so that two may be
-    lost."""
+    """Heartbeat interval: a fifth of the minimum election timeout, so that two may be lost."""
     election_min_ms: int = 500
     """Minimum election timeout, and the retry interval for unanswered requests. A node that heard
     its leader within this time refuses to vote (Raft thesis 4.2.3).
@@ -28,9 +27,7 @@ class Timing:
     redial_grace_ms: int = 50
     """Time for a disconnected leader to accept a new connection before followers campaign."""
     rank_delay_ms: int = 25
-    """Stagger between the followers' campaigns after the leader disconnects, to avoid a split
-    vote.
-    """
+    """Delay between the followers' campaigns in a fast failover, to avoid a split vote."""
     fast_retry_ms: int = 50
     """Retry delay for a campaign during a fast failover, until the election timeout passes."""
     transfer_contact_ms: int = 300
@@ -90,9 +87,7 @@ class Timing:
     scrub_pause_ms: int = 10_000
     """Delay before each pass of the scrubber over all files."""
     repair_pause_ms: int = 30_000
-    """Delay before repairing a file whose replacement was damaged too, as the disk may be
-    broken.
-    """
+    """Delay before repairing a file that was damaged again, because the disk may be broken."""
     event_repeat_ms: int = 10_000
     """Minimum interval between log lines about the same connection problem."""
 
@@ -131,7 +126,7 @@ class Flow:
     """Maximum payload bytes applied in one tick, about 5 ms of work; one entry always fits."""
 
 
-# -- Switches of the guards around PySyncObj
+# -- Switches for the safety checks around PySyncObj
 # Tests and mutants turn the safety checks off one at a time, to show that a test fails without each
 # check. Production never changes the defaults.
 
@@ -207,9 +202,7 @@ class Switches:
     compare_newer: bool = True
     """Histories are also compared with peers that have a newer member table. Off: only members."""
     compare_leader: bool = True
-    """A leader with an unknown disk must have our committed entries. Off: the cluster ID
-    suffices.
-    """
+    """A leader with an unknown disk must have our committed entries. Off: any history passes."""
     distrust_process: bool = True
     """After lost entries, only that process is refused. Off: every process with its disk ID is."""
     members_on_append: bool = True

@@ -96,9 +96,7 @@ class Vote:
     term: int = 0
     voted_for: str | None = None
     spent: bool = False
-    """Whether this node must not vote in this term, because it may already have voted with its
-    previous disk.
-    """
+    """Whether this node must not vote in this term, as it may have voted with its old disk."""
     rejoined: bool = False
     """Whether the node has finished rejoining the cluster with this disk."""
 
@@ -216,7 +214,7 @@ def _members(data: bytes) -> Members:
     return Members(cluster_id, index, disks)
 
 
-# -- Where each term began: this tells two histories apart, even once their entries are gone
+# -- Term starts, which distinguish two histories even after their entries are trimmed
 # All entries of a term come from one leader, so two logs in which a term starts identically agree
 # throughout that term. Clusters that run on copies of the same disks can elect leaders for the same
 # term at the same index. Their logs differ in the term's second entry, because the first entry is
@@ -352,7 +350,7 @@ class Journal:
         self._adopting = False
         log.preamble = self._preamble
 
-    # -- what SyncObj calls
+    # -- called by SyncObj
     def add(self, command: bytes, index: int, term: int) -> None:
         if self._adopting:
             return
@@ -437,7 +435,7 @@ class Journal:
     def _destroy(self) -> None:
         """Do nothing: the owner of the write-ahead log closes it."""
 
-    # -- what the guards call
+    # -- called by the rest of consensus
     @property
     def first_index(self) -> int:
         return self.entries[0].log_index
@@ -488,9 +486,7 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Record a finished rejoin, with no vote left in this term; return the record's
-        sequence.
-        """
+        """Record a finished rejoin, with no vote left in this term; return the sequence number."""
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
@@ -612,9 +608,7 @@ class Journal:
         return True
 
     def whole(self, at: int, stop: int) -> Iterator[Entry]:
-        """Yield the entries at list positions `at` to `stop`, reading evicted commands from
-        disk.
-        """
+        """Yield the entries at positions `at` to `stop`, reading evicted commands from disk."""
         stop = min(stop, len(self.entries))
         while at < stop:
             if self.entries[at].command:
@@ -655,9 +649,7 @@ class Writer(Protocol):
         """Write and fsync the buffered log records."""
 
     def submit(self, fn: Callable[[], T], done: Callable[[T], None]) -> None:
-        """Run `fn` on a worker thread in submission order, then `done(result)` on the event
-        loop.
-        """
+        """Run `fn` on a worker thread, in order, and then `done(result)` on the event loop."""
 
 
 class QueuedSnapshot:

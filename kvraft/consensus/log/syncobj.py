@@ -285,9 +285,7 @@ class SyncObjNode:
         self._outlet.disconnected(self._quorum)
 
     def adopt_term(self, term: int) -> None:
-        """Make SyncObj a follower in a higher term, by delivering a vote request that it
-        refuses.
-        """
+        """Make SyncObj a follower in a higher term, by sending a vote request that it refuses."""
         message = {"type": "request_vote", "last_log_index": 0, "last_log_term": -1}
         self._outlet.deliver(self._quorum, {**message, "term": term})
 

@@ -90,9 +90,7 @@ def _data_of(hello: Hello, name: str) -> str | None:
 
 
 def members_changed(stranger: Hello) -> Problem:
-    """Return the warning that the cluster has a member that is missing from this node's
-    settings.
-    """
+    """Return the warning that this node's settings lack one of the cluster's members."""
     such_as = f", such as {stranger.address}" if stranger.address else ""
     cluster_id = f"{stranger.cluster_id:016x}"
     return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)

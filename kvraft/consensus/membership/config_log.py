@@ -46,9 +46,7 @@ class Configurations:
 
     @property
     def is_recorded(self) -> bool:
-        """Whether the log ever had a configuration entry; until then, `--peers` gives the
-        members.
-        """
+        """Whether the log ever had a configuration entry; if not, `--peers` names the members."""
         return self._was_recorded or bool(self.unapplied)
 
     def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:

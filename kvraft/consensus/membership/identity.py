@@ -26,9 +26,7 @@ class NodeIdentity:
     command_version: int
     endpoint: str
     cluster_name: str = ""
-    """The cluster name that all members agreed on, or else the configured name; empty if
-    unknown.
-    """
+    """The cluster name that all members agreed on, or else the configured name; may be empty."""
     memory_limit: int = 0
     """Bytes of memory that this process may use; 0 if unknown."""
     metadata: NodeMetadata = field(default_factory=NodeMetadata)

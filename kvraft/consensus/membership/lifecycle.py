@@ -105,9 +105,7 @@ class Membership:
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether this node still lacks the backup that the cluster starts from; it must not
-        lead.
-        """
+        """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
@@ -203,9 +201,7 @@ class Membership:
         return hello is not None and hello.cluster_id == self.local.identity.cluster_id
 
     def _ask_again(self, peer: str) -> None:
-        """Reconnect for a new HELLO if a leader or candidate was still joining at its last
-        HELLO.
-        """
+        """Reconnect for a new HELLO if a leader's or candidate's last HELLO said "rejoining"."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
             self._shared.runtime.reset(peer, "it has joined since it connected")
@@ -333,9 +329,7 @@ class Membership:
         )
 
     def _greet_again(self) -> None:
-        """Reconnect once, so that a peer that cannot reach all members learns the initial
-        members.
-        """
+        """Reconnect once, so that peers that cannot reach everyone learn the initial members."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "says again who is heard")

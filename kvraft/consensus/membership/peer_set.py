@@ -46,7 +46,6 @@ class PeerSet:
         self._join_at = 0.0
         self._told: list[str] = []
         self.poll_at = 0.0
-        """When to call `poll`."""
 
     def start(self) -> None:
         """Start dialling. Call this after replaying the log, which may name removed members."""
@@ -84,7 +83,7 @@ class PeerSet:
             self._shared.runtime.dial_at(peer, address)
         self._dialled[peer] = address
 
-    # -- what peers say
+    # -- addresses that peers report
     def on_dialled_by(self, hello: Hello) -> None:
         """Dial back a peer that connected to this node, at the address that the peer advertises.
 
@@ -159,7 +158,7 @@ class PeerSet:
         by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 
-    # -- from time to time
+    # -- periodic checks
     def poll(self, now: float, *, is_led: bool) -> None:
         """Drop non-members, dial `--join` if no peer answers, and report moved members."""
         self.poll_at = now + POLL_INTERVAL_S

@@ -120,9 +120,7 @@ class FollowerContact:
         self._heard_at = _NEVER
 
     def reset(self) -> None:
-        """Start over for a new leader or term, assuming at first that the leader hears this
-        node.
-        """
+        """Start over for a new leader or term, assuming that the leader hears this node."""
         self._answered.clear()
         self._heard_at = self._shared.runtime.now()
 
@@ -181,9 +179,7 @@ class Elections:
 
     # -- hearing a leader
     def hear(self, peer: str, now: float) -> bool:
-        """Record a message from this term's leader; return True if the leader is new to this
-        node.
-        """
+        """Record a message from this term's leader; return True if the leader was unknown."""
         self.leader_seen = now
         self._deadline = now + self._drawn_timeout
         if peer == self.leader:
@@ -406,9 +402,7 @@ class Elections:
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
 
     def _vote(self, peer: str, message: VoteRequest) -> bool:
-        """Let SyncObj decide the vote. A repeated request succeeds too, as responses can be
-        lost.
-        """
+        """Let SyncObj decide the vote; grant a repeated request too, as responses can be lost."""
         syncobj, journal = self._shared.syncobj, self._shared.journal
         if message.term > self._shared.term:
             self.reason = f"{peer} stands for election in it"

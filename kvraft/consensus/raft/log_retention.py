@@ -159,19 +159,16 @@ class LogRetention:
     """Trims the log after snapshots; a leader retains the entries that lagging followers need."""
 
     def __init__(self, shared: Shared, lagging: Callable[[], LaggingFollowers | None]) -> None:
-        """`lagging` returns None unless this node leads."""
+        """The callback `lagging` returns None unless this node is the leader."""
         self._shared = shared
         self._lagging = lagging
         self._untrimmed = 0  # index of the snapshot whose log trim is postponed, or 0
         self.poll_at = -inf
-        """When to call `poll`."""
         self.limit_bytes = 0
         """Maximum bytes of log retained for a follower; set by the application from free space."""
 
     def poll(self, now: float) -> None:
-        """Trim the retained log once no follower needs it, without waiting for the next
-        snapshot.
-        """
+        """Trim the retained log as soon as no follower needs it."""
         self.poll_at, index = now + POLL_INTERVAL_S, self._untrimmed
         if lagging := self._lagging():
             lagging.poll(now)
@@ -180,9 +177,7 @@ class LogRetention:
             self._drop(index)
 
     def trim(self, index: int) -> None:
-        """Drop the entries that the new snapshot at `index` covers, unless a follower needs
-        them.
-        """
+        """Drop the entries that the snapshot at `index` covers, unless a follower needs them."""
         now = self._shared.runtime.now()
         if lagging := self._lagging():
             lagging.watch_all(now)

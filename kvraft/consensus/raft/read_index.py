@@ -79,9 +79,7 @@ class Reads:
         self._applying.append(attempt)
 
     def restart(self) -> None:
-        """Requeue the unconfirmed barriers, because the leader, term or a connection has
-        changed.
-        """
+        """Requeue the unconfirmed barriers after a change of leader, term or connection."""
         attempt = self._attempt
         if attempt is not None:
             self._queued[:0] = attempt.barriers

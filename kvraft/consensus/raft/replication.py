@@ -140,9 +140,7 @@ class AppendReceiver:
             self._accept(peer, message, end)
 
     def _store(self, peer: str, message: Append, skip: int) -> None:
-        """Append the entries that the log lacks, ignoring the first `skip` entries of the
-        message.
-        """
+        """Append the entries that the log lacks, ignoring the message's first `skip` entries."""
         journal, entries = self._shared.journal, message.entries
         base = message.previous_index
         first_given = skip
@@ -207,9 +205,7 @@ class AppendReceiver:
             self._links.send_durable(self._leader, ack)
 
     def _pass_unchanged(self, peer: str, message: Append) -> None:
-        """Pass the append to SyncObj unchanged; used only by tests that turn `normalise_appends`
-        off.
-        """
+        """Pass the append to SyncObj unchanged; only for tests with `normalise_appends` off."""
         journal = self._shared.journal
         base = message.previous_index
         end = base + len(message.entries)
@@ -255,9 +251,7 @@ class Follower:
     match: int = 0
     """Highest index known to be durable on the follower and equal to the leader's log."""
     has_lost: bool = False
-    """Whether the follower lost entries below `match`; it does not count until it has them
-    again.
-    """
+    """Whether the follower lost entries below `match`; it counts again once it has them."""
     next: int | None = None
     """Index of the next entry to send; None until the first append of this term."""
     resume_at: int = 1
@@ -456,7 +450,7 @@ class Replication:
         parts.append(tuple(part))
         return parts
 
-    # -- answers
+    # -- responses
     def on_answer(self, peer: str, message: AppendAck | Progress) -> None:
         """Handle a follower's response to an append of this term."""
         shared, follower = self._shared, self.followers[peer]
@@ -614,7 +608,7 @@ class Replication:
                 self._probe_from(peer, follower, follower.resume_at, empty=True)
 
 
-# -- Commits, of which the next append tells the followers, or a message of its own
+# -- Commit notices: the next append carries the commit index, or else a delayed message
 # A separate message for each commit would wake the followers just when the client's next write
 # needs the processor.
 

@@ -75,9 +75,7 @@ def encode_ack(hello: Hello) -> bytes:
 
 
 def encode_refused(refusal: Problem, *, with_code: bool) -> bytes:
-    """Encode the response that refuses a HELLO, truncated to the length that the dialler
-    accepts.
-    """
+    """Encode the refusal of a HELLO, truncated to the length that the dialler accepts."""
     if with_code:
         body = refusal.encode()[:MAX_BODY_BYTES]
     else:

@@ -49,9 +49,7 @@ class ListenerRebinder:
                     self._events.say("own name", text)
 
     async def _move(self) -> None:
-        """Listen on the name's new addresses, and close the old sockets once a new socket is
-        open.
-        """
+        """Listen on the name's new addresses; close the old sockets once a new socket is open."""
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         present = {str(info[4][0]) for info in infos}
         for host in sorted(present - self._listener.hosts):

@@ -43,9 +43,7 @@ from kvraft.problems import Code, Problem
 
 
 class InboundConnection(asyncio.Protocol):
-    """A connection that a peer dialled: checks the peer's HELLO, responds, and receives
-    messages.
-    """
+    """An inbound connection: checks the peer's HELLO, responds, and then receives messages."""
 
     def __init__(
         self,
@@ -194,9 +192,7 @@ class DialFailure:
 
 
 class OutboundConnection(asyncio.Protocol):
-    """A connection that this node dialled: sends HELLO, then messages. A failure completes
-    `lost`.
-    """
+    """An outbound connection: sends HELLO and then messages. Any failure completes `lost`."""
 
     def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         loop = asyncio.get_running_loop()
@@ -420,9 +416,7 @@ class Lookup:
 
 
 class Acceptor:
-    """Accepts connections, limits unfinished handshakes, and keeps each peer's newest
-    connection.
-    """
+    """Accepts connections, limits pending handshakes, and keeps each peer's newest connection."""
 
     def __init__(self, plane: Plane, at: Address, sockets: list[socket.socket]) -> None:
         """`sockets` are the listening sockets for the address `at`."""
