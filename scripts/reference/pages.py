@@ -19,6 +19,8 @@ def pages() -> dict[str, str]:
         "settings.md": node_tables.settings(),
         "warnings.md": node_tables.warnings(),
     }
-    return {
-        name: "\n\n".join([NOTICE, *filter(None, page)]) + "\n" for name, page in blocks.items()
-    }
+    return {name: _text(*page) for name, page in blocks.items()}
+
+
+def _text(title: str, *blocks: str) -> str:
+    return "\n\n".join([title, NOTICE, *filter(None, blocks)]) + "\n"
