@@ -29,7 +29,9 @@ class Inherited(Protocol):
         """Let calls continue in the parent after a fork."""
 
     def disown(self) -> bool:
-        """Become unusable in this forked process; return whether a connection was open."""
+        """Make the object unusable in a forked child. Return whether the parent had an open
+        connection.
+        """
 
 
 class _Forks:

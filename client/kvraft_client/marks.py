@@ -64,11 +64,15 @@ class RunRecord:
     lacks: str = ""
     """The reason why a completed run has no stored result."""
     fingerprint: str = ""
-    """See `Digests`. Release 0.3.0 neither writes nor reads this field and the following ones."""
+    """A digest of the objects and secrets in the key. Release 0.3.0 neither writes nor reads this
+    field and the fields below.
+    """
     final_fingerprint: str = ""
     """The fingerprint at the end of the run, if the function changed an object in its key."""
     arguments: str = ""
-    """See `Digests`."""
+    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
+    call.
+    """
     answer_type: str = ""
     """The name of the class that `answer` represents, if the result is known to be complete. If
     `lacks` is also set, only a reader that can rebuild this class may return the result.
@@ -333,9 +337,13 @@ class Plan:
     wait: float | None = None
     keep: float | None = None
     fingerprint: str = ""
-    """See `Digests`."""
+    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
+    call.
+    """
     arguments: str = ""
-    """See `Digests`."""
+    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
+    call.
+    """
     results: JsonResults = field(default_factory=JsonResults)
     final_fingerprint: Callable[[], str] = str
     """Computes the fingerprint of the key's objects after the function has finished."""

@@ -14,7 +14,7 @@ is not redirected.
 
 
 class Redirectable(Protocol):
-    """The connections of a client."""
+    """A client whose connections can be redirected to an in-memory store."""
 
     def reconfigure(self) -> None:
         """Switch to the configuration that `redirected` now returns."""

@@ -78,14 +78,14 @@ def _escaped(char: str) -> str:
 
 
 def standing(entry: Entry | None) -> str:
-    """Describe the entry of a key."""
+    """Describe a key's current value for an error message."""
     if entry is None:
         return "the key is absent"
     return f"its value is {_value(entry)}"
 
 
 def found(entries: Iterable[Entry]) -> str:
-    """Describe the existing entries of several keys."""
+    """Describe the current values of several keys for an error message."""
     every = [*entries]
     told = [f"{shown(each.key)} is {_value(each)}" for each in every[:ENTRIES_MAX]]
     if len(every) > ENTRIES_MAX:

@@ -27,7 +27,9 @@ Node = Any
 """A lark tree or token. The grammar determines its type and its number of children."""
 
 MAX_CHARACTERS = 65_536
-"""Longer texts are refused before parsing. A condition has at most 256 clauses."""
+"""Maximum length of a condition or action in characters. Longer texts are rejected before
+parsing.
+"""
 SHOWN_CHARACTERS = 60
 """Number of characters shown on each side of a syntax error."""
 MAX_NESTING = 64
