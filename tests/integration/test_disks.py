@@ -189,7 +189,7 @@ def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(
 
     kill(cluster.nodes)
     saved = kvraft(*words)
-    assert (saved.exit_code, "has what one node had stored" in saved.stderr) == (0, True)
+    assert (saved.exit_code, "only the data of the given" in saved.stderr) == (0, True)
     for node in cluster.nodes:
         shutil.rmtree(node.directory)
     start(cluster, "--restore", str(backup))
