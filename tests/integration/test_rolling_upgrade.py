@@ -42,10 +42,7 @@ def leader_of(machines: Machines) -> Machine:
                     return machines[status.leader]
         return None
 
-    until(known, 60)
-    found = known()
-    assert found is not None
-    return found
+    return until(known, LIMIT_S)
 
 
 def replace(machines: Machines, machine: Machine, environment: dict[str, str] | None) -> None:
@@ -142,8 +139,7 @@ def code_of_rejoin_warning(machine: Machine, peer: str) -> str:
         told = [it for each in status.peers if each.name == peer for it in each.warnings]
         return [it.code for it in told if it.fact.startswith("the settings do not have rejoin")]
 
-    until(codes, LIMIT_S)
-    return codes()[0]
+    return until(codes, LIMIT_S)[0]
 
 
 def refuse_writes(kv: Client, mark: str) -> None:

@@ -78,8 +78,7 @@ class Machine:
             lines = reversed(self.log.splitlines())
             return next((line for line in lines if all(word in line for word in words)), None)
 
-        until(found, LIMIT_S)
-        return found() or ""
+        return until(found, LIMIT_S)
 
     def client(self, timeout: float = LIMIT_S) -> Client:
         """Return a client of this machine alone."""

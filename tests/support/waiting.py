@@ -5,14 +5,15 @@ import time
 
 
 def until(condition, limit_s=30.0):
-    """Return once it holds; fail if it does not within `limit_s`.
+    """Return the first true result of `condition`; fail if there is none within `limit_s`.
 
-    The longer a look takes, the longer the next one waits: it may be a whole command.
+    A slow poll, such as a whole command, is followed by an equally long pause.
     """
-    looked = time.monotonic()
-    deadline = looked + limit_s
-    while not condition():
+    polled = time.monotonic()
+    deadline = polled + limit_s
+    while not (value := condition()):
         now = time.monotonic()
         assert now < deadline, "the condition never became true"
-        threading.Event().wait(max(0.005, now - looked))
-        looked = time.monotonic()
+        threading.Event().wait(max(0.005, now - polled))
+        polled = time.monotonic()
+    return value
