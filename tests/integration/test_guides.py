@@ -11,6 +11,8 @@ from doc_examples import blocks, commands, run_python, run_shell
 import kvraft_client
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 CONDITIONS = (DOCS / "conditions.md").read_text()
 CLIENT = (DOCS / "client.md").read_text()

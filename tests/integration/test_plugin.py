@@ -11,6 +11,8 @@ from command_line import kvraft
 from kvraft_chaos.history import decode_events, operations
 from kvraft_client.testing import LocalCluster
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/testing-your-program.md").read_text()
 PLUGIN = "kvraft.pytest_plugin"
@@ -55,7 +57,6 @@ EXAMPLES = re.findall(r"^```python\n# (\S+)\n(.*?)^```", PAGE, flags=re.MULTILIN
 
 
 @pytest.mark.parametrize(("name", "code"), EXAMPLES, ids=[name for name, _ in EXAMPLES])
-@pytest.mark.slow
 def test_the_examples_of_the_page_pass(run, name, code):
     status, said = run(code)
 
@@ -118,7 +119,6 @@ def test_faults(kvraft_cluster):
 """
 
 
-@pytest.mark.slow
 def test_each_documented_method_has_its_effect(run):
     status, said = run(FAULTS)
 

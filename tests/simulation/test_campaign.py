@@ -21,7 +21,7 @@ def test_three_nodes_keep_every_promise(played, first):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_five_nodes_keep_every_promise(played, seed):
     run = played(seed, size=5)
     assert run.size == 5
@@ -33,6 +33,12 @@ def test_replacing_the_nodes_of_the_first_release_keeps_every_promise(tmp_path):
     """Its nodes run the core that it had."""
     environment_of(tmp_path)
     assert run_seed(1, released=tmp_path).violations == []
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_whole_runs")
+def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind(tmp_path):
+    environment_of(tmp_path)
     mutant = "upgrade_without_the_last_node"
     early = (run_seed(seed, released=tmp_path, mutant=mutant) for seed in range(9, 19))
     assert any(run.violations for run in early)
@@ -42,6 +48,7 @@ def test_replacing_the_nodes_of_the_first_release_keeps_every_promise(tmp_path):
     "mutant",
     ["normalise_appends", "hold_acks_for_disk", "leader_counts_own_disk"],
 )
+@pytest.mark.slow
 def test_random_seeds_detect_a_missing_guard(mutant):
     _, run = first_failing(SEEDS_TO_DETECT, mutant=mutant)
     assert run is not None

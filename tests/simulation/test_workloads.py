@@ -83,6 +83,7 @@ WRITTEN = {"register": [Fault(4.246, "client_loss", ("c2", "C"), 5.77, 0.2235)]}
         ("watch", "watch_repeats_after_resume", "watches", 1),
     ],
 )
+@pytest.mark.slow
 def test_the_checker_of_a_workload_detects_a_mutant(played, workload, mutant, finding, first):
     assert mutant in MUTANTS
     found = []

@@ -16,6 +16,8 @@ from waiting import until
 from kvraft.cli.ui.exit_status import printing_result
 from kvraft_client import Client
 
+pytestmark = pytest.mark.slow
+
 LOST = deny(grpc.StatusCode.UNAVAILABLE, "UNKNOWN_RESULT", "UNKNOWN", message="lost")
 CHANGES = {
     "Put": ["put", "k", "v"],

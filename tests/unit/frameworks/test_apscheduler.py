@@ -34,6 +34,8 @@ from kvraft_client._scheduling.timeline import Timeline
 from kvraft_client.apscheduler import AsyncIOOnceExecutor, OnceExecutor, name_of
 from kvraft_client.idempotency import Runs, this_run
 
+pytestmark = pytest.mark.slow
+
 NEVER_LATE = {"misfire_grace_time": None}
 """However busy the machine is."""
 LAST, STATE = "kvraft/last/apscheduler/shop/", "kvraft/jobs/apscheduler%2Fshop/"
@@ -96,7 +98,6 @@ def test_the_processes_run_what_one_with_a_persistent_job_store_runs(seed):
     assert found is None
 
 
-@pytest.mark.slow
 def test_the_comparison_finds_a_dispatcher_that_ignores_running_instances(monkeypatch):
     monkeypatch.setattr(Dispatcher, "_running", lambda *_given: [])
     assert any(difference(seed)[1] for seed in range(20))

@@ -17,6 +17,8 @@ from kvraft_client.celery import Scheduler
 from kvraft_client.idempotency import Runs
 from kvraft_client.schedules import Schedule
 
+pytestmark = pytest.mark.slow
+
 NOON = datetime(2026, 12, 22, 12, tzinfo=UTC)
 HOUR, DAY = 3_600, 86_400
 LAST = "kvraft/last/beat/shop/"
