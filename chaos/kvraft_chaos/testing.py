@@ -35,30 +35,39 @@ Result = TypeVar("Result")
 
 
 class Call:
-    """A call in progress; its outcome is recorded at the end of its `with` block.
+    """A context manager that records one operation. `History.call` creates it.
 
-    Without an error it is `ok` with `result`. With an error it is `fail` if the error says
-    NOT_APPLIED, otherwise unknown (`info`). Or call `ok`, `fail` or `unknown` yourself.
+    Entering the `with` block records the invocation, and leaving it records the outcome:
+
+    - `ok`, with `result`, if the block raises no exception;
+    - `fail`, if the block raises an error whose `outcome` is NOT_APPLIED;
+    - `info` (unknown), if the block raises any other exception.
+
+    Call `ok`, `fail` or `unknown` to set the outcome yourself. This is necessary if the block sends
+    several requests, because an error describes only the request that raised it.
     """
 
     def __init__(self, history: "History", f: str, key: str | None, argument: Any) -> None:
-        """See `History.call`."""
         self._history, self._f, self._key, self._argument = history, f, key, argument
         self._said: Literal["ok", "fail", "info"] | None = None
         self._process = -1
         self.result: Any = None
-        """The answer: anything that JSON can represent; bytes are converted to text."""
+        """The result to record: any value that JSON can represent. Bytes are recorded as text."""
 
     def ok(self, result: Any = None) -> None:
-        """Record that it took effect, with its answer."""
+        """Record the operation as successful.
+
+        Args:
+            result: The result of the operation. It replaces the attribute `result`.
+        """
         self._said, self.result = "ok", result
 
     def fail(self) -> None:
-        """Record that it certainly had no effect."""
+        """Record that the operation certainly had no effect."""
         self._said = "fail"
 
     def unknown(self) -> None:
-        """Record that it may have taken effect, or may still do so."""
+        """Record that the operation may have taken effect, or may take effect later."""
         self._said = "info"
 
     def __enter__(self) -> Self:
@@ -77,14 +86,19 @@ class Call:
 
 
 class History:
-    """Records the calls of all threads and tasks in real-time order. Each caller is one process of
-    the history.
+    """Records operations in real-time order, for `assert_linearizable` and `kvraft verify`.
+
+    A history is thread-safe. Each thread or asyncio task counts as one process of the history, and
+    gets a new process number after an operation with an unknown outcome. Another operating system
+    process cannot add events. A history holds at most 2,000,000 events.
+
+    Args:
+        path: A file that receives each event immediately, as one line of JSON, so that the history
+            survives a crash. An existing file is overwritten. By default, events are kept only in
+            memory.
     """
 
     def __init__(self, path: Path | str | None = None) -> None:
-        """With `path`, also write every event to the file at once, so that a crash leaves the
-        history.
-        """
         self.path = None if path is None else Path(path)
         self._recorder = Recorder(self.path)
         self._lock = threading.Lock()
@@ -98,7 +112,19 @@ class History:
         return self._recorder.events
 
     def call(self, f: str, key: str | bytes | None = None, argument: Any = None) -> Call:
-        """`with history.call("put", "seat", {"value": "ann"}) as call: ...; call.result = ...`."""
+        """Return a context manager that records one operation.
+
+        Use it as `with history.call("get", "seat") as call:`, and set `call.result` in the block.
+
+        Args:
+            f: The name of the operation, such as `get`, `put` or `cas`. `assert_linearizable` lists
+                the operations of each model.
+            key: The key or lock name that the operation uses. Each key is checked separately.
+            argument: The argument of the operation: any value that JSON can represent.
+
+        Returns:
+            A `Call`. Nothing is recorded until its `with` block is entered.
+        """
         if isinstance(key, bytes | bytearray):
             key = _text(key)
         return Call(self, f, None if key is None else str(key), argument)
@@ -111,9 +137,18 @@ class History:
         argument: Callable[..., Any] | None = None,
         result: Callable[[Any], Any] = lambda value: value,
     ) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
-        """Record every call of a function, async or not.
+        """Return a decorator that records every call of a synchronous or asynchronous function.
 
-        `key` and `argument` are computed from its arguments, `result` from its return value.
+        Args:
+            f: The name of the operation, as for `call`.
+            key: The key, or a function that computes the key from the arguments of each call.
+            argument: A function that computes the recorded argument from the arguments of each
+                call. By default, no argument is recorded.
+            result: A function that computes the recorded result from the return value. By default,
+                the return value itself is recorded.
+
+        Returns:
+            The decorator. The decorated function returns and raises the same as the original.
         """
 
         def begun(*given: Any, **named: Any) -> Call:
@@ -144,17 +179,31 @@ class History:
         return decorate
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the history file, if there is one. The events remain available in memory."""
         self._recorder.close()
 
     def begin(self, f: str, key: str | None, argument: Any) -> int:
-        """Record an invocation; return the number of its process."""
-        if os.getpid() != self._pid:  # in a forked process, events would only reach its own copy
+        """Record an invocation. Most programs use `call` instead of `begin` and `end`.
+
+        Args:
+            f: The name of the operation.
+            key: The key that the operation uses, or None.
+            argument: The argument of the operation: any value that JSON can represent.
+
+        Returns:
+            The process number to pass to `end`.
+
+        Raises:
+            HistoryError: The history is full, or was created by another operating system process.
+            TypeError: JSON cannot represent the type of the argument.
+        """
+        # a forked process would append only to its own copy of the history
+        if os.getpid() != self._pid:
             raise HistoryError("a forked process cannot add to the history of another: use threads")
         caller, value = _caller(), _json(argument)
         with self._lock:
             process = self._processes.get(caller, -1)
-            if process < 0 or process in self._busy:  # a call inside a call
+            if process < 0 or process in self._busy:  # nested calls need separate process numbers
                 process = self._recorder.process()
                 self._processes.setdefault(caller, process)
             self._busy.add(process)
@@ -171,7 +220,21 @@ class History:
         result: Any,
         error: str | None,
     ) -> None:
-        """Record a completion. After an unknown outcome, the caller gets a new process number."""
+        """Record the completion of an operation that `begin` recorded.
+
+        Args:
+            process: The process number that `begin` returned.
+            said: The outcome: `ok` (succeeded), `fail` (certainly had no effect) or `info`
+                (unknown).
+            f: The operation name that was passed to `begin`.
+            key: The key that was passed to `begin`.
+            result: The result of the operation. It is recorded only if the outcome is `ok`.
+            error: The text of the error, or None.
+
+        Raises:
+            TypeError: JSON cannot represent the type of the result. The outcome is recorded as
+                unknown.
+        """
         try:
             value = _json(result) if said == "ok" else None
         except (TypeError, ValueError):
@@ -187,14 +250,15 @@ class History:
 
 
 def _json(value: Any) -> Any:
-    """Return the value as JSON will return it; bytes become text. TypeError, ValueError: JSON
-    cannot represent it.
+    """Return the value after a round trip through JSON, with bytes converted to text.
+
+    Raises TypeError or ValueError if JSON cannot represent the value.
     """
     return json.loads(json.dumps(value, default=_text, allow_nan=False))
 
 
 def _words(error: BaseException) -> str:
-    """Return the error with the store's reason, which checkers look for."""
+    """Format an error for the history, including the reason code that the checkers search for."""
     reason = getattr(error, "reason", None)
     return f"{type(error).__name__}{f' ({reason})' if reason else ''}: {error}"
 
@@ -206,7 +270,7 @@ def _text(value: Any) -> str:
 
 
 def _caller() -> object:
-    """Return the running task, or else the thread."""
+    """Return the current asyncio task, or the thread ID if no task is running."""
     try:
         task = asyncio.current_task()
     except RuntimeError:
@@ -218,18 +282,49 @@ def _caller() -> object:
 
 
 EVENTS_SHOWN = 8
-"""Events of a contradiction that are shown; it rarely has more than four."""
+"""Maximum number of events shown for a contradiction. Most contradictions have four or fewer."""
 
 
 def assert_linearizable(
     history: "History | Sequence[Event] | str | Path", model: str | Model = "register"
 ) -> None:
-    """Raise AssertionError unless one order of the operations explains every answer.
+    """Assert that a history is linearizable.
 
-    `model` is `register` (each key is one), `bank`, `lock`, or your own. Running out of time or
-    memory is an AssertionError too, because nothing was proven. Operations and fields that the
-    model does not know are not checked; a warning names such fields, and such operations on keys
-    that are checked.
+    A history is linearizable if its operations can be put into one order that respects real time
+    and explains every result. An operation with an unknown outcome may take effect at any later
+    time, or never.
+
+    The built-in models check these operations, written as `argument -> result`:
+
+    - `register` treats each key as a register that starts absent, with a string, a number or null
+      as its value. `get`: `-> {"value", "mod_revision"}`. `put`: `{"value"} -> {"mod_revision"}`.
+      `cas`: `{"value", "expect"} -> {"succeeded", "mod_revision", "current"}`, where `expect` has
+      `absent`, `value` or `mod_revision`, and `succeeded` is required. `delete`: `-> {"deleted",
+      "revision"}`.
+    - `bank` treats each key as a set of accounts that cannot be overdrawn. `open`: `{"balances"}`.
+      `transfer`: `{"from", "to", "amount"} -> {"done"}`. `read`: `-> {"balances"}`.
+    - `lock` treats each key as an exclusive lock, which counts as held from the response to
+      `acquire` until a successful `release` is sent. `acquire`: `-> {"token"}`, or false.
+      `release`: `{"token"}`. `fenced_put`: `{"value", "token", "lock"} -> {"mod_revision"}`.
+
+    Result fields that you omit are not checked. Operations and fields that the model does not know
+    are not checked either: a warning names such fields, and such operations on checked keys.
+
+    The search is limited to 10 s and 256 MiB per key, and to 60 s in total. Both time limits grow
+    by 1 s for every 5,000 operations. Record revisions if you can, because they eliminate most of
+    the search.
+
+    Args:
+        history: A `History`, a sequence of events, or the path of a history file in kvraft's or
+            Jepsen's format.
+        model: `register`, `bank`, `lock`, or your own `Model`.
+
+    Raises:
+        AssertionError: The history is not linearizable, and the message shows the first
+            contradiction. Also raised if the verdict is unknown, for example because the search
+            reached a limit or no operation succeeded.
+        HistoryError: The history is malformed or does not fit the model, or the model name is
+            unknown.
     """
     __tracebackhide__ = True  # pytest then shows the line of the user's test
     events = _events(history)
@@ -285,32 +380,35 @@ def _shown(event: Event) -> str:
 
 
 LEADER_SECONDS = 10.0
-"""Several elections: if nobody leads for this long, there is no majority."""
+"""Timeout for finding a leader. It covers several elections, so a timeout means no quorum."""
 
 
 class _Links(ReversibleFault):
-    """The changes that one fault of a test makes to links."""
+    """Tracks the link changes of one injected fault, so that they can be undone."""
 
     name = "test"
     sentence = "whatever the test asks for"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        """Do nothing: the test itself makes the changes."""
+        """Do nothing, because `LocalCluster` changes the links directly."""
         del cluster, arguments
         return ""
 
 
 class Fault:
-    """Lasts until `heal`, or until the end of its `with` block."""
+    """An injected fault, returned by `partition`, `lose_replies`, `delay` and `pause`.
+
+    The fault is active from its creation until `heal` is called or its `with` block exits. The
+    attribute `nodes` is a tuple with the names of the affected nodes.
+    """
 
     def __init__(self, undo: Callable[[], None], *nodes: str) -> None:
-        """`undo` ends the fault."""
         self.nodes = nodes
         self._undo = ExitStack()
         self._undo.callback(undo)
 
     def heal(self) -> None:
-        """End the fault; harmless if it has ended."""
+        """Remove the fault. Further calls have no effect."""
         self._undo.close()
 
     def __enter__(self) -> Self:
@@ -321,17 +419,26 @@ class Fault:
 
 
 class LocalCluster:
-    """`with LocalCluster(folder) as cluster:`, or the fixture `kvraft_cluster`.
+    """A cluster of three node processes on this machine, with fault injection.
 
-    All links, between nodes and from clients to nodes, go through a proxy in this process. All
-    methods block, and none is thread-safe. Nodes are named `n1`, `n2`, `n3`, or `"leader"`: the
-    leader at the time of the call.
+    Use `with LocalCluster(folder) as cluster:`, or the pytest fixture `kvraft_cluster`. Entering
+    the block starts the nodes and waits for a leader. Leaving the block kills the nodes.
+
+    The nodes are named `n1`, `n2` and `n3`. Except for `log`, methods that take a node name also
+    accept `"leader"`, which means the leader at the time of the call. An unknown name raises
+    `ClusterError`.
+
+    All connections, between nodes and from clients to nodes, go through a proxy in this process.
+    The methods block and are not thread-safe. In an asyncio test, call them with
+    `asyncio.to_thread`.
+
+    Args:
+        folder: The directory for the nodes' data and log files. It is not deleted afterwards.
     """
 
     def __init__(self, folder: Path | str) -> None:
-        """Use `with` to start it; nothing is left running afterwards."""
         self.folder = Path(folder)
-        """Holds each node's data and log."""
+        """The directory that contains each node's data directory and log file."""
         self._stack = ExitStack()
         self._started: ChaosCluster | None = None
 
@@ -339,7 +446,8 @@ class LocalCluster:
         with ExitStack() as stack:
             proxies = stack.enter_context(embedded_server(seed=os.getpid()))
             self._started = stack.enter_context(ChaosCluster(self.folder, proxies))
-            # A clean shutdown is pointless, because the data is deleted.
+            # Kill the nodes, because the test no longer needs their data and a clean shutdown is
+            # slower.
             stack.callback(self._kill_all)
             self._stack = stack.pop_all()
         return self
@@ -365,25 +473,42 @@ class LocalCluster:
 
     @property
     def endpoints(self) -> str:
-        """The value for `Client`, `AsyncClient` and $KVRAFT_ENDPOINTS: every node through its
-        link.
-        """
+        """The proxied addresses of all nodes, for `Client`, `AsyncClient` or `KVRAFT_ENDPOINTS`."""
         return ",".join(self.endpoint(name) for name in self.names)
 
     def endpoint(self, name: str) -> str:
-        """Return the endpoint of one node, for a client that should use no other."""
+        """Return the proxied address of one node, for a client that must use only that node.
+
+        Args:
+            name: The name of the node, or `"leader"`.
+        """
         return self._nodes.endpoint(self._named(name))
 
     def client(self, **options: Any) -> Client:
-        """Create a client, like `Client(cluster.endpoints)`; it is closed with the cluster."""
+        """Create a `Client` for all nodes. The client is closed when the cluster stops.
+
+        Args:
+            **options: Keyword arguments for `Client`.
+        """
         return self._stack.enter_context(Client(self.endpoints, **options))
 
     def log(self, name: str) -> str:
-        """Return a node's log."""
+        """Return the text that a node has logged so far.
+
+        Args:
+            name: The name of the node.
+        """
         return self._nodes.nodes[name].log.read_text(errors="replace")
 
     def leader(self, *, other_than: str | None = None) -> str:
-        """Wait for a leader, or for a different one, and return its name."""
+        """Wait until the cluster has a leader, and return the leader's name.
+
+        Args:
+            other_than: The name of a node to ignore, such as a former leader that is partitioned.
+
+        Raises:
+            ClusterError: No leader was found within 10 seconds.
+        """
         among = [name for name in self.names if name != other_than]
         found: list[str] = []
 
@@ -397,14 +522,29 @@ class LocalCluster:
         return found[-1]
 
     def wait_ready(self) -> None:
-        """Wait until all running nodes follow one leader."""
+        """Wait until all running nodes follow the same leader.
+
+        Raises:
+            ClusterError: The nodes did not agree within 60 seconds, or a node exited unexpectedly.
+        """
         self._nodes.wait_ready()
 
     def partition(self, *sides: str | Sequence[str], clients: bool = False) -> Fault:
-        """Separate groups of nodes; nodes that are not named form another group.
+        """Partition the network between groups of nodes.
 
-        `partition("n1")` isolates n1. Clients still reach all nodes; with `clients` they do not
-        reach the named ones.
+        The nodes that you do not name form one more group, so `partition("n1")` isolates n1. Data
+        between groups is dropped silently.
+
+        Args:
+            *sides: The groups. Each group is a node name or a sequence of node names.
+            clients: Whether to cut the named nodes off from clients too. By default, clients can
+                still reach every node.
+
+        Returns:
+            The active fault.
+
+        Raises:
+            ClusterError: No node was named.
         """
         named = [[self._named(n) for n in ([s] if isinstance(s, str) else s)] for s in sides]
         side_of = {name: number for number, side in enumerate(named) for name in side}
@@ -422,9 +562,15 @@ class LocalCluster:
         return fault
 
     def lose_replies(self, *names: str) -> Fault:
-        """Let requests reach the nodes (default: all) and take effect, but lose the answers.
+        """Drop the responses that nodes send to clients. Requests still arrive and take effect.
 
-        Connections hang, and break when the fault ends, as in real networks.
+        The affected connections hang while the fault is active, and are closed when it is healed.
+
+        Args:
+            *names: The nodes whose responses are dropped. The default is all nodes.
+
+        Returns:
+            The active fault.
         """
         chosen = [self._named(name) for name in names or self.names]
         links = _Links()
@@ -436,7 +582,17 @@ class LocalCluster:
     def delay(
         self, latency_ms: int, *names: str, where: Literal["clients", "peers"] = "clients"
     ) -> Fault:
-        """Delay everything to and from the nodes (default: all)."""
+        """Add latency to the connections of some nodes.
+
+        Args:
+            latency_ms: The added latency in milliseconds.
+            *names: The affected nodes. The default is all nodes.
+            where: `"clients"` delays the requests that clients send to these nodes. `"peers"`
+                delays the messages between these nodes and their peers, in both directions.
+
+        Returns:
+            The active fault.
+        """
         chosen = [self._named(name) for name in names or self.names]
         links = _Links()
         fault = Fault(lambda: links.heal(self._nodes), *chosen)
@@ -450,23 +606,47 @@ class LocalCluster:
         return fault
 
     def kill(self, name: str) -> str:
-        """Kill a node with `kill -9`; return its name."""
+        """Kill a node with SIGKILL. The node stays down until `restart` or `heal` is called.
+
+        Args:
+            name: The name of the node, or `"leader"`.
+
+        Returns:
+            The name of the killed node.
+
+        Raises:
+            ClusterError: The node is not running.
+        """
         name = self._named(name)
         self._nodes.kill(name)
         return name
 
     def kill_leader(self) -> str:
-        """Kill the leader with `kill -9`; return its name."""
+        """Kill the current leader with SIGKILL, and return its name."""
         return self.kill("leader")
 
     def restart(self, name: str) -> None:
-        """Start a node with its data, after killing it if it is running. `wait_ready` waits for
-        it.
+        """Start a node with its existing data. If the node is running, kill it first.
+
+        This method does not wait until the node serves requests. Call `wait_ready` for that.
+
+        Args:
+            name: The name of the node, or `"leader"`.
         """
         self._nodes.restart(self._named(name))
 
     def pause(self, name: str) -> Fault:
-        """Suspend a node with SIGSTOP."""
+        """Suspend a node with SIGSTOP. Its connections stay open, but it does not respond.
+
+        Args:
+            name: The name of the node, or `"leader"`.
+
+        Returns:
+            The active fault. Healing it resumes the node.
+
+        Raises:
+            ClusterError: The node is not running.
+        """
         name = self._named(name)
         self._nodes.pause(name)
         return Fault(lambda: self._resume(name), name)
@@ -476,7 +656,7 @@ class LocalCluster:
             self._nodes.resume(name)
 
     def heal(self) -> None:
-        """End every fault, start every node that is down, and wait until they follow one leader."""
+        """Remove all faults, restart killed nodes, and wait until all nodes follow one leader."""
         self._nodes.repair()
         self.wait_ready()
 

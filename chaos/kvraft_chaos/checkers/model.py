@@ -1,4 +1,4 @@
-"""Sequential specifications: what an object answers to one operation after another."""
+"""Sequential specifications, which define the results of operations that run one at a time."""
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
@@ -9,12 +9,13 @@ from kvraft_chaos.history import Operation
 
 State = Hashable
 Step = Callable[[State], State | None]
-"""Returns the state after the operation, or None if it cannot have taken effect in that state."""
+"""A function that returns the next state, or None if the operation is impossible in a state."""
 
 
 def yes_or_no(said: Mapping[str, Any], name: str) -> bool | None:
-    """Return a bool from an answer; None: missing. TypeError: it is not a bool, such as the text
-    "false".
+    """Return a boolean field of an argument or result, or None if the field is missing.
+
+    Raises TypeError if the field has another type, such as the string "false".
     """
     value = said.get(name)
     if not isinstance(value, bool | None):
@@ -23,7 +24,7 @@ def yes_or_no(said: Mapping[str, Any], name: str) -> bool | None:
 
 
 def complaint(error: Exception) -> str:
-    """Describe a missing or malformed part of an operation, without Python's terms."""
+    """Describe a missing or malformed field of an operation for an error message."""
     return f"{error} is missing" if isinstance(error, KeyError) else str(error)
 
 
@@ -37,23 +38,36 @@ def _none(_operation: Operation) -> int | None:
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """The sequential specification of one object; each key of a history is an object."""
+    """A sequential specification, for checking your own data type with `assert_linearizable`.
+
+    Each key of a history is checked as a separate object. States must be hashable, and must not be
+    None. The functions receive operations with the attributes `f`, `key`, `argument`, `result` and
+    `completed`; `completed` is None if the outcome is unknown.
+
+    Args:
+        name: The name of the model in messages.
+        initial: The state of an object before its first operation.
+        step_of: Converts an operation to a step: a function that takes a state and returns the next
+            state, or None if the operation cannot have its recorded result in that state. Use only
+            `f`, `argument` and `result`; if the caller's identity matters, record it in the
+            argument. If the outcome is unknown, return the step for the case that the operation
+            took effect.
+        observes: Returns whether a completed operation leaves every state unchanged, as a read
+            does.
+        placeable: Returns the given operations without the unknown-outcome operations that cannot
+            affect the verdict. This optional function speeds up the search.
+        rank: Returns a number that never decreases along a valid order, such as the revision in an
+            operation's result, or None. This optional function speeds up the search.
+        covers: Returns whether every sequence of operations that is possible from the second state
+            is also possible from the first. This optional function speeds up the search.
+        shown: Formats a state for messages.
+    """
 
     name: str
     initial: State
     step_of: Callable[[Operation], Step]
-    """Converts an operation to its step, using only `f`, argument and answer; who asked must be in
-    the argument. For an unknown outcome: the step if it did take effect.
-    """
     observes: Callable[[Operation], bool]
-    """Whether an answered operation changes nothing, whatever the state."""
     placeable: Callable[[Sequence[Operation]], Sequence[Operation]] = _all
-    """Removes unknown operations that no order needs, which reduces the search."""
     rank: Callable[[Operation], int | None] = _none
-    """A number that never decreases along a legal order, such as the revision in an answer."""
     covers: Callable[[State, State], bool] = eq
-    """Whether everything possible after the second state is also possible after the first; reduces
-    the search.
-    """
     shown: Callable[[State], str] = str
-    """Describes a state."""
