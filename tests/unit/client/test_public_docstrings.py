@@ -6,12 +6,13 @@ import re
 
 import pytest
 
+import kvraft_chaos.testing
 import kvraft_client
 from kvraft_client import actions, conditions, operations
 from kvraft_client._async import leases as async_leases
 from kvraft_client._sync import leases
 
-MODULES = [kvraft_client, actions, conditions, operations]
+MODULES = [kvraft_client, actions, conditions, operations, kvraft_chaos.testing]
 """The public names of a module are its `__all__`, or else the names that it defines."""
 
 UNEXPORTED = [leases.Leases, async_leases.Leases]
@@ -19,7 +20,9 @@ UNEXPORTED = [leases.Leases, async_leases.Leases]
 
 FACTORY_MADE = {
     "Announcement",
+    "Call",
     "Election",
+    "Fault",
     "Lease",
     "Leases",
     "Lock",
