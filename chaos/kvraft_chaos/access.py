@@ -1,4 +1,4 @@
-"""How clients are let in by a cluster, also through links: with TLS, and by the cluster's name."""
+"""Creates clients with the TLS credentials and the cluster name that a cluster requires."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -17,22 +17,22 @@ Options = Sequence[tuple[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Creates the clients and channels of a cluster."""
+    """A factory for the clients and gRPC channels of one cluster."""
 
     given: Mapping[str, Any] = field(default_factory=dict)
-    """Arguments of `Client`: ca, cert, key, cluster."""
+    """Keyword arguments for `Client`: `ca`, `cert`, `key` and `cluster`."""
     hosts: Mapping[str, str] = field(default_factory=dict)
-    """By the address of a link: the host at its end, for which the node's certificate is."""
+    """Maps each proxy address to the host name in the TLS certificate of the node behind it."""
     http: bool = False
-    """Whether clients for an event loop use the nodes' ports for HTTP."""
+    """Whether asyncio clients connect to the nodes' HTTP listeners instead of using gRPC."""
 
     def client(self, endpoints: str | Sequence[str], **more: Any) -> Client:
         """Create a blocking client."""
         return Client(endpoints, network=self._dials(grpc), **self.given, **more)
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
-        """Create a client for an event loop."""
-        if self.http:  # where an idempotency key stands for a session
+        """Create an asyncio client."""
+        if self.http:  # over HTTP, idempotency keys replace sessions
             return AsyncClient(endpoints, network=HttpNodes(), sessions=False, **more)
         return AsyncClient(endpoints, network=self._dials(grpc.aio), **self.given, **more)
 
@@ -43,7 +43,7 @@ class Access:
         return channel
 
     def _dials(self, module: Any) -> Callable[[str, Any, Options], Any]:
-        """Return what opens the channels of a client; `module` is `grpc` or `grpc.aio`."""
+        """Return a function that opens a client's channels. `module` is `grpc` or `grpc.aio`."""
 
         def dial(address: str, credentials: Credentials, options: Options) -> Any:
             if credentials is None:
@@ -56,4 +56,4 @@ class Access:
 
 
 PLAIN = Access()
-"""A cluster that lets everybody in."""
+"""Access to a cluster that requires neither TLS nor a cluster name."""

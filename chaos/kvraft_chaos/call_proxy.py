@@ -1,8 +1,8 @@
-"""A proxy between clients and one node that loses replies and repeats requests, call by call.
+"""A gRPC proxy in front of one node that drops responses and duplicates requests.
 
-TCP cannot repeat a request, but retrying middleboxes, service meshes and impatient users do. The
-proxy passes bytes on unchanged for any service. For a lost reply the client gets UNAVAILABLE
-without details from the store, like after a broken connection.
+A TCP-level proxy cannot duplicate a request, but service meshes and other middleboxes that retry
+can. This proxy forwards the messages of any service unchanged. When it drops a response, the client
+gets UNAVAILABLE without error details, as it would after a broken connection.
 """
 
 import asyncio
@@ -16,21 +16,23 @@ import grpc.aio
 
 HOST = "127.0.0.1"
 NOT_OFFERED = frozenset({"Pipeline"})
-"""Carries many operations in one call; without it, a client makes a call for each."""
+"""Methods that the proxy does not offer.
+Without `Pipeline`, clients make one call per operation.
+"""
 STREAMING = frozenset({"Acquire", "KeepAlive", "Snapshot", "Watch"})
-"""Methods that are not unary; they are passed on without faults."""
+"""Streaming methods, which the proxy forwards without faults."""
 
 
 @dataclass(frozen=True, slots=True)
 class CallFaults:
-    """The shares of calls that have each fault, drawn independently."""
+    """The probability of each fault for a call. The two faults are drawn independently."""
 
     lost_replies: float = 0.0
     repeated_requests: float = 0.0
 
 
 class CallProxy(grpc.GenericRpcHandler):
-    """Listens on its own port for one node."""
+    """A proxy for one node, listening on its own port."""
 
     def __init__(self, upstream: str, faults: CallFaults, seed: int | str) -> None:
         self._upstream = upstream
@@ -38,9 +40,9 @@ class CallProxy(grpc.GenericRpcHandler):
         self._random = Random(seed)
         self.endpoint = ""
         self.lost = 0
-        """Replies that the client did not get."""
+        """Number of responses that were dropped."""
         self.repeated = 0
-        """Requests that reached the node twice."""
+        """Number of requests that were sent to the node twice."""
 
     async def __aenter__(self) -> Self:
         self._channel = grpc.aio.insecure_channel(self._upstream)
@@ -60,7 +62,7 @@ class CallProxy(grpc.GenericRpcHandler):
         await self._channel.close()
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
-        """Return a handler for any method except those not offered."""
+        """Return a handler for the requested method, or None if the method is in `NOT_OFFERED`."""
         method = handler_call_details.method
         name = method.rpartition("/")[2]
         if name in NOT_OFFERED:
@@ -109,6 +111,6 @@ class CallProxy(grpc.GenericRpcHandler):
 
 
 async def _pass_on(error: grpc.aio.AioRpcError, context: Any) -> None:
-    """End the call with the node's error."""
+    """Abort the client's call with the error that the node returned."""
     context.set_trailing_metadata(tuple(error.trailing_metadata()))
     await context.abort(error.code(), error.details())

@@ -1,9 +1,14 @@
-"""`python -m kvraft_chaos.campaign --histories 200 --seconds 20 --jobs 2 --out DIR`.
+"""Runs many chaos runs with consecutive seeds, and prints a table of the results.
 
-Runs every workload in turn with random faults from consecutive seeds, and prints a table. Every
-fourth history is a storm of overlapping faults. Histories that were run before are skipped; only
-those that are not valid are kept completely. Exit status: 0 all valid, 1 one invalid, 2 one
-unknown, 3 not all were run.
+Usage: `python -m kvraft_chaos.campaign --histories 200 --seconds 20 --jobs 2 --out DIR`.
+
+The campaign cycles through the workloads, with random faults. Every fourth run is a storm, in which
+faults overlap freely. An interrupted campaign continues where it stopped. Each run adds a line to
+`results.jsonl`, and its directory is kept only if its verdict is not valid. The table is also
+written to `campaign.md` and `campaign.json`.
+
+The exit status is 0 if all runs are valid, 1 if any is invalid, 2 if any is unknown, and 3 if some
+runs did not finish.
 """
 
 import argparse
@@ -27,23 +32,23 @@ from kvraft_chaos.machine import signals_noted
 from kvraft_chaos.nemesis.plan import FAULTS, unsupported
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
-# -- One history: a run in its own process, and one line of JSON as its result
+# -- Executing one run in a subprocess
 
 
 FAULTS_A_HISTORY = 4
-"""Different faults in each history: over a campaign, each fault is combined with many others."""
+"""Number of fault kinds in each run. Over a campaign, each kind is combined with many others."""
 OVERHEAD_SECONDS = 120.0
-"""Time beyond the duration for starting, healing, final reads and a slow checker."""
+"""Time allowed in addition to a run's duration, for startup, healing, final reads and checking."""
 SHUTDOWN_SECONDS = 60.0
-"""Time to heal, check and exit after a signal."""
+"""Time that a run gets to heal, check its history and exit after SIGTERM."""
 LOOK_SECONDS = 0.2
 STORM_EVERY = 4
-"""Every fourth history is a storm; in the others a majority can always serve."""
+"""Every fourth run is a storm. The other runs inject faults that cost a node one at a time."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistorySettings:
-    """The settings of a history; everything else follows from its seed."""
+    """The settings of one run. The fault plan is derived from the seed."""
 
     seed: int
     workload: str
@@ -66,28 +71,31 @@ class Result:
     leader_ms: int | None
     operations_ms: int | None
     why: str
-    """The first finding that is not valid."""
+    """The text of the first finding that is not valid."""
     directory: str | None
-    """The directory that was kept; None for a valid history."""
+    """The name of the run directory, or None if the run was valid and its directory was deleted."""
     storm: bool = True
-    """Every history was one before this was written down."""
+    """Defaults to True, because all runs were storms in the versions that did
+    not store this field.
+    """
     silent_ms: int | None = None
-    """The longest time without a success while there was a majority."""
+    """The longest period in which no operation succeeded although a quorum was available."""
 
 
 class NoVerdictError(Exception):
-    """The history could not be run; the message is its last line of output."""
+    """A run exited without a verdict. The message contains the last line of its error output."""
 
 
 class StoppedError(Exception):
-    """The user stopped the campaign during the history."""
+    """A run was stopped, because the user interrupted the campaign or the run timed out."""
 
 
 def draw(
     seeds: range, workloads: Sequence[str], faults: Sequence[str], seconds: float
 ) -> list[HistorySettings]:
-    """Return the settings of every history: workloads in turn, each time with other faults, and
-    each of them in storms too.
+    """Return the settings of all runs, cycling through the workloads with different faults.
+
+    The position of the storms shifts in each cycle, so that every workload also runs in a storm.
     """
     return [
         HistorySettings(
@@ -104,9 +112,9 @@ def draw(
 
 
 def run_history(settings: HistorySettings, folder: Path, stop: threading.Event) -> Result:
-    """Run and check a history; its directory is kept only if it is not valid."""
+    """Execute and check one run. Its directory is kept only if the verdict is not valid."""
     directory = folder / f"seed-{settings.seed}"
-    shutil.rmtree(directory, ignore_errors=True)  # left from a campaign that was stopped
+    shutil.rmtree(directory, ignore_errors=True)  # left over from an interrupted campaign
     verdict = _run(settings, directory, stop)
     result = _result(settings, directory, verdict)
     if result.directory is None:
@@ -130,7 +138,7 @@ def _result(settings: HistorySettings, directory: Path, verdict: Mapping[str, An
 
 
 def command(settings: HistorySettings, directory: Path) -> list[str]:
-    """Return the command that runs the same history alone."""
+    """Return the command line that repeats one run outside the campaign."""
     options = ["--workload", settings.workload, "--faults", ",".join(settings.faults)]
     options += ["--duration", f"{settings.seconds:g}", "--seed", str(settings.seed)]
     options += ["--storm"] if settings.storm else []
@@ -145,7 +153,7 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        start_new_session=True,  # the campaign gets Ctrl-C, and ends its histories
+        start_new_session=True,  # only the campaign receives Ctrl-C, and it then stops its runs
     ) as process:
         left_s = settings.seconds + OVERHEAD_SECONDS
         while True:
@@ -166,7 +174,7 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
 
 
 def _end(process: subprocess.Popen[str]) -> None:
-    """End a history gently, because it must stop its nodes."""
+    """Stop a run with SIGTERM first, so that the run can stop its nodes."""
     process.terminate()
     try:
         process.communicate(timeout=SHUTDOWN_SECONDS)
@@ -175,7 +183,7 @@ def _end(process: subprocess.Popen[str]) -> None:
         process.communicate()
 
 
-# -- The table of a campaign, as JSON for programs and as markdown for a page
+# -- The result table, as JSON and as Markdown
 
 
 ALL = "all"
@@ -194,7 +202,7 @@ HEAD = (
 
 
 def rows(results: Iterable[Result], workloads: Sequence[str]) -> list[dict[str, Any]]:
-    """Return a row for each workload, in order, and one for all."""
+    """Return one table row for each workload, followed by a row of totals."""
     given = list(results)
     by_workload = {name: [each for each in given if each.workload == name] for name in workloads}
     return [
@@ -227,7 +235,7 @@ def _worst(figures: Iterable[int | None]) -> int | None:
 
 
 def markdown(table: Sequence[Mapping[str, Any]]) -> str:
-    """Return the table as Markdown for `docs/reliability.md`."""
+    """Format the table as Markdown, for the terminal and for `campaign.md`."""
     lines = [f"| {' | '.join(HEAD)} |", "|---" + "|---:" * (len(HEAD) - 1) + "|"]
     for row in table:
         cells = (
@@ -256,11 +264,11 @@ def _seconds(ms: int | None) -> str:
 RESULTS = "results.jsonl"
 NOT_ALL_RUN = 3
 SECONDS_MIN = 5.0
-"""Shortest history with faults."""
+"""Minimum duration of a run with faults."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the missing histories, and write the table; return the exit status."""
+    """Execute the runs that have no result yet, write the table, and return the exit status."""
     options = _options(arguments)
     options.out.mkdir(parents=True, exist_ok=True)
     missing = unsupported(FAULTS)
@@ -290,7 +298,9 @@ def main(arguments: list[str] | None = None) -> int:
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        """Exit with 3, because argparse's own status 2 would be a verdict."""
+        """Exit with status 3, because argparse's usual status 2 means the
+        verdict "unknown" here.
+        """
         self.exit(NOT_ALL_RUN, f"{self.prog}: error: {message}\n")
 
 
@@ -316,7 +326,7 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def _read(path: Path) -> dict[int, Result]:
-    """Return earlier results; if the last line is incomplete, its history runs again."""
+    """Return the stored results by seed. An incomplete last line is dropped, so its run repeats."""
     if not path.exists():
         return {}
     whole = [line for line in path.read_text().splitlines(keepends=True) if line.endswith("\n")]
@@ -327,7 +337,7 @@ def _read(path: Path) -> dict[int, Result]:
 def _run_all(
     left: list[HistorySettings], folder: Path, jobs: int, console: Console, stop: threading.Event
 ) -> Iterator[Result]:
-    """Yield results as they arrive."""
+    """Execute the runs in parallel, and yield each result when its run finishes."""
     with _progress(console, len(left)) as report, ThreadPoolExecutor(jobs) as pool:
 
         def one(settings: HistorySettings) -> Result:
@@ -349,8 +359,10 @@ def _run_all(
 
 @contextmanager
 def _progress(console: Console, total: int) -> Iterator[Callable[[str], None]]:
-    """On a terminal, show a progress bar and the results that are not valid; otherwise print a line
-    for each history.
+    """Yield a function that reports a finished run.
+
+    On a terminal, the function advances a progress bar and prints only the runs that are not valid.
+    Otherwise it prints a line for every run.
     """
     if not console.is_terminal:
         yield console.print

@@ -1,4 +1,4 @@
-"""A cluster of three real node processes, with a proxy on every peer link and every client link."""
+"""A local cluster of node processes, with a proxy on every peer link and every client link."""
 
 import atexit
 import contextlib
@@ -22,20 +22,25 @@ from kvraft_chaos.observer import ClusterError, ObservedCluster
 from kvraft_chaos.proxies import Proxies, ProxySpec
 from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 
-# -- Options with which nodes are started for faults in disks and clocks
+# -- Node startup options for disk and clock faults
 
 
 @dataclass(frozen=True, slots=True)
 class Instrumentation:
-    """All off by default, because nodes then start differently than users start them."""
+    """Support for disk and clock faults.
+
+    It is off by default, because it changes how nodes start.
+    """
 
     disks: bool = False
-    """Slow fsyncs: `slow_disk` runs the node."""
+    """Whether nodes run under `slow_disk`, which can delay their fsync calls."""
     clocks: bool = False
-    """Jumps of the wall clock (`wall_clock`); the monotonic clock is not affected."""
+    """Whether nodes preload a library that can shift their wall clock (see `wall_clock`)."""
 
     def command(self, command: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the command that runs a node, instead of `python -m kvraft`."""
+        """Return the command that starts a node, wrapped in `slow_disk` if
+        disk faults are enabled.
+        """
         shipped = (sys.executable, "-m", "kvraft")
         if self.disks and command[:3] == shipped:
             return (sys.executable, "-m", "kvraft_chaos.slow_disk", *command[3:])
@@ -52,7 +57,7 @@ class Instrumentation:
         return result
 
     def prepare(self, directory: Path) -> None:
-        """Write the control files without any fault."""
+        """Reset a node's control files to no fsync delay and no clock offset."""
         if self.disks:
             replace_file(disk_file(directory), "0")
         if self.clocks:
@@ -60,12 +65,14 @@ class Instrumentation:
 
 
 def disk_file(directory: Path) -> Path:
-    """Return the file with the delay of every fsync in milliseconds."""
+    """Return the path of the control file that holds a node's fsync delay in milliseconds."""
     return directory.with_suffix(".disk")
 
 
 def clock_file(directory: Path) -> Path:
-    """Return the file with the offset of the wall clock, in libfaketime's format."""
+    """Return the path of the control file that holds a node's clock offset in
+    libfaketime's format.
+    """
     return directory.with_suffix(".clock")
 
 
@@ -80,12 +87,12 @@ def replace_file(file: Path, text: str) -> None:
 
 
 LAST_LINES = 20
-"""Lines of a node's log that errors show."""
+"""Number of lines from the end of a node's log file that error messages include."""
 
 
 @dataclass(slots=True)
 class Node:
-    """One node; `process` None: it is not running."""
+    """One node of the cluster. `process` is None while the node is stopped."""
 
     name: str
     directory: Path
@@ -108,7 +115,10 @@ class Node:
         return "(no log)"
 
     def wipe(self) -> None:
-        """Empty the directory but keep it, because it may be a mount point."""
+        """Delete the contents of the data directory.
+
+        The directory stays, as it may be a mount point.
+        """
         for path in self.directory.iterdir():
             if path.is_dir():
                 shutil.rmtree(path)
@@ -116,21 +126,23 @@ class Node:
                 path.unlink()
 
 
-# -- Its disk, as far as faults need it
+# -- Disk faults
 
 
 LAST_WORDS_BYTES = 16 << 10
-"""The node's log file has the same size limit; this is reserved for its last lines."""
+"""Space reserved for a node's last log messages, because the file size limit
+applies to them too.
+"""
 FILLER = "filler"
 """The file that fills a node's file system."""
 
 
 class LocalDisk:
-    """See `NodeDisk`.
+    """Implements `NodeDisk` for a node on this machine.
 
-    If the node's directory is a file system of its own, it is filled. Otherwise the size of files
-    is limited: the kernel returns EFBIG, which a node treats as a full disk. In both cases the node
-    stops by itself.
+    If the data directory is a separate file system, `fill` really fills it. Otherwise `fill` limits
+    the process's file size, so that writes fail with EFBIG, which a node treats as a full disk. In
+    both cases the node then exits.
     """
 
     def __init__(self, cluster: "ChaosCluster", name: str) -> None:
@@ -156,14 +168,16 @@ class LocalDisk:
 
 
 def limit_files(node: Node) -> None:
-    """Limit the process's files to the current size of its log of entries."""
+    """Limit the node's file size (RLIMIT_FSIZE) to the size of its largest
+    write-ahead log segment.
+    """
     if node.process is None or not node.running:
         return
     segments = [path.stat().st_size for path in (node.directory / "wal").glob("*.log")]
     words = node.log.stat().st_size + LAST_WORDS_BYTES
     _, hard = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE)
     limit = max(words, *segments) if segments else words
-    with contextlib.suppress(ProcessLookupError):  # it has just ended
+    with contextlib.suppress(ProcessLookupError):  # the process has just exited
         resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, hard))
 
 
@@ -174,7 +188,7 @@ def fill(directory: Path) -> None:
         found = os.statvfs(directory)
         with contextlib.suppress(OSError):
             os.posix_fallocate(descriptor, 0, found.f_bavail * found.f_frsize)
-        with contextlib.suppress(OSError):  # the remaining space, in small steps
+        with contextlib.suppress(OSError):  # use up the remaining space in small writes
             while os.write(descriptor, bytes(4096)):
                 pass
     finally:
@@ -186,12 +200,14 @@ def fill(directory: Path) -> None:
 
 HOST = "127.0.0.1"
 STOP_SECONDS = 10.0
-"""How long after SIGTERM a node is killed."""
+"""Time between SIGTERM and SIGKILL when a node is stopped."""
 KVRAFT = (sys.executable, "-m", "kvraft", "serve")
 
 
 class ChaosCluster(ObservedCluster):
-    """Use it in a `with` block; afterwards nothing is left running."""
+    """A local cluster that starts when its `with` block is entered and stops
+    when the block exits.
+    """
 
     def __init__(
         self,
@@ -206,9 +222,12 @@ class ChaosCluster(ObservedCluster):
         temporary: Path | None = None,
         http: bool = False,
     ) -> None:
-        """`prefix` distinguishes the links of two clusters on one Toxiproxy server; `environment`
-        is added to that of all nodes; `temporary` is a folder to remove even if this process is
-        killed; with `http`, clients' links lead to the ports for HTTP instead of gRPC.
+        """Prepare a cluster whose nodes keep their data and log files in `directory`.
+
+        `prefix` is prepended to proxy names, so that clusters can share a Toxiproxy server.
+        `environment` is added to each node's environment. `temporary` is a directory to delete if
+        this process is killed. With `http`, the client links lead to the HTTP listeners instead of
+        the gRPC listeners.
         """
         super().__init__(names)
         self.proxies: Proxies = proxies
@@ -230,15 +249,14 @@ class ChaosCluster(ObservedCluster):
         self._reaper: ProcessReaper | None = None
 
     def link(self, name: str) -> str:
-        """The proxy of a link of `topology`."""
+        """Return the Toxiproxy proxy name for a link name from `topology`."""
         return self._prefix + name
 
     def endpoint(self, name: str) -> str:
-        """Return the address at which clients reach the node, through its link."""
+        """Return the proxied address at which clients reach the node."""
         return self._addresses[self.link(client_link(name))]
 
     def grpc_endpoint(self, name: str) -> str:
-        """See `ObservedCluster`."""
         node = self.nodes[name]
         return self.endpoint(name) if node.http_listen is None else node.listen
 
@@ -277,7 +295,7 @@ class ChaosCluster(ObservedCluster):
         ]
 
     def arguments(self, name: str) -> list[str]:
-        """The options of `kvraft serve` for this node."""
+        """Return the `kvraft serve` options for a node."""
         node = self.nodes[name]
         peers = ",".join(f"{each.name}={each.peer_listen}" for each in self.nodes.values())
         options = ["--name", name, "--data-dir", str(node.directory), "--listen", node.listen]
@@ -289,7 +307,8 @@ class ChaosCluster(ObservedCluster):
             if peer != name:
                 options += ["--dial", f"{peer}={self._addresses[self.link(peer_link(name, peer))]}"]
         if name in self._without_disk and not (node.directory / "identity").exists():
-            options += ["--rejoin"]  # only once: its new directory stores that it is rejoining
+            # only on the first start; the data directory then records the rejoin
+            options += ["--rejoin"]
         return options
 
     def start(self, name: str) -> None:
@@ -305,7 +324,8 @@ class ChaosCluster(ObservedCluster):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # Ctrl-C ends the test, which stops the nodes
+                # only the test receives Ctrl-C, and it then stops the nodes
+                start_new_session=True,
             )
         if self._reaper is not None:
             self._reaper.watch(node.process.pid)
@@ -319,7 +339,7 @@ class ChaosCluster(ObservedCluster):
         self.nodes[name].process = None
 
     def pause(self, name: str) -> None:
-        """Suspend a process (SIGSTOP): its connections stay open but nothing is answered."""
+        """Suspend a node with SIGSTOP. Its connections stay open, but it does not respond."""
         self._signal(name, signal.SIGSTOP)
 
     def resume(self, name: str) -> None:
@@ -329,7 +349,6 @@ class ChaosCluster(ObservedCluster):
         return self.nodes[name].running
 
     def pids(self) -> list[int]:
-        """See `ObservedCluster`."""
         processes = (node.process for node in self.nodes.values())
         return [each.pid for each in processes if each is not None]
 
@@ -337,14 +356,14 @@ class ChaosCluster(ObservedCluster):
         return self.nodes[name].log_tail()
 
     def wipe(self, name: str) -> None:
-        """Delete all data of a node that is down; it will rejoin."""
+        """Delete all data of a stopped node. The node is next started with `--rejoin`."""
         if self.running(name):
             raise ClusterError(f"{name} runs: its directory stays")
         self.nodes[name].wipe()
         self._without_disk.add(name)
 
     def without_disk(self) -> list[str]:
-        """Return the nodes whose data was deleted and that are not members again yet."""
+        """Return the nodes whose data was deleted and that have not finished rejoining."""
         if self._without_disk:
             for name, status in self.statuses(sorted(self._without_disk)).items():
                 if not status.rejoining:
@@ -352,19 +371,16 @@ class ChaosCluster(ObservedCluster):
         return sorted(self._without_disk)
 
     def set_clock(self, name: str, seconds: int) -> None:
-        """See `Target`."""
         if not self.instrumentation.clocks:
             raise Unsupported("the nodes were not started with clocks that can jump")
         replace_file(clock_file(self.nodes[name].directory), f"{seconds:+d}")
 
     def disk(self, name: str) -> NodeDisk:
-        """See `Target`."""
         return LocalDisk(self, name)
 
     def repair(self) -> None:
-        """See `Target`."""
         self.holds.forget()
-        with contextlib.ExitStack() as everything:  # continues if one of them fails
+        with contextlib.ExitStack() as everything:  # runs all callbacks even if one fails
             everything.callback(self.proxies.heal, *self._addresses)
             for name, node in self.nodes.items():
                 everything.callback(self.instrumentation.prepare, node.directory)
@@ -388,7 +404,7 @@ class ChaosCluster(ObservedCluster):
         os.kill(process.pid, number)
 
     def stop(self) -> None:
-        """Stop every node, gently first, and remove the links. May be called again."""
+        """Stop all nodes, with SIGTERM and then SIGKILL, and delete the proxies. Idempotent."""
         atexit.unregister(self.stop)
         processes = [node.process for node in self.nodes.values() if node.process is not None]
         for process in processes:
@@ -413,16 +429,18 @@ class ChaosCluster(ObservedCluster):
         self._addresses = {}
 
     def check_alive(self) -> None:
-        """Raise ClusterError if a node that should be running has ended."""
+        """Raise ClusterError if a node has exited unexpectedly."""
         for node in self.nodes.values():
-            # A node with a full disk ends by itself.
+            # A node is expected to exit while a full-disk fault is active.
             kept_down = self.holds.held(f"down {node.name}")
             if node.process is not None and node.process.poll() is not None and not kept_down:
                 status = node.process.returncode
                 raise ClusterError(f"{node.name} ended with status {status}\n{node.log_tail()}")
 
     def logged_leaders(self) -> list[LeaderFact]:
-        """Return every leader and term in the nodes' own logs, which polling could miss."""
+        """Return the leaders and terms in the nodes' log files, including
+        those that polling missed.
+        """
         return [
             fact
             for node in self.nodes.values()

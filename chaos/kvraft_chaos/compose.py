@@ -17,9 +17,11 @@ from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 
 PROXIES_FILE = Path(__file__).resolve().parents[2] / "docker" / "proxies.json"
 TOXIPROXY_HOST = "toxiproxy"
-"""The service's name, which is its host name on the compose network."""
+"""The name of the Toxiproxy service, which is also its host name on the Compose network."""
 CLIENT_LINK_OFFSET = 10_000
-"""A client port plus this number is the same node through its link: 14379 is n1."""
+"""Offset from a node's client port to the port of its proxy: n1 listens on
+4379, its proxy on 14379.
+"""
 PEER_LINK_PORT = 20_000
 """The link from n<i> to n<j> listens on 20_000 + 10 i + j."""
 
@@ -41,7 +43,7 @@ def peer_link_port(dialler: str, listener: str) -> int:
 
 
 def dial(node: str) -> str:
-    """Return the addresses at which a node connects to its peers with COMPOSE_PROFILES=chaos."""
+    """Return a node's `--dial` value for COMPOSE_PROFILES=chaos: the proxy address of each peer."""
     return ",".join(
         f"{b}={TOXIPROXY_HOST}:{peer_link_port(a, b)}" for a, b in peer_links() if a == node
     )

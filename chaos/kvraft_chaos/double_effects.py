@@ -1,9 +1,10 @@
-"""Counts effects of many increments through proxies that lose replies and repeat requests.
+"""Tests exactly-once execution through proxies that drop responses and duplicate requests.
 
-`python -m kvraft_chaos.double_effects [--operations N] [--without-identities]`. Each operation adds
-1 to its own key, so afterwards the store shows which were applied twice (2), or acknowledged but
-never applied (absent). Without identities the program must find double effects; this control proves
-that the proxies work.
+Usage: `python -m kvraft_chaos.double_effects [--operations N] [--without-identities]`.
+
+Each operation adds 1 to its own key. Afterwards, a value of 2 shows that an operation was applied
+twice, and a missing key shows that it was never applied. `--without-identities` sends no request
+IDs. That run is a negative control: it must find duplicates, which proves that the proxies work.
 """
 
 import argparse
@@ -35,21 +36,23 @@ PAGE = 5_000
 
 @dataclass(slots=True)
 class Audit:
-    """The operations, the faults, and the final content of the store."""
+    """The counts of operations, injected faults and violations in one run."""
 
     operations: int
     identities: bool
     acknowledged: int = 0
     unknown: int = 0
-    """Unknown to the caller until it asked `outcome`."""
+    """Number of calls that raised OutcomeUnknown."""
     refused: int = 0
     lost_replies: int = 0
     repeated_requests: int = 0
     double_effects: int = 0
     lost_effects: int = 0
-    """Acknowledged (or resolved as applied), but missing in the store."""
+    """Number of operations that were acknowledged or resolved as applied, but
+    are not in the store.
+    """
     wrong_outcomes: int = 0
-    """Resolved as never applied, but present in the store."""
+    """Number of operations that were resolved as never applied, but are in the store."""
 
 
 class _Run:
@@ -74,7 +77,10 @@ class _Run:
             self._bar.advance(self._task)
 
     async def _operate(self, number: int) -> None:
-        """Add 1; without identities, repeat an unknown outcome as naive programs do."""
+        """Add 1 to a key.
+
+        Without request IDs, retry after an unknown outcome, as a naive program would.
+        """
         while True:
             try:
                 await self._client.update(_key(number), actions.add(1))

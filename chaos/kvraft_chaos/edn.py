@@ -27,7 +27,7 @@ _FLOAT = re.compile(r"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]+)?M?")
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 _SHOWN = 20
-"""Characters of invalid text in an error message."""
+"""Number of characters of invalid input that an error message shows."""
 
 
 class EdnError(ValueError):
@@ -46,7 +46,7 @@ class _Collection:
     position: int
     items: list[Any] = field(default_factory=list)
     discards: int = 0
-    """How many of the next values are commented out by `#_`."""
+    """Number of following values to skip, because `#_` commented them out."""
 
     def add(self, value: Any) -> None:
         if self.discards:

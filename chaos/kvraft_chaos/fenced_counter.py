@@ -1,4 +1,4 @@
-"""`python -m kvraft_chaos.fenced_counter` of earlier versions: names its successor."""
+"""A former command, which now only prints the `kvraft chaos run` command that replaced it."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""A front: local ports between an application and its cluster, with faults on the links."""
+"""`kvraft chaos proxy`: a fault-injecting proxy between an application and an existing cluster."""
 
 import asyncio
 import codecs
@@ -36,19 +36,19 @@ from kvraft_chaos.proxies import Proxies, ProxySpec, ToxiproxyError, found_serve
 from kvraft_chaos.run.directory import Mark, RunError
 from kvraft_chaos.topology import client_link
 
-# -- The front: each port is a link with faults to a node of a cluster that is not ours
+# -- The proxy: one local port for each node of an existing cluster
 
 
 HOST = "127.0.0.1"
 DIAL_SECONDS = 2.0
-"""Time limit for checking at the start whether a node is reachable."""
+"""Timeout for the connection attempts that check at startup whether a node is reachable."""
 
 
 class Front(ObservedCluster):
-    """A `Target` with client links only; its nodes cannot be affected."""
+    """A `Target` that can inject faults only into client links, and cannot control the nodes."""
 
     def __init__(self, proxies: Proxies, addresses: dict[str, str]) -> None:
-        """`addresses` are those of the nodes."""
+        """`addresses` maps each node name to the node's real address."""
         super().__init__(tuple(addresses))
         self.server = proxies
         self.proxies: Links = proxies
@@ -57,7 +57,7 @@ class Front(ObservedCluster):
 
     @property
     def endpoints(self) -> str:
-        """The addresses for the application."""
+        """The proxy addresses that the application should use, separated by commas."""
         return ",".join(self.endpoint(name) for name in self.names)
 
     def link(self, name: str) -> str:
@@ -67,23 +67,22 @@ class Front(ObservedCluster):
         return self._listening[self.link(client_link(name))]
 
     def open(self, ports: Sequence[int], upstreams: dict[str, str]) -> None:
-        """Open the ports; `upstreams` are the addresses behind them."""
+        """Listen on the given ports, and forward each port to a node's address in `upstreams`."""
         self._listening = self.server.populate(
             ProxySpec(self.link(client_link(name)), f"{HOST}:{port}", upstreams[name])
             for name, port in zip(self.names, ports, strict=True)
         )
-        self.observe(self.addresses)  # directly, so that faults do not affect these connections
+        self.observe(self.addresses)  # status requests bypass the proxies and their faults
 
     def close(self) -> None:
-        """Heal everything, and remove our links from the Toxiproxy server."""
+        """Delete this object's proxies, and with them all faults, from the Toxiproxy server."""
         self.stop_observing()
-        for name in self.names:  # also if only some of the ports were free
+        for name in self.names:  # also needed if `open` created only some of the proxies
             with contextlib.suppress(ToxiproxyError):
                 self.server.delete(self.link(client_link(name)))
         self._listening = {}
 
     def repair(self) -> None:
-        """See `Target`."""
         self.holds.forget()
         self.server.heal(*self._listening)
 
@@ -92,7 +91,7 @@ class Front(ObservedCluster):
         return True
 
     def check_alive(self) -> None:
-        """Do nothing: the nodes are not ours."""
+        """Do nothing, because the node processes are managed elsewhere."""
 
     def log_tail(self, name: str) -> str:
         return f"(the log of {name} is not in reach)"
@@ -107,7 +106,7 @@ class Front(ObservedCluster):
 def open_front(
     endpoints: Sequence[str], first_port: int | None, calls: CallFaults, seed: int
 ) -> Iterator[Front]:
-    """Open a front for these endpoints; at the end everything is healed and removed."""
+    """Start a fault proxy for these endpoints, and remove it when the block exits."""
     addresses = {f"n{number}": each for number, each in enumerate(endpoints, 1)}
     _check_reachable(endpoints)
     with contextlib.ExitStack() as stack:
@@ -149,7 +148,7 @@ def _check_reachable(endpoints: Sequence[str]) -> None:
 def _call_proxies(
     addresses: dict[str, str], faults: CallFaults, seed: int
 ) -> Iterator[dict[str, str]]:
-    """Run a call proxy for each node on a separate loop; return their addresses."""
+    """Run a `CallProxy` for each node on a separate event loop, and yield the proxy addresses."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="call-proxies", daemon=True)
     thread.start()
@@ -180,9 +179,7 @@ def _call_proxies(
 
 CLIENTS = Choice(("clients",))
 EVERY_MS = 2_000
-"""Average time between two faults. They last 1 to 5 s, so some overlap, and there are quiet
-times.
-"""
+"""Average interval between faults. Faults last 1 to 5 s, so there are both overlaps and gaps."""
 
 
 def to_clients(fault: type[Fault]) -> Mapping[str, Argument]:
@@ -195,7 +192,7 @@ def _links(cluster: Target, node: str) -> list[str]:
 
 
 class _ToNode(ReversibleFault):
-    """A fault on the links of one node, or of all."""
+    """A fault on the client links of one node or of all nodes."""
 
     takes = taking(node=links.ANY)
 
@@ -281,7 +278,7 @@ FAULTS: dict[str, type[Fault]] = {
 
 
 def random_plan(faults: Sequence[str], seed: str, duration_ms: int, names: tuple[str, ...]) -> Plan:
-    """Return a plan of these faults, drawn from the seed."""
+    """Return a random plan of these faults. The same seed gives the same plan."""
     chance = Random(seed)
     steps: list[Step] = []
     at_ms = 0.0
@@ -295,12 +292,12 @@ def random_plan(faults: Sequence[str], seed: str, duration_ms: int, names: tuple
         steps.append(Step(int(at_ms), for_ms, fault.name, arguments))
 
 
-# -- Faults by hand: one command per line, from a keyboard or a program
+# -- Interactive faults: one command per line of input
 
 
 HELP = "FAULT [NODE] [NAME=VALUE ...] | heal [NUMBER] | list | help | quit"
 TICK_SECONDS = 0.3
-"""Like `Flapping.tick_ms`; also how often the end is checked."""
+"""Interval between ticks of a flapping fault, and between checks for a stop request."""
 
 
 class CommandError(Exception):
@@ -318,7 +315,10 @@ class ManualFaults:
         self._chance = Random()
 
     def execute(self, line: str) -> bool:
-        """Execute one line; False: it was the last one. CommandError: it is not valid."""
+        """Execute one command, and return False if it was `quit`.
+
+        Raise CommandError if it is invalid.
+        """
         match line.split():
             case ["quit" | "exit"]:
                 return False
@@ -339,7 +339,7 @@ class ManualFaults:
             self._say(f"{number}: {fault.name} of {' '.join(fault.affected)}")
 
     def tick(self) -> None:
-        """Run the next beat of faults that come and go."""
+        """Advance the periodic faults, such as `flapping`, by one step."""
         for number, fault in self._active.items():
             if fault.tick_ms is not None:
                 self._ticks[number] += 1
@@ -363,7 +363,7 @@ class ManualFaults:
             self._say(f"{each}: {fault.name} is healed")
 
     def _arguments(self, fault: Fault, words: list[str]) -> dict[str, Any]:
-        """Return the arguments of a fault; missing ones are random."""
+        """Parse the arguments of a fault, and choose random values for the missing ones."""
         given = dict(fault.draw(self._chance, self._front.names))
         for word in words:
             name, equals, text = word.partition("=")
@@ -381,9 +381,7 @@ class ManualFaults:
 def execute_lines(
     front: Front, stop: threading.Event, say: Callable[[str], None], source: int
 ) -> None:
-    """Execute lines until `quit`, the end of the input, or `stop`. `source` is a file
-    descriptor.
-    """
+    """Execute commands from the file descriptor `source` until `quit`, end of input or `stop`."""
     manual = ManualFaults(front, say)
     say(HELP)
     for line in _lines(source, stop):
@@ -397,7 +395,7 @@ def execute_lines(
 
 
 def _lines(source: int, stop: threading.Event) -> Iterator[str | None]:
-    """Yield each line as it arrives, and None while there is none."""
+    """Yield each input line as it arrives, and None after each `TICK_SECONDS` without input."""
     rest = b""
     while not stop.is_set():
         ready, _, _ = select.select([source], [], [], TICK_SECONDS)
@@ -405,24 +403,24 @@ def _lines(source: int, stop: threading.Event) -> Iterator[str | None]:
             yield None
             continue
         data = os.read(source, 4_096)
-        *whole, rest = (rest + (data or b"\n")).split(b"\n")  # the last line may have no end
+        *whole, rest = (rest + (data or b"\n")).split(b"\n")  # the last line may lack its newline
         for line in whole:
             yield line.removeprefix(codecs.BOM_UTF8).decode(errors="replace")
         if not data:
             return
 
 
-# -- A front from start to end, with faults by hand or from a seed
+# -- Running the proxy with interactive or random faults
 
 
 ROUND_MS = 60_000
-"""Duration of one plan; each is drawn from the seed and its number."""
+"""Duration of each random plan. A new plan is derived from the seed and the round number."""
 PORTS_MAX = 65_535
 
 
 @dataclass(frozen=True, slots=True)
 class FrontOptions:
-    """The options of the command line."""
+    """The options of `kvraft chaos proxy`."""
 
     endpoints: Sequence[str]
     first_port: int | None
@@ -430,12 +428,12 @@ class FrontOptions:
     seed: int
     calls: CallFaults
     seconds: float | None
-    """None: until stopped."""
+    """The duration, or None to run until stopped."""
     commands: int | None
-    """File descriptor with commands, instead of random faults."""
+    """The file descriptor to read fault commands from, or None for random faults."""
 
     def check(self) -> None:
-        """Raise RunError if an option is not possible."""
+        """Raise RunError if an option is invalid."""
         for each in self.faults:
             if each not in FAULTS:
                 raise RunError(f"there is no fault {each!r}: {', '.join(FAULTS)}")
@@ -450,7 +448,10 @@ def play(
     opening: Callable[[Front], None],
     say: Callable[[str], None],
 ) -> None:
-    """Open the front and run the faults; heal everything at the end in any case."""
+    """Start the proxy and inject the faults.
+
+    All faults are removed on exit, also after an error.
+    """
     options.check()
     try:
         _play(options, stop, opening, say)

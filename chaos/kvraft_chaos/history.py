@@ -1,8 +1,9 @@
-"""Histories: clients' requests and answers, one JSON event per line, in Jepsen's format.
+"""Histories: the requests and responses of clients, as one Jepsen-style JSON event per line.
 
-`invoke` is written before a request is sent, its completion after the answer arrives: `ok` (it took
-effect, and this is the answer), `fail` (it certainly had no effect) or `info` (unknown). After an
-`info` the process number is retired, because its operation may still take effect later.
+An `invoke` event is written before a request is sent. A completion event is written after the
+response arrives: `ok` (the operation took effect), `fail` (it certainly had no effect) or `info`
+(the outcome is unknown). After `info`, the process number is not used again, because the operation
+may still take effect later.
 """
 
 import json
@@ -24,13 +25,13 @@ EVENT_TYPES: tuple[EventType, ...] = ("invoke", "ok", "fail", "info")
 TYPES = f"it is {', '.join(EVENT_TYPES)}"
 
 MAX_EVENTS = 2_000_000
-"""Largest history; more would exceed memory and the checkers' time."""
+"""Maximum number of events in a history. Checking more would take too much memory and time."""
 SNIFFED_CHARACTERS = 65_536
-"""How much of a file is read to detect its format."""
+"""Number of characters read from the start of a file to detect its format."""
 
 
 class HistoryError(Exception):
-    """The history cannot be checked; the message, of one line, names the place and the problem."""
+    """The history cannot be checked. The one-line message gives the location and the problem."""
 
     def __init__(self, text: str) -> None:
         super().__init__(printable(text))
@@ -40,13 +41,13 @@ class HistoryError(Exception):
 class Event:
     index: int
     time_ns: int
-    """From one monotonic clock for all processes of the history."""
+    """The time of the event, from a monotonic clock that all processes of the history share."""
     process: int
     type: EventType
     f: str
     key: str | None = None
     value: Any = None
-    """The argument of an invoke, or the answer of an ok."""
+    """The argument of an `invoke` event, or the result of an `ok` event."""
     error: str | None = None
     node: str | None = None
 
@@ -59,7 +60,9 @@ class JepsenEvent(Event):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """An invocation with its completion. `completed` None: unknown, so it may take effect at any
+    """An invocation paired with its completion.
+
+    If `completed` is None, the outcome is unknown and the operation may take effect at any later
     time.
     """
 
@@ -69,7 +72,7 @@ class Operation:
     argument: Any
     result: Any
     invoked: int
-    """Index of the invocation."""
+    """Index of the `invoke` event."""
     completed: int | None
     node: str | None = None
 
@@ -90,12 +93,12 @@ class Recorder:
         self._lock = threading.Lock()
         self._processes = 0
         self._file: TextIO | None = None
-        if path is not None:  # line by line, so that a killed run leaves its history
+        if path is not None:  # line-buffered, so that the history survives if the run is killed
             self._file = path.open("w", buffering=1, encoding="utf-8")
 
     @property
     def is_nearly_full(self) -> bool:
-        """Whether the remaining space is reserved for the final reads."""
+        """Whether the history is 99 % full. The remaining space is reserved for the final reads."""
         return len(self.events) >= self._max_events - self._max_events // 100
 
     def process(self) -> int:
@@ -143,8 +146,9 @@ def encode_event(event: Event) -> str:
 
 
 def load(path: Path) -> list[Event]:
-    """Read a JSONL file, a JSON list, or what Jepsen writes. HistoryError names the line of a
-    truncated or unknown event.
+    """Read a history from a JSON Lines file, a JSON list, or one of Jepsen's file formats.
+
+    Raises HistoryError, with the line number, if an event is truncated or malformed.
     """
     with opened(path) as lines:
         if is_compressed(lines):
@@ -178,10 +182,10 @@ def decode_events(lines: Iterable[str], name: str = "history") -> Iterator[Event
 
 
 def decode_lines(lines: Iterable[str], name: str) -> Iterator[tuple[str, Any]]:
-    """Yield the place and the content of each line of JSON. HistoryError: it is not JSON.
+    """Yield the location and the parsed content of each JSON line.
 
-    Empty lines are skipped, and the last line may lack its newline. One list of everything, as
-    `json.dump` writes it, is read too.
+    Empty lines are skipped, and the last line may lack its newline. A file that consists of one
+    JSON list is accepted too. Raises HistoryError if the text is not JSON.
     """
     numbered = ((number, line) for number, line in enumerate(lines, 1) if line.strip())
     first = next(numbered, None)
@@ -217,7 +221,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 DECODER = json.JSONDecoder(object_pairs_hook=_object)
-"""Created once, because `json.loads` would create one for each of two million lines."""
+"""A shared decoder. `json.loads` would create a new one for each of up to two million lines."""
 
 
 NUMBERS = {
@@ -225,7 +229,7 @@ NUMBERS = {
     "time_ns": "nanoseconds of one monotonic clock",
     "process": "one for each thread or task",
 }
-"""The numbers of an event."""
+"""The integer fields of an event, with the explanation that error messages give."""
 
 
 def _event(given: Any, where: str, *, expected_index: int) -> Event:
@@ -255,7 +259,7 @@ def _event(given: Any, where: str, *, expected_index: int) -> Event:
 
 
 def operations(events: Iterable[Event]) -> list[Operation]:
-    """Pair every invocation with its completion, without operations that certainly failed."""
+    """Pair each invocation with its completion, omitting operations that certainly failed."""
     pending: dict[int, Event] = {}
     retired: set[int] = set()
     found: list[Operation] = []
@@ -287,7 +291,7 @@ def operations(events: Iterable[Event]) -> list[Operation]:
 
 
 def require_one_clock(events: Iterable[Event]) -> None:
-    """Raise HistoryError if time decreases, because then the events are not in real-time order."""
+    """Raise HistoryError if timestamps decrease, because the events must be in real-time order."""
     before_ns: int | None = None
     for event in events:
         if before_ns is not None and event.time_ns < before_ns:

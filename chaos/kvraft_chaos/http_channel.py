@@ -1,7 +1,8 @@
-"""Lets `AsyncClient` reach nodes by HTTP: its calls become requests as in docs/http.md.
+"""An adapter that sends the calls of `AsyncClient` as the HTTP requests of docs/http.md.
 
-Single keys and watches have addresses and headers of their own; all else is called by its name.
-Retries, locks and leases stay those of the client.
+Single-key operations and watches use their dedicated URLs and headers. All other calls are posted
+as JSON to the path of their gRPC method. The client's own code still handles retries, locks and
+leases.
 """
 
 import asyncio
@@ -35,7 +36,7 @@ class _Connection:
         self._http = h11.Connection(h11.CLIENT)
 
     async def ask(self, request: h11.Request, body: bytes) -> "_Head":
-        """Send a request, and return the head of its answer."""
+        """Send a request, and return the status and headers of the response."""
         for event in (request, h11.Data(data=body), h11.EndOfMessage()):
             self._writer.write(self._http.send(event) or b"")
         head = await self._next()
@@ -44,16 +45,16 @@ class _Connection:
         return _Head(head)
 
     async def parts(self) -> AsyncIterator[bytes]:
-        """Yield the body of the answer as it arrives."""
+        """Yield the chunks of the response body as they arrive."""
         while isinstance(event := await self._next(), h11.Data):
             yield bytes(event.data)
 
     async def body(self) -> bytes:
-        """Return the whole body of the answer."""
+        """Return the whole response body."""
         return b"".join([part async for part in self.parts()])
 
     def renew(self) -> bool:
-        """Prepare for another request; False: this connection can carry none."""
+        """Prepare the connection for another request. Return False if it cannot be reused."""
         if (self._http.our_state, self._http.their_state) == (h11.DONE, h11.DONE):
             self._http.start_next_cycle()
         return self._http.our_state is h11.IDLE and not self._reader.at_eof()
@@ -69,7 +70,7 @@ class _Connection:
 
 
 class _Head:
-    """The status and the headers of an answer."""
+    """The status and headers of an HTTP response."""
 
     def __init__(self, response: h11.Response) -> None:
         self.status = response.status_code
@@ -77,11 +78,11 @@ class _Head:
 
     @property
     def tag(self) -> int:
-        """The revision of the key's last change."""
+        """The ETag as a number: the revision of the key's last change."""
         return int(self._headers["etag"].strip('"'))
 
     def header(self) -> kv_pb2.ResponseHeader:
-        """Return what each response by gRPC begins with."""
+        """Convert the HTTP headers to a gRPC `ResponseHeader`."""
         return kv_pb2.ResponseHeader(
             cluster_id=int(self._headers.get("kvraft-cluster-id", "0"), 16),
             revision=int(self._headers.get("kvraft-revision", "0")),
@@ -93,7 +94,7 @@ class _Head:
 
 
 class HttpNodes:
-    """Opens the channels of one client, by the addresses of the nodes' HTTP ports."""
+    """A channel factory for one client, which is called with the HTTP address of each node."""
 
     def __init__(self) -> None:
         self._compared: set[bytes] = set()
@@ -125,12 +126,12 @@ class _HttpCall(AioCall):
             end = CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "no answer in time")
         except (OSError, h11.RemoteProtocolError) as error:
             end = CallFailed(grpc.StatusCode.UNAVAILABLE, f"{type(error).__name__}: {error}")
-        except Exception as error:  # noqa: BLE001 - an answer that no node gives
-            end = error  # else the caller would wait for ever
+        except Exception as error:  # noqa: BLE001 - a malformed response
+            end = error  # pass the error on, or the caller would wait forever
         self.ended(end)
 
     def send(self, message: Any) -> None:
-        """Do nothing: the only request was given at the start."""
+        """Do nothing, because the only request was passed when the call was created."""
 
     def cancel(self) -> bool:
         """Cancel the call from the client's side."""
@@ -145,8 +146,9 @@ class HttpChannel:
     """A client's connections to one node, with the methods of `grpc.aio.Channel`."""
 
     def __init__(self, address: str, compared: set[bytes]) -> None:
-        """`compared`: the idempotency keys of compare-and-sets without an answer so far; the store
-        knows them as puts.
+        """`compared` holds the idempotency keys of compare-and-set calls that have no response yet.
+        The store records these calls as conditional puts, so their resolved outcomes need
+        conversion.
         """
         self._address, self._compared = address, compared
         self._idle: list[_Connection] = []
@@ -154,7 +156,7 @@ class HttpChannel:
         self._is_up = False
 
     def get_state(self) -> grpc.ChannelConnectivity:
-        """Return whether the node was reached the last time."""
+        """Return READY if the last request left its connection usable, otherwise IDLE."""
         state = grpc.ChannelConnectivity
         return state.READY if self._is_up else state.IDLE
 
@@ -164,7 +166,7 @@ class HttpChannel:
         def begin(
             request: Any = None, timeout: float | None = None, metadata: None = None
         ) -> _HttpCall:
-            del metadata  # these clients name no cluster
+            del metadata  # HTTP clients in chaos runs do not send a cluster name
             given = next(request) if hasattr(request, "__next__") else request
             call = _HttpCall(self._answers(path, given, timeout), timeout, encode, decode)
             self._calls.add(call)
@@ -176,7 +178,7 @@ class HttpChannel:
     unary_stream = stream_stream = unary_unary
 
     async def close(self) -> None:
-        """End its calls and connections."""
+        """Cancel the channel's calls and close its connections."""
         for call in list(self._calls):
             call.cancel()
         for connection in self._idle:
@@ -194,7 +196,9 @@ class HttpChannel:
         yield await self._answer(path, given, wait)
 
     def _answer(self, path: str, given: Any, wait: str) -> Coroutine[Any, Any, Message]:
-        """Answer by the key's own address if that can say all that is asked."""
+        """Send a request to the key's own URL if that can express it, or else
+        to the method's path.
+        """
         said = {field.name for field, _ in given.ListFields()}
         match given:
             case kv_pb2.GetRequest(consistency=kv_pb2.CONSISTENCY_LINEARIZABLE) if said <= READ:
@@ -209,7 +213,7 @@ class HttpChannel:
                 return self._resolve(given, wait)
         return self._named(path, given, wait)
 
-    # -- Keys: the value is the body, and its revision the tag
+    # -- Keys: the body is the value, and the ETag is its revision
 
     async def _get(self, given: kv_pb2.GetRequest, wait: str) -> Message:
         head, body = await self._ask("GET", f"{_path(given.key)}?{wait}", but=NOT_FOUND)
@@ -253,7 +257,7 @@ class HttpChannel:
         target = f"{_path(given.key)}?{lease}{wait}"
         return await self._ask("PUT", target, given.value, headers, but=CONDITION_FALSE)
 
-    # -- Calls by name, with protobuf's JSON
+    # -- Other methods, with protobuf's JSON encoding
 
     async def _named(self, path: str, given: Message, wait: str) -> Message:
         body, headers = json_format.MessageToJson(given), [("Content-Type", "application/json")]
@@ -306,7 +310,10 @@ class HttpChannel:
     async def _ask(
         self, method: str, target: str, body: bytes = b"", headers: Headers = (), but: int = 0
     ) -> tuple[_Head, bytes]:
-        """Return the answer. CallFailed: its status is neither a success nor `but`."""
+        """Send a request and return the response.
+
+        Raise CallFailed unless its status is 2xx or `but`.
+        """
         async with self._connection() as connection:
             head = await connection.ask(self._request(method, target, body, headers), body)
             answer = await connection.body()
@@ -320,7 +327,7 @@ class HttpChannel:
 
     @asynccontextmanager
     async def _connection(self) -> AsyncIterator[_Connection]:
-        """Lend a connection, which is used again if its answer was read to the end."""
+        """Borrow a connection from the pool. It is reused if its response was read completely."""
         while self._idle and not self._idle[-1].renew():
             self._idle.pop().close()
         connection = self._idle.pop() if self._idle else await self._connected()
@@ -341,7 +348,7 @@ class HttpChannel:
             raise CallFailed(grpc.StatusCode.UNAVAILABLE, str(error), sent=False) from error
 
 
-# -- What keys' own addresses can say, and how it is written
+# -- The request fields that key URLs support, and conversions from JSON
 
 READ = {"key", "consistency"}
 WRITTEN = {"key", "value", "lease_id", "fences", "identity"}
@@ -357,7 +364,7 @@ def _entry(key: bytes, value: bytes, revision: int) -> kv_pb2.Entry:
 
 
 def _entry_of(found: dict[str, Any]) -> kv_pb2.Entry:
-    """Return an entry as JSON has it, whose value may have been too large to keep."""
+    """Convert a JSON entry to protobuf. The store omits the value if it was too large to keep."""
     entry = _entry(found["key"].encode(), found.get("value", "").encode(), found["mod_revision"])
     entry.value_omitted = "value" not in found
     return entry
@@ -370,7 +377,7 @@ def _event(found: dict[str, Any]) -> watch_pb2.Event:
 
 
 async def _fields(parts: AsyncIterator[bytes]) -> AsyncIterator[tuple[str, str]]:
-    """Yield the fields of server-sent events; an empty name ends an event."""
+    """Yield the (name, value) fields of server-sent events. An empty name terminates an event."""
     rest = b""
     async for part in parts:
         *lines, rest = (rest + part).split(b"\n")
@@ -380,7 +387,7 @@ async def _fields(parts: AsyncIterator[bytes]) -> AsyncIterator[tuple[str, str]]
 
 
 def _failure(problem: str | bytes) -> CallFailed:
-    """Return the error that a client gets by gRPC."""
+    """Convert an HTTP error body to the equivalent gRPC error."""
     told = loads(problem)
     info = error_pb2.ErrorInfo(reason=told["reason"], domain="kvraft")
     for name, text in told.items():

@@ -1,7 +1,8 @@
-"""Reads histories as Jepsen writes them: `history.edn`, `history.txt`, and the lines of its log.
+"""Reads Jepsen histories from `history.edn`, `history.txt` or Jepsen's log output.
 
-`read`, `write` and `cas` become the operations of a register; `acquire` and `release` are those of
-a mutex. Other operations keep their names, so that they are reported as not judged.
+`read`, `write` and `cas` become register operations, and `acquire` and `release` become mutex
+operations. Other operations keep their names, and are reported as not checked. Keys are taken from
+the `[key value]` pairs of `jepsen.independent`, or from a `:key` field. Nemesis events are ignored.
 """
 
 import re
@@ -13,19 +14,23 @@ from kvraft_chaos import edn
 
 _PREAMBLE = r"\A(?:[\s,\[(]|;.*|\#_)*+"
 _EDN = re.compile(_PREAMBLE + r"(?:\#[\w./-]+\s*)?\{[\s,]*[:;]")
-"""The beginning of `history.edn`: a map with keywords, perhaps after comments or in a vector."""
+"""Matches the start of `history.edn`: a map with keywords, possibly after
+comments or in a vector.
+"""
 _JSON = re.compile(r'\s*\[?\s*\{\s*"')
 _MARKS = re.compile(r"\A[\s\[(]*;|:(?:invoke|ok|fail|info)\s+:|\bjepsen[. ]")
-"""A comment, an event on a line, or the name of a logger."""
+"""Matches text that identifies a Jepsen file: a comment, an event line or a Jepsen logger name."""
 _LINE = re.compile(
     r"(?<!\S)(?P<process>\S+)\s+:(?P<type>invoke|ok|fail|info)\s+:(?P<f>\S+)\s*(?P<rest>.*)"
 )
-"""An event in `history.txt` or in a log. The rest is the value in EDN, then an error as text."""
+"""Matches an event in `history.txt` or a log.
+`rest` is the EDN value, followed by any error text.
+"""
 _TYPES = ("invoke", "ok", "fail", "info")
 _NAMES = {"read": "get", "write": "put", "cas": "cas", "acquire": "acquire", "release": "release"}
-"""The operations that are judged, with the names that the checkers use."""
+"""Maps each Jepsen operation that can be checked to the name that the checkers use."""
 _SHOWN = 60
-"""Characters of a value in an error message."""
+"""Maximum number of characters of a value in an error message."""
 
 
 class JepsenError(ValueError):
@@ -56,14 +61,14 @@ class _Event:
 
 
 def wrote(beginning: str) -> bool:
-    """Whether a text that begins like this is one of Jepsen's histories."""
+    """Whether a file that starts with this text is a Jepsen history."""
     return not _JSON.match(beginning) and bool(_EDN.match(beginning) or _MARKS.search(beginning))
 
 
 def steps(text: str) -> Iterator[Step]:
-    """Yield the clients' events in their order; those of the nemesis are left out.
+    """Yield the client events in order, skipping nemesis events.
 
-    Raises JepsenError if the text is malformed or has no event of a client.
+    Raises JepsenError if the text is malformed or has no client event.
     """
     events = list(_from_edn(text) if _EDN.match(text) else _from_lines(text))
     if not events:
@@ -124,7 +129,7 @@ def _from_line(line: re.Match[str]) -> Iterator[_Event]:
     process: Any = int(name) if re.fullmatch(r"-?[0-9]{1,18}", name) else name.removeprefix(":")
     if not _is_client(process, f):
         return
-    if kind in ("fail", "info"):  # old versions write the error in the place of the value
+    if kind in ("fail", "info"):  # old Jepsen versions write the error instead of the value
         yield _Event(process, kind, f, error=rest.partition("\t")[2] or rest or None)
     elif (kind, f, rest) == ("ok", "read", ""):
         raise JepsenError("truncated: a read has no value")
@@ -133,7 +138,11 @@ def _from_line(line: re.Match[str]) -> Iterator[_Event]:
 
 
 def _is_client(process: Any, f: str) -> bool:
-    """Whether the event is a client's. Dropping a client's operation would change the verdict."""
+    """Whether the event comes from a client.
+
+    Raises JepsenError for a client operation without a process number, because silently dropping
+    the operation could change the verdict.
+    """
     if isinstance(process, int):
         return True
     if process != "nemesis" and f in _NAMES:
@@ -147,7 +156,7 @@ def _is_client(process: Any, f: str) -> bool:
 def _shows_independent_keys(event: _Event) -> bool:
     """Whether the event proves that `jepsen.independent` wrapped each value as `[key value]`.
 
-    A write proves nothing, because the pair could be the value itself.
+    A write cannot prove this, because the written value itself could be a pair.
     """
     if event.type != "invoke" or not isinstance(event.value, list):
         return False
@@ -157,7 +166,10 @@ def _shows_independent_keys(event: _Event) -> bool:
 
 
 def _unwrap(events: Sequence[_Event]) -> None:
-    """Split each `[key value]`. A completion whose value is not needed may lack the pair."""
+    """Split each `[key value]` pair.
+
+    Only invocations and successful reads must have such a pair.
+    """
     for event in events:
         is_needed = event.type == "invoke" or (event.type, event.f) == ("ok", "read")
         if is_needed:
@@ -169,7 +181,7 @@ def _unwrap(events: Sequence[_Event]) -> None:
 
 
 def _complete(events: Sequence[_Event]) -> None:
-    """Fill in what only one event of an operation states: its key, or the value that it wrote."""
+    """Copy each invocation's key to its completion, and a write's value back to its invocation."""
     invocations: dict[int, _Event] = {}
     for event in events:
         if event.type == "invoke":

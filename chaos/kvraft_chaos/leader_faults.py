@@ -1,4 +1,4 @@
-"""Work that continues while leaders are cut off and killed: registers, and any function."""
+"""Test helpers that run a workload while the leader is partitioned and then killed."""
 
 import asyncio
 import threading
@@ -23,18 +23,18 @@ from kvraft_client import (
 )
 from kvraft_client.policy.retry import Outcome
 
-# -- The register workload in threads, each with single attempts at one node
-#
-# So each answer is recorded as that node's, while the clients of a run follow the leader.
+# -- The register workload, with one thread per client and no retries
+# These clients never switch nodes, so the history shows which node sent each response. The clients
+# of `kvraft chaos run` follow the leader instead.
 
 
 PAUSE_SECONDS = 0.005
-"""Pause between two calls of a client, because cluster, proxies and clients share the cores."""
+"""Pause between a client's calls, which leaves CPU time for the nodes and proxies."""
 
 Connect = Callable[[str], NodeClient]
 
 
-def recorded(  # noqa: PLR0917  (one sentence: who did what to which key, by which call)
+def recorded(  # noqa: PLR0917  (the arguments mirror the fields of an event)
     recorder: Recorder,
     process: int,
     f: str,
@@ -56,9 +56,9 @@ def recorded(  # noqa: PLR0917  (one sentence: who did what to which key, by whi
 
 
 class RegisterWorkload:
-    """Runs clients until the end of its `with` block.
+    """Runs register clients in threads until its `with` block exits.
 
-    Each client uses one node, so clients of a healthy node never wait for one that is cut off.
+    Each client uses one node, so the clients of a healthy node never wait for a partitioned node.
     """
 
     def __init__(
@@ -78,12 +78,12 @@ class RegisterWorkload:
         ]
 
     def accepted_cas(self, names: Sequence[str] | None = None) -> int:
-        """Return the compare-and-sets that these nodes acknowledged."""
+        """Return the number of successful compare-and-set calls that these nodes acknowledged."""
         with self._lock:
             return sum(self._accepted[name] for name in names or self._names)
 
     def keys(self) -> list[str]:
-        """Every register used so far."""
+        """Return the keys of all registers used so far."""
         return self._register.keys()
 
     def __enter__(self) -> Self:
@@ -99,7 +99,7 @@ class RegisterWorkload:
             raise self._failure
 
     def check(self) -> None:
-        """Raise the error that ended a client."""
+        """If a client thread failed, raise its error."""
         if self._failure is not None:
             raise self._failure
 
@@ -147,7 +147,7 @@ def _performed(client: NodeClient, call: Call) -> dict[str, Any]:
     return client.cas(call.key, value, expect, CALL_SECONDS)
 
 
-# -- Running any work while the leader is cut off, and a leader is killed
+# -- Running any workload while the leader is partitioned and then killed
 
 
 Result = TypeVar("Result")
@@ -158,16 +158,16 @@ HEALTHY_SECONDS = 0.3
 ELECTION_SECONDS = 5.0
 
 Work = Callable[[AsyncClient, int, asyncio.Event], Awaitable[None]]
-"""The work of one worker, given its client and number, until the event is set."""
+"""A worker function. It receives its client, its number and an event that tells it to stop."""
 Naive = Callable[[AsyncClient, int, asyncio.Barrier], Awaitable[None]]
-"""The work of a naive worker. All workers meet at the barrier between reading and writing, so that
-the failure does not depend on chance or load.
+"""A naive worker function. All workers wait at the barrier between reading and writing, so that the
+race occurs regardless of timing.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """The nodes that were cut off and killed while they led, and the seconds of each phase."""
+    """The leader that was partitioned, the leader that was killed, and each phase's duration."""
 
     cut_off: str
     killed: str
@@ -181,7 +181,7 @@ class Faults:
 async def until_answered(
     call: Callable[Arguments, Awaitable[Result]], *given: Arguments.args, **named: Arguments.kwargs
 ) -> Result:
-    """Repeat a request unchanged until there is an answer."""
+    """Retry a call with the same arguments until the store responds."""
     while True:
         try:
             return await call(*given, **named)
@@ -190,8 +190,9 @@ async def until_answered(
 
 
 async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Faults:
-    """Run the workers while a leader is cut off, and then a leader is killed, which is restarting
-    when this returns. Raises the first error of a worker.
+    """Run the workers while the leader is partitioned, and then while the next leader is killed.
+
+    The killed node is still restarting when this function returns. Worker errors are raised.
     """
     endpoints = endpoints_of(cluster)
     stop = asyncio.Event()
@@ -209,26 +210,27 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Fault
 
 
 async def undisturbed(cluster: ChaosCluster, work: Naive, workers: int) -> None:
-    """Run the workers without faults until they end, for controls."""
+    """Run naive workers to completion without faults, as a negative control."""
     barrier = asyncio.Barrier(workers)
     async with AsyncClient(endpoints_of(cluster)) as client:
         await asyncio.gather(*(work(client, each, barrier) for each in range(workers)))
 
 
 async def values(client: AsyncClient, prefix: str) -> dict[str, str]:
-    """Return the values below a prefix, by the rest of each key."""
+    """Return the values under a prefix, by key without the prefix."""
     entries = client.list(prefix)
     return {each.key.decode().removeprefix(prefix): each.value.decode() async for each in entries}
 
 
 def endpoints_of(cluster: ChaosCluster) -> str:
-    """Return the client's endpoints."""
+    """Return the proxied addresses of all nodes, separated by commas."""
     return ",".join(cluster.endpoint(name) for name in cluster.names)
 
 
 async def _strike(cluster: ChaosCluster) -> Faults:
-    """Cut the leader off and heal it, then kill the leader. The killed node restarts later, during
-    the next workload.
+    """Partition the leader, heal the partition, then kill the current leader and restart it.
+
+    The function does not wait until the restarted node is ready.
     """
     clock = asyncio.get_running_loop().time
     stages = [clock()]
@@ -257,7 +259,7 @@ async def _strike(cluster: ChaosCluster) -> Faults:
 
 
 async def _leader(cluster: ChaosCluster, among: Sequence[str]) -> str:
-    """Wait until one of these nodes leads."""
+    """Wait until one of these nodes is the leader, and return its name."""
     found: list[str] = []
 
     def leads() -> bool:

@@ -1,4 +1,4 @@
-"""Free ports, waiting for conditions, signals, and a reaper for the processes of a killed run."""
+"""Host utilities: port allocation, polling, signal handling, and cleanup after a killed run."""
 
 import atexit
 import contextlib
@@ -22,21 +22,21 @@ from types import FrameType
 
 
 LOWEST = 10_240
-"""Above the well-known ports, and those that `kvraft cluster` uses by default."""
+"""The lowest port to allocate, above the well-known ports and the defaults of `kvraft cluster`."""
 EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 EPHEMERAL_LOW = 32_768
-"""Linux's default, if the file cannot be read."""
+"""The first ephemeral port by Linux's default, used if the kernel setting cannot be read."""
 BLOCK = 256
-"""Ports reserved for one process, used in turn. The ports of a node that is down are free, and
-without this another run on the machine could take them.
+"""Number of ports that each process reserves. Without the reservation, another run on this machine
+could take the ports of a node while that node is down.
 """
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Return different ports that were free a moment ago, none of them ephemeral.
+    """Return distinct ports outside the ephemeral range that were free when they were checked.
 
-    The kernel uses ephemeral ports for outgoing connections. The port of a stopped node or a
-    disabled proxy could otherwise be taken by the very peers that try to connect to it.
+    The kernel uses ephemeral ports for outgoing connections. If a node listened on such a port, an
+    outgoing connection could take the port while the node is stopped.
     """
     block = _block()
     sockets: list[socket.socket] = []
@@ -55,7 +55,9 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
 
 def free_base_port(nodes: int, step: int, host: str = "127.0.0.1") -> int:
-    """Return a port followed by other free ones: two for each node, `step` apart."""
+    """Return a base port from which each node has two consecutive free ports,
+    `step` ports apart.
+    """
     block = _block()
     for _ in range(BLOCK):
         base = block.next(nodes * step)
@@ -63,14 +65,14 @@ def free_base_port(nodes: int, step: int, host: str = "127.0.0.1") -> int:
             for node in range(nodes):
                 for port in (0, 1):
                     probe = stack.enter_context(socket.socket())
-                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as servers do
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # like a server
                     probe.bind((host, base + node * step + port))
             return base
     raise OSError(f"no free ports for {nodes} nodes from {block.first} on, in {BLOCK}")
 
 
 class _Block:
-    """The ports of one process, reserved until it ends."""
+    """A range of ports that is reserved for this process until it exits."""
 
     def __init__(self, first: int, name: socket.socket) -> None:
         self.first = first
@@ -78,7 +80,7 @@ class _Block:
         self._used = 0
 
     def next(self, count: int = 1) -> int:
-        """Return the first of several ports that were not used recently."""
+        """Return the first of `count` consecutive ports, cycling through the range."""
         if count > BLOCK:
             raise OSError(f"{count} ports in a row are needed; a process has {BLOCK}")
         if self._used + count > BLOCK:
@@ -94,18 +96,20 @@ def _block() -> _Block:
     except OSError:
         high = EPHEMERAL_LOW
     if high < LOWEST + BLOCK:
-        high = EPHEMERAL_LOW  # nearly all ports are ephemeral here, so use those
+        # almost all ports are ephemeral on this machine, so overlap is unavoidable
+        high = EPHEMERAL_LOW
     firsts = range(LOWEST, high - BLOCK + 1, BLOCK)
     for first in random.sample(firsts, len(firsts)):
         name = socket.socket(socket.AF_UNIX)
         try:
-            # An abstract socket, which disappears with the process (unix(7)).
+            # The reservation is an abstract socket, which is released when the process exits
+            # (unix(7)).
             name.bind(f"\0kvraft-ports-{first}")
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 name.close()
-                # Already taken; on other errors there are no abstract sockets, so nothing is
-                # reserved.
+                # Another process has this block. Any other error means that the system has no
+                # abstract sockets, and the block is then used without a reservation.
                 continue
         atexit.register(name.close)
         return _Block(first, name)
@@ -113,7 +117,7 @@ def _block() -> _Block:
 
 
 POLL_SECONDS = 0.02
-"""Short enough to measure tenths of a second, long enough to leave the cores to the cluster."""
+"""Polling interval: short enough to measure tenths of a second, without taking much CPU time."""
 
 
 def wait_until(
@@ -124,7 +128,10 @@ def wait_until(
     now: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
 ) -> float:
-    """Wait for a condition; return the seconds it took. TimeoutError names the condition."""
+    """Poll until a condition is true, and return the elapsed seconds.
+
+    Raise TimeoutError if it is not.
+    """
     start = now()
     while not condition():
         if now() - start > within_s:
@@ -134,8 +141,7 @@ def wait_until(
 
 
 # -- Signals set an event instead of raising an exception
-#
-# An exception between two lines of a start or clean-up would leave processes behind.
+# An exception in the middle of startup or cleanup could leave child processes running.
 
 
 STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -143,7 +149,10 @@ STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 @contextlib.contextmanager
 def signals_noted() -> Iterator[threading.Event]:
-    """Set an event on signals, if this is the main thread."""
+    """Yield an event that SIGINT, SIGTERM and SIGHUP set.
+
+    Only the main thread can install handlers.
+    """
     told_to_stop = threading.Event()
     if threading.current_thread() is not threading.main_thread():
         yield told_to_stop
@@ -160,17 +169,17 @@ def signals_noted() -> Iterator[threading.Event]:
             signal.signal(number, earlier)
 
 
-# -- Ends the processes of a run that was killed and could not do so itself
-#
-# It is a separate process, because nodes must run as users start them. It gets their process IDs
-# through a pipe, which closes when the run ends, and then also removes temporary folders.
+# -- The reaper, which cleans up after a run that was killed
+# The reaper is a separate process, so that the nodes can run unmodified. It reads process IDs from
+# a pipe. When the run exits and the pipe closes, the reaper kills those processes and deletes the
+# temporary directories.
 
 
 CLOSED = "closed"
 
 
 class ProcessReaper:
-    """Kills processes if this one ends before `close`. Does nothing without pidfds (Linux 5.3)."""
+    """Kills the registered processes if this process dies. It requires pidfds (Linux 5.3)."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
@@ -180,32 +189,38 @@ class ProcessReaper:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                start_new_session=True,  # Ctrl-C must not end it
+                start_new_session=True,  # the reaper must survive Ctrl-C
                 text=True,
             )
 
     def watch(self, pid: int) -> None:
-        """Add a process."""
+        """Register a process to kill."""
         self._tell(str(pid))
 
     def watch_folder(self, folder: Path) -> None:
-        """Add a folder to remove."""
+        """Register a directory to delete."""
         self._tell(str(folder.absolute()))
 
     def close(self) -> None:
-        """End the reaper without killing anything, because the run has cleaned up."""
+        """Stop the reaper after the run has cleaned up.
+
+        The registered directories are not deleted.
+        """
         self._tell(CLOSED)
         if self._process is not None:
             self._process.communicate()
 
     def _tell(self, line: str) -> None:
         if self._process is not None and self._process.stdin is not None:
-            with contextlib.suppress(BrokenPipeError):  # somebody killed the reaper
+            with contextlib.suppress(BrokenPipeError):  # the reaper was killed
                 print(line, file=self._process.stdin, flush=True)
 
 
 def reap(lines: Iterable[str]) -> None:
-    """Read process IDs until the pipe closes. Uses pidfds, because a process ID may be reused."""
+    """Read process IDs and directories until the pipe closes, then kill and delete them.
+
+    Processes are tracked by pidfd, because a process ID may be reused.
+    """
     watched: list[int] = []
     folders: list[str] = []
     for line in map(str.strip, lines):
@@ -215,10 +230,11 @@ def reap(lines: Iterable[str]) -> None:
             folders.append(line)
         else:
             watched = list(_signalled(watched, 0))
-            with contextlib.suppress(OSError):  # the process has ended, or the kernel is too old
+            # the process has exited, or the kernel has no pidfds
+            with contextlib.suppress(OSError):
                 watched.append(os.pidfd_open(int(line)))
     for pidfd in list(_signalled(watched, signal.SIGKILL)):
-        select.select([pidfd], [], [])  # readable once the process has ended
+        select.select([pidfd], [], [])  # a pidfd becomes readable when its process exits
     for folder in folders:
         shutil.rmtree(folder, ignore_errors=True)
 

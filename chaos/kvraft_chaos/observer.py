@@ -1,4 +1,4 @@
-"""Observes a cluster: single calls to one node, nodes' status, and who leads."""
+"""Observes a cluster by calling individual nodes and polling their status."""
 
 import contextlib
 import tempfile
@@ -24,23 +24,22 @@ from kvraft_client.policy.retry import Effect, Failure, Outcome
 from kvraft_client.replies import failure_from
 
 # -- Blocking calls to one node, with a single attempt each
-#
-# The official client follows the leader and retries, but a history needs to know which node gave an
-# answer.
+# `kvraft_client` follows the leader and retries, so it cannot be used where a history must record
+# which node sent each response.
 
 
 CHANNEL_OPTIONS = (
-    ("grpc.use_local_subchannel_pool", 1),  # ten clients need ten connections
+    ("grpc.use_local_subchannel_pool", 1),  # give each client its own connection
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 200),  # to use a healed link at once
-    # Also limits one attempt to connect; 100 ms is too short on a busy machine.
+    ("grpc.max_reconnect_backoff_ms", 200),  # reconnect quickly after a link is healed
+    # This option is also the connect timeout, for which 100 ms is too short on a busy machine.
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.enable_http_proxy", 0),
 )
 
 
 class NodeError(Exception):
-    """The node did not answer a call; `outcome` says whether the call may have taken effect."""
+    """A call to a node failed. `outcome` says whether the call may have taken effect."""
 
     def __init__(self, failure: Failure, effect: Effect) -> None:
         super().__init__(f"{failure.reason or failure.code}: {failure.message}")
@@ -50,7 +49,7 @@ class NodeError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """What a node reports about itself."""
+    """The status that a node reports about itself."""
 
     node: str
     leads: bool
@@ -59,11 +58,11 @@ class NodeStatus:
     revision: int
     applied: int
     rejoining: bool = False
-    """Catching up on a new disk, and not a voter yet."""
+    """Whether the node is catching up after losing its data, and cannot vote yet."""
 
 
 class NodeClient:
-    """A separate connection to one node; not thread-safe."""
+    """A dedicated connection to one node, without retries. It is not thread-safe."""
 
     def __init__(self, node: str, endpoint: str, access: Access = PLAIN) -> None:
         self.node = node
@@ -104,7 +103,7 @@ class NodeClient:
         return int(self._unary(rpc.GRANT, request, timeout_s).lease_id)
 
     def keep_alive(self, lease_id: int, timeout_s: float) -> int:
-        """Renew a lease on a separate stream; return its TTL, 0: it has ended."""
+        """Renew a lease on a new stream. Return its TTL in ms, or 0 if it no longer exists."""
         method = rpc.KEEP_ALIVE
         call = self._channel.stream_stream(
             method.path,
@@ -129,9 +128,7 @@ class NodeClient:
         )
 
     def state_hashes(self, timeout_s: float) -> tuple[dict[str, str], list[str]]:
-        """Return the state hash of each node at one log index, and the nodes that did not
-        answer.
-        """
+        """Return each node's state hash at one log index, and the nodes that did not respond."""
         answer = self._unary(rpc.STATE_HASH, cluster_pb2.StateHashRequest(), timeout_s)
         return {each.node: each.digest for each in answer.hashes}, list(answer.missing)
 
@@ -170,26 +167,24 @@ def entry_json(entry: Any) -> dict[str, Any]:
 
 
 READY_SECONDS = 60.0
-"""Limit from starting the processes until all nodes know the leader; takes a second on an idle
-machine.
-"""
+"""Timeout for all started nodes to find a leader, which takes a second on an idle machine."""
 STATUS_SECONDS = 0.5
-"""Status needs no quorum, so a node that takes longer is paused, down or cut off."""
+"""Timeout of a status request. It needs no quorum, so a slower node is paused or unreachable."""
 ASKING_SECONDS = 1.0
-"""Time limit of a transfer or snapshot, which may fail like any call. Shorter than any fault."""
+"""Timeout of a leadership transfer or snapshot request. No fault is shorter than this."""
 
 
 class ClusterError(Exception):
-    """A node has ended by itself or is not in the expected state; the message has the end of its
-    log.
-    """
+    """A node exited unexpectedly or is in the wrong state. The message may end with log lines."""
 
 
 class ObservedCluster(Target):
     """Base class of clusters of real nodes."""
 
     operated_at: str | None = None
-    """The addresses of nodes that somebody else operates, so that their logs are out of reach."""
+    """The addresses of an external cluster, whose logs are unavailable.
+    None for a local cluster.
+    """
 
     def __init__(self, names: Sequence[str]) -> None:
         super().__init__(names)
@@ -199,35 +194,35 @@ class ObservedCluster(Target):
 
     @abstractmethod
     def endpoint(self, name: str) -> str:
-        """Return the address at which clients reach the node, through its link."""
+        """Return the proxied address at which clients reach the node."""
 
     def grpc_endpoint(self, name: str) -> str:
-        """Return the address for gRPC: also through the link, unless that carries HTTP."""
+        """Return a node's gRPC address, which is proxied unless the client link carries HTTP."""
         return self.endpoint(name)
 
     def client(self, name: str) -> NodeClient:
-        """Return a new connection to a node, through its link if it carries gRPC."""
+        """Open a new gRPC connection to a node, at the address from `grpc_endpoint`."""
         return NodeClient(name, self.grpc_endpoint(name), self.access)
 
     @abstractmethod
     def check_alive(self) -> None:
-        """Raise ClusterError if a node that should be running has ended."""
+        """Raise ClusterError if a node has exited unexpectedly."""
 
     @abstractmethod
     def log_tail(self, name: str) -> str:
-        """Return the end of a node's log."""
+        """Return the last lines of a node's log file."""
 
     def observe(self, addresses: dict[str, str]) -> None:
-        """Set the addresses for status requests, which bypass links with faults."""
+        """Set the nodes' direct addresses, which status requests use to bypass the proxies."""
         self._direct = addresses
         self._observers = {name: self.direct(name) for name in addresses}
 
     def direct(self, name: str) -> NodeClient:
-        """Return a new connection to a node that bypasses its link."""
+        """Open a new connection to a node that bypasses the proxy."""
         return NodeClient(name, self._direct[name], self.access)
 
     def pids(self) -> list[int]:
-        """Return the processes of the nodes that run on this machine."""
+        """Return the process IDs of the nodes that run on this machine."""
         return []
 
     def stop_observing(self) -> None:
@@ -236,22 +231,20 @@ class ObservedCluster(Target):
         self._observers = {}
 
     def transfer_leader(self, to: str) -> Callable[[], None]:
-        """See `Target`."""
         endpoints = ",".join(self.grpc_endpoint(name) for name in self.names)
         return self._in_background(endpoints, lambda client: client.transfer_leadership(to))
 
     def snapshot(self, name: str) -> Callable[[], None]:
-        """See `Target`."""
         return self._in_background(self.grpc_endpoint(name), _save)
 
     def _in_background(
         self, endpoints: str, call: Callable[[Client], object]
     ) -> Callable[[], None]:
-        """Ask from a thread, because other faults may delay the answer."""
+        """Make the call in a thread, because other faults may delay the response."""
 
         def ask() -> None:
             with (
-                suppress(KvraftError),  # any call may be refused now
+                suppress(KvraftError),  # any call may fail during a fault
                 self.access.client(endpoints, timeout=ASKING_SECONDS, sessions=False) as client,
             ):
                 call(client)
@@ -261,7 +254,7 @@ class ObservedCluster(Target):
         return partial(thread.join, ASKING_SECONDS)
 
     def statuses(self, names: Sequence[str] | None = None) -> dict[str, NodeStatus]:
-        """Return the status of each node that answers; all are asked in parallel."""
+        """Query the nodes in parallel, and return the status of each node that responds."""
 
         def ask(name: str) -> NodeStatus | None:
             with contextlib.suppress(NodeError):
@@ -274,7 +267,7 @@ class ObservedCluster(Target):
             return {name: answer for name, answer in answers if answer is not None}
 
     def leader(self, among: Sequence[str] | None = None) -> str | None:
-        """Return the node that leads in the highest term, according to these nodes."""
+        """Return the node that claims leadership in the highest term, or None."""
         leading = [each for each in self.statuses(among).values() if each.leads]
         return max(leading, key=lambda each: each.term).node if leading else None
 
@@ -293,7 +286,7 @@ class ObservedCluster(Target):
         return self.wait(agreed, within_s, "all nodes follow one leader")
 
     def wait(self, condition: Callable[[], bool], within_s: float, what: str) -> float:
-        """Like `wait_until`, but the error has the end of every node's log."""
+        """Like `wait_until`, but raise ClusterError with the last log lines of every node."""
         try:
             return wait_until(condition, within_s, what)
         except TimeoutError as error:
@@ -308,18 +301,16 @@ def _save(client: Client) -> None:
         )
 
 
-# -- Who leads and who answers, all the time
+# -- Continuous polling for leaders and unresponsive nodes
 
 
 EVERY_SECONDS = 0.05
-"""A tenth of the shortest election timeout, so that no leader is missed."""
+"""Status polling interval: a tenth of the shortest election timeout, to observe every leader."""
 TIMEOUT_SECONDS = 0.5
 
 
 class Observer:
-    """Polls the status of each node in a separate thread, so that a silent node does not delay
-    others.
-    """
+    """Polls each node's status in its own thread, so an unresponsive node delays no other poll."""
 
     def __init__(
         self,
@@ -328,8 +319,10 @@ class Observer:
         on_leader: Callable[[LeaderFact], None] = lambda _fact: None,
         on_presence: Callable[[str, bool], None] = lambda _name, _present: None,
     ) -> None:
-        """`on_leader` is called with each new leader, `on_presence` when a node begins or stops to
-        answer as a member.
+        """Create an observer with two callbacks.
+
+        `on_leader` is called for each new leader. `on_presence` is called when a node starts or
+        stops responding as a full member.
         """
         self.facts: list[LeaderFact] = []
         self._on_leader, self._on_presence = on_leader, on_presence

@@ -1,6 +1,10 @@
-"""A cluster that somebody operates, as a target of faults.
+"""Fault injection into an external cluster, for `kvraft chaos run --endpoints`.
 
-Clients reach it through links of our own; its nodes are affected only by the operator's commands.
+The run's clients connect through local proxies, and TLS passes through them unchanged. Nodes are
+killed, paused and partitioned only by the commands that the operator gives with `--on`. No fault
+deletes data. All keys and lock names of a run are under `kvraft-chaos/`, and the keys are deleted
+afterwards. If the run itself is killed, the last lines of `faults.jsonl` show which faults are
+still active.
 """
 
 import re
@@ -33,20 +37,23 @@ from kvraft_client import Client, KvraftError, NodeStatus
 
 
 UNDONE_BY = {"kill": "start", "pause": "resume", "cut": "join"}
-"""Each action, and the one that undoes it. `cut`: {node} hears nothing more from {peer}."""
+"""Maps each action to the action that undoes it. `cut` blocks traffic from {peer} to {node}."""
 ACTIONS = (*UNDONE_BY, *UNDONE_BY.values())
 WORDS = ("node", "host", "peer", "peer_host")
 COMMAND_SECONDS = 30.0
-"""Time limit of a command, for example to log in and start a service."""
+"""Timeout of an operator's command, which may have to log in to a host and start a service."""
 PLAIN_NAME = re.compile(r"[\w.-]+")
-"""Names that mean the same to any shell that a command may pass them to."""
+"""Matches node names that are safe to pass to a shell without quoting."""
 
 
 class Commands:
-    """Commands by action, with `{node}`, `{host}`, `{peer}` and `{peer_host}` in them."""
+    """The operator's command for each action, with `{node}`, `{host}`, `{peer}` and `{peer_host}`.
+
+    Commands are split into words like shell commands, but are not run by a shell.
+    """
 
     def __init__(self, given: Sequence[str]) -> None:
-        """`given` are `ACTION=COMMAND`. RunError names what is wrong."""
+        """Parse the `ACTION=COMMAND` values of `--on`. Raise RunError if one is invalid."""
         self._words: dict[str, list[str]] = {}
         for each in given:
             action, equals, command = each.partition("=")
@@ -72,7 +79,10 @@ class Commands:
         return action in self._words
 
     def run(self, action: str, values: Mapping[str, str]) -> None:
-        """Run the command of an action; ClusterError quotes the end of what it said."""
+        """Run the command of an action.
+
+        If it fails, raise ClusterError with its last output line.
+        """
         if action not in self._words:
             raise Unsupported(f"there is no --on {action}")
         words = self._filled(action, values)
@@ -85,7 +95,7 @@ class Commands:
                 errors="replace",
                 timeout=COMMAND_SECONDS,
                 check=False,
-                start_new_session=True,  # Ctrl-C must not end it half-way
+                start_new_session=True,  # Ctrl-C must not interrupt the command
             )
         except OSError as error:
             raise ClusterError(f"--on {action}: {shlex.join(words)}: {error.strerror}") from error
@@ -98,7 +108,7 @@ class Commands:
             raise ClusterError(text)
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
-        """Fill in the values word by word, so that none becomes several words."""
+        """Substitute the values into each word separately, so that no value is split into words."""
         try:
             return [_Fill().vformat(word, (), values) for word in self._words[action]]
         except (KeyError, IndexError, ValueError) as error:
@@ -108,14 +118,14 @@ class Commands:
 
 
 class _Fill(string.Formatter):
-    """Knows names only: no attributes, indexes or conversions."""
+    """A formatter that looks up plain names only, without attribute access or indexing."""
 
     def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         del args
         return kwargs[field_name], field_name
 
 
-# -- Faults that are possible there; none deletes data
+# -- The faults that an external cluster supports. None of them deletes data
 
 
 CLIENT_FAULTS: dict[str, type[Fault]] = {
@@ -134,11 +144,11 @@ BY_COMMAND = {
     "pause": ("pause",),
     "cut": ("halves", "isolate-leader", "isolate-follower", "one-way", "bridge", "ring"),
 }
-"""Faults by the action that they need. Faster ones would overtake commands that log in first."""
+"""The faults that each action enables. Rapid faults are left out, as commands can be slow."""
 
 
 def possible(commands: Commands) -> dict[str, type[Fault]]:
-    """Return the faults that these commands allow, and those that need none."""
+    """Return the faults that these commands enable, and the faults that need no command."""
     names = [*ALWAYS]
     for action, faults in BY_COMMAND.items():
         names += faults if action in commands else ()
@@ -149,7 +159,7 @@ def possible(commands: Commands) -> dict[str, type[Fault]]:
 
 
 class OperatedLinks:
-    """See `Links`: those of clients are real proxies, those between nodes are cut by command."""
+    """Implements `Links` with proxies for client links and operator commands for peer links."""
 
     def __init__(self, proxies: Proxies, cluster: "OperatedCluster") -> None:
         self._proxies, self._cluster = proxies, cluster
@@ -185,7 +195,7 @@ class OperatedLinks:
             self._proxies.remove_toxic(name, toxic)
             return
         last = [*self._toxics[name]] == [toxic]
-        if last:  # first, so that a command that fails is repeated by `join_all`
+        if last:  # run the command first, so that `join_all` retries it if it fails
             self._cluster.act("join", *reversed(self._between[name]))
         del self._toxics[name][toxic]
 
@@ -196,7 +206,7 @@ class OperatedLinks:
             raise Unsupported("links between nodes can only be cut")
 
     def join_all(self) -> None:
-        """Join what is still cut, whatever the faults have recorded."""
+        """Restore every peer link that is still cut."""
         with ExitStack() as everything:
             for name, toxics in self._toxics.items():
                 if toxics:
@@ -205,7 +215,7 @@ class OperatedLinks:
 
 
 class OperatedCluster(Front):
-    """Nodes that somebody else started, and that run as before when this is over."""
+    """A cluster that the run did not start, and that is left running afterwards."""
 
     def __init__(
         self, proxies: Proxies, addresses: dict[str, str], commands: Commands, access: Access
@@ -219,7 +229,7 @@ class OperatedCluster(Front):
         self._paused: set[str] = set()
 
     def possible(self) -> dict[str, type[Fault]]:
-        """Return the faults that the operator's commands allow, and those that need none."""
+        """Return the faults that the operator's commands enable, and those that need no command."""
         return possible(self._commands)
 
     def act(self, action: str, node: str, peer: str = "") -> None:
@@ -229,7 +239,7 @@ class OperatedCluster(Front):
         self._commands.run(action, values)
 
     def host(self, node: str) -> str:
-        """Return a node's host in the endpoints."""
+        """Return the host part of a node's address."""
         return self.addresses[node].rpartition(":")[0].strip("[]")
 
     def running(self, name: str) -> bool:
@@ -254,8 +264,7 @@ class OperatedCluster(Front):
             self._paused.discard(name)
 
     def repair(self) -> None:
-        """See `Target`."""
-        with ExitStack() as everything:  # continues if one of them fails
+        with ExitStack() as everything:  # runs all callbacks even if one fails
             everything.callback(super().repair)
             everything.callback(self._between.join_all)
             for name in self.names:
@@ -267,7 +276,7 @@ class OperatedCluster(Front):
 
     @contextmanager
     def scope(self) -> Iterator[Scope]:
-        """Give a run a part of the store of its own, and empty it at the end."""
+        """Yield a unique key prefix for a run, and delete its keys afterwards."""
         prefix = f"{PREFIX}{token_hex(4)}/"
         with self._client() as client:
             since = client.put(f"{prefix}begun", b"").mod_revision
@@ -285,7 +294,7 @@ class OperatedCluster(Front):
         return self.access.client([*self.addresses.values()], timeout=CLIENT_SECONDS)
 
 
-# -- Opening it: only a healthy cluster, known as a whole
+# -- Connecting to the cluster, which must be healthy and completely listed
 
 
 PREFIX = "kvraft-chaos/"
@@ -296,7 +305,7 @@ CLIENT_SECONDS = 10.0
 def operated(
     proxies: Proxies, endpoints: Sequence[str], commands: Commands, access: Access
 ) -> Iterator[OperatedCluster]:
-    """Open links to the nodes at these endpoints; at the end everything is healed and removed."""
+    """Create proxies for the nodes at these endpoints, and remove them when the block exits."""
     addresses = names_of(endpoints, access)
     cluster = OperatedCluster(proxies, addresses, commands, access)
     try:
@@ -309,8 +318,9 @@ def operated(
 
 
 def names_of(endpoints: Sequence[str], access: Access) -> dict[str, str]:
-    """Return the address of each node by the name that it reports. RunError: one is not well, or
-    missing.
+    """Map the name that each node reports to its address.
+
+    Raises RunError unless the endpoints are all the nodes of one healthy cluster.
     """
     with access.client(endpoints, timeout=CLIENT_SECONDS) as client:
         statuses = client.status()
@@ -333,7 +343,7 @@ def names_of(endpoints: Sequence[str], access: Access) -> dict[str, str]:
 
 
 def _illness(status: NodeStatus) -> str | None:
-    """Return what is wrong with a node; None: nothing."""
+    """Describe why a node is unhealthy, or return None if it is healthy."""
     if status.error is not None:
         return f"{status.endpoint}: {status.error}"
     if status.name is None or not PLAIN_NAME.fullmatch(status.name):

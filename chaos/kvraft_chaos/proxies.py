@@ -18,24 +18,22 @@ from kvraft_chaos.machine import ProcessReaper, free_ports, wait_until
 from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
 
 # -- Controlling a Toxiproxy server through toxiproxy-python
-#
-# Only the library's `APIConsumer` is used, because its `Toxiproxy` and `Proxy` objects share one
-# host and port per process, set no timeout and ignore a status of 500. Here each instance has its
-# own consumer class, every request has a time limit, every answer is checked, and HTTP_PROXY is
-# ignored.
+# Only the library's `APIConsumer` is used, because its `Toxiproxy` and `Proxy` classes share one
+# server address per process, set no timeout, and ignore status 500. Each `Proxies` instance has its
+# own consumer class, sets a timeout, checks every response, and ignores HTTP_PROXY.
 
 
 REQUEST_SECONDS = 5.0
-"""Time limit of a local control request, which takes milliseconds. The real server hangs when a
-toxic is removed whose receiver has stopped reading (Toxiproxy #558), so continue paused nodes
-before healing their links.
+"""Timeout of a control request, which normally takes milliseconds. The real server hangs when a
+toxic is removed while its receiver is not reading (Toxiproxy #558), so resume paused nodes before
+healing their links.
 """
 
 STREAMS: tuple[Literal["upstream"], Literal["downstream"]] = ("upstream", "downstream")
 
 
 class ToxiproxyError(Exception):
-    """The server is unreachable, or refused a request; the message has request and answer."""
+    """The Toxiproxy server is unreachable or rejected a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +54,10 @@ class ProxySpec:
 
 
 class Proxies:
-    """The links of one Toxiproxy server and their faults. Calls block; not thread-safe."""
+    """Controls the proxies and toxics of one Toxiproxy server.
+
+    It blocks, and is not thread-safe.
+    """
 
     def __init__(self, url: str, timeout_s: float = REQUEST_SECONDS) -> None:
         address = urlsplit(url)
@@ -69,11 +70,11 @@ class Proxies:
         self._timeout_s = timeout_s
 
     def version(self) -> str:
-        """Return the server's version; fails if there is no server."""
+        """Return the server's version. Raise ToxiproxyError if the server is unreachable."""
         return str(self._call("get", "/version").get("version", ""))
 
     def populate(self, specs: Iterable[ProxySpec]) -> dict[str, str]:
-        """Create the proxies, replacing those that differ; return the address of each by name."""
+        """Create or replace the proxies, and return their listen addresses by name."""
         answer = self._call("post", "/populate", json=[spec.as_json() for spec in specs])
         return {proxy["name"]: proxy["listen"] for proxy in answer["proxies"]}
 
@@ -87,9 +88,7 @@ class Proxies:
         self._call("delete", self._path(name))
 
     def set_enabled(self, name: str, *, enabled: bool) -> None:
-        """With False, close the listener and every connection; with True, open the listener
-        again.
-        """
+        """Enable or disable a proxy. Disabling closes its listener and all its connections."""
         self._call("post", self._path(name), json={"enabled": enabled})
 
     def add_toxic(
@@ -102,8 +101,9 @@ class Proxies:
         toxicity: float = 1.0,
         toxic: str | None = None,
     ) -> None:
-        """Add the toxic `<type>_<stream>`, or one named `toxic`, which allows several of a type; an
-        existing one is changed.
+        """Add a toxic to a proxy, or update the toxic if it exists.
+
+        The toxic's name is `toxic`, or `<type>_<stream>` by default.
         """
         toxic = toxic or f"{toxic_type}_{stream}"
         body = {"attributes": dict(attributes), "toxicity": toxicity}
@@ -131,14 +131,16 @@ class Proxies:
             self.set_enabled(name, enabled=False)
 
     def latency(self, *names: str, latency_ms: int, jitter_ms: int = 0) -> None:
-        """Delay the data of the connecting side by latency +/- jitter."""
+        """Delay the data that the connecting side sends, by the latency plus
+        or minus the jitter.
+        """
         for name in names:
             self.add_toxic(
                 name, "latency", "upstream", {"latency": latency_ms, "jitter": jitter_ms}
             )
 
     def heal(self, *names: str) -> None:
-        """Remove every fault; this closes connections whose data was dropped."""
+        """Remove all faults from these proxies. Connections that lost data are closed."""
         for name in names:
             shown = self.show(name)
             for toxic in shown["toxics"]:
@@ -230,8 +232,9 @@ def embedded_server(seed: int = 1) -> Iterator[Proxies]:
 
 @contextlib.contextmanager
 def found_server(environment: Mapping[str, str], *directories: Path) -> Iterator[Proxies]:
-    """Return the server for this run. A URL that does not answer is an error, without a fallback.
+    """Yield a Toxiproxy server: the one at TOXIPROXY_URL, an installed one, or the embedded one.
 
+    If the server at TOXIPROXY_URL is unreachable, this fails without falling back.
     TOXIPROXY_URL=embedded selects the embedded server even if a binary is installed.
     """
     url = environment.get("TOXIPROXY_URL")

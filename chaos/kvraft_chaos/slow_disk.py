@@ -19,7 +19,7 @@ Arguments = ParamSpec("Arguments")
 
 
 def delay_s(control: Path) -> float:
-    """Return the current delay in the file; 0 if it cannot be read."""
+    """Return the delay in the control file in seconds, or 0 if the file cannot be read."""
     try:
         text = control.read_text(encoding="ascii").strip()
     except OSError:
@@ -28,7 +28,7 @@ def delay_s(control: Path) -> float:
 
 
 def slowed(sync: Callable[Arguments, None], control: Path) -> Callable[Arguments, None]:
-    """Return `sync` with the delay before it."""
+    """Wrap an fsync function so that it first waits for the delay in the control file."""
     never = threading.Event()  # time.sleep fails under some versions of libfaketime
 
     def slow(*given: Arguments.args, **named: Arguments.kwargs) -> None:

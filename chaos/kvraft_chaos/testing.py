@@ -278,7 +278,7 @@ def _caller() -> object:
     return threading.get_ident() if task is None else task
 
 
-# -- Checking a history with an assertion that explains the first contradiction
+# -- Checking a history
 
 
 EVENTS_SHOWN = 8

@@ -1,7 +1,7 @@
-"""Names of nodes and links, the same in every kind of cluster, in histories, logs and plans.
+"""The names of nodes and links, shared by all kinds of clusters, histories, logs and plans.
 
-Every ordered pair of nodes is a link, because a node connects to each peer and sends its own
-messages only on that connection: cutting one link is a one-way partition.
+Each ordered pair of nodes has its own link, because a node sends messages only on the connection
+that it opened itself. Cutting one link therefore creates a one-way partition.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ def peer_link(dialler: str, listener: str) -> str:
 
 
 def client_link(node: str) -> str:
-    """Return the link of all clients to a node."""
+    """Return the name of the link through which all clients reach a node."""
     return f"client-to-{node}"
 
 
@@ -26,5 +26,5 @@ def peer_links(nodes: Sequence[str] = NODES) -> list[tuple[str, str]]:
 
 
 def around(node: str, nodes: Sequence[str] = NODES) -> list[str]:
-    """Return the peer links that isolate a node when they are cut."""
+    """Return all peer links to and from a node. Cutting them isolates the node."""
     return [peer_link(a, b) for a, b in peer_links(nodes) if node in (a, b)]

@@ -1,7 +1,7 @@
-// A wall clock that is off by as many seconds as the file named by FAKETIME_TIMESTAMP_FILE says.
+// Shifts the wall clock by the number of seconds in the file named by FAKETIME_TIMESTAMP_FILE.
 //
-// Preloaded where no sound libfaketime is at hand; see wall_clock.py. All other clocks, and all
-// timed waits, are left alone.
+// This library is preloaded if no working libfaketime is installed; see wall_clock.py. It does not
+// affect other clocks or timed waits.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>

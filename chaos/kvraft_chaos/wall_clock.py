@@ -17,17 +17,15 @@ from pathlib import Path
 LIBRARIES = (
     "usr/lib/*/faketime/libfaketimeMT.so.1",  # Debian, Ubuntu
     "usr/lib64/faketime/libfaketimeMT.so.1",  # Fedora
-    "usr/local/lib/faketime/libfaketimeMT.so.1",  # its own Makefile
+    "usr/local/lib/faketime/libfaketimeMT.so.1",  # installed from source
     "usr/lib/faketime/libfaketimeMT.so.1",  # Arch, Alpine
 )
 CACHE_SECONDS = 1
-"""libfaketime reads its file this often; the default of ten seconds would be longer than a
-fault.
-"""
+"""Interval at which libfaketime rereads its file. Its default of 10 s is longer than a fault."""
 SOURCE = Path(__file__).with_suffix(".c")
 COMPILE_SECONDS = 30.0
 TRIAL_SECONDS = 5.0
-"""Time limit of the test, which takes a tenth of a second with a working library."""
+"""Timeout of the library test, which takes a tenth of a second with a working library."""
 TRIAL = """
 import sys, threading, time
 begun = time.monotonic()
@@ -41,12 +39,13 @@ busy.join()
 jumped = time.time() - float(sys.argv[1]) > 3_000
 sys.exit(0 if jumped and time.monotonic() - begun < 3 else 1)
 """
-"""Tests every kind of timed wait, and two threads that pass the interpreter to each other."""
+"""A script that tests a clock library with timed waits and with two threads sharing the GIL."""
 
 
 def environment(preload: Path, clock: Path) -> Mapping[str, str]:
-    """Return variables that shift a process's wall clock by the offset in the file; the monotonic
-    clock is unaffected.
+    """Return environment variables that shift a process's wall clock by the offset in a file.
+
+    The monotonic clock is not affected.
     """
     return {
         "LD_PRELOAD": str(preload),
@@ -64,15 +63,13 @@ def library() -> Path | None:
 
 
 def libfaketime() -> Path | None:
-    """Return the paths of installed libfaketime libraries."""
+    """Return the path of an installed libfaketime library, or None."""
     root = Path("/")
     return next((path for each in LIBRARIES for path in sorted(root.glob(each))), None)
 
 
 def compiled() -> Path | None:
-    """Compile `wall_clock.c`, if there is a C compiler; the result is deleted when this process
-    ends.
-    """
+    """Compile `wall_clock.c` into a temporary library. Return None if that is not possible."""
     compiler = shutil.which("cc")
     if compiler is None:
         return None
@@ -105,7 +102,7 @@ def sound(candidate: Path) -> bool:
 
 
 def lacking() -> str | None:
-    """Return what this machine lacks for jumping clocks; None: nothing."""
+    """Name the missing prerequisite for clock jumps, or return None if they are possible."""
     if library() is not None:
         return None
     return "a sound libfaketime (0.9.10 breaks timed waits of Python), or a C compiler"

@@ -1,6 +1,4 @@
-"""Checks that each acknowledged write counts exactly once: set elements, appends, increments,
-money.
-"""
+"""Checks that acknowledged writes take effect exactly once in sets, lists, counters and banks."""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -20,32 +18,31 @@ from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
 # -- Appends and set elements
-#
-# Every acknowledged addition must be seen by later reads, every failed one must not, and nothing
-# else may appear. Judged from clients' answers alone; `replay` uses the store's log. An element is
-# a word appended to a list, or a key of a set.
+# An element is a word appended to a list, or a key added to a set. Later reads must contain every
+# acknowledged element, no element whose write failed, and no element that was never written. This
+# check uses only the clients' responses, whereas `replay` uses the store's change log.
 
 
 EFFECTS = "effects"
 SEPARATOR = ";"
-"""Terminates every word of a list."""
+"""The character that terminates each word of a list."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupRead:
-    """What one answer shows of a group of elements: all that were in it."""
+    """The elements of one group that a read returned."""
 
     call: TimedCall
     found: list[str]
 
 
 Wrong = tuple[str, Sequence[TimedCall]]
-"""A problem in words, and the calls whose answers show it."""
+"""A description of a violation, and the calls whose responses prove it."""
 
 
 @dataclass(slots=True)
 class Group:
-    """A list, or the part of a set under one prefix: elements that are always read together."""
+    """Elements that are always read together: one list, or the keys of a set under one prefix."""
 
     added: dict[str, TimedCall] = field(default_factory=dict)
     reads: list[GroupRead] = field(default_factory=list)
@@ -68,8 +65,10 @@ def check_set(events: Iterable[Event]) -> Finding:
 
 
 def check_appends(events: Iterable[Event]) -> Finding:
-    """Check appends: elements are words appended to a key; every answer with its value is a
-    read. `replay` judges numbers.
+    """Check lists whose elements are words appended to a key.
+
+    Every response that contains the key's value counts as a read. Numeric additions are checked by
+    `replay` instead.
     """
     calls = timed_calls(events)
     groups: dict[str, Group] = defaultdict(Group)
@@ -96,7 +95,7 @@ def _add(group: Group, element: str, call: TimedCall) -> None:
 
 
 def _read_groups(groups: dict[str, Group], call: TimedCall, found: Mapping[str, list[str]]) -> None:
-    """A list reads every group below its prefix, including empty ones."""
+    """Record a `list` call as a read of every group under its prefix, including empty groups."""
     names = [call.key] if call.key in groups else list({*groups, *found})
     for name in names:
         if name.startswith(call.key):
@@ -112,7 +111,7 @@ def _words(value: str | None) -> list[str]:
 
 
 def _is_done(call: TimedCall) -> bool:
-    """Whether the answer confirms the addition; a cas may also have been refused."""
+    """Whether the response confirms that the element was added. A `cas` may have been rejected."""
     return call.is_ok and bool(call.result.get("succeeded", True))
 
 
@@ -137,13 +136,14 @@ def _judged(groups: Mapping[str, Group], order: Callable[[Group], Wrong | None])
 
 
 def _wrong_group_read(group: Group) -> Wrong | None:
-    """Return a read with an element that must not be there, or without one that must be:
-    acknowledged or seen before.
+    """Find a read that contains an element wrongly, or lacks one that was
+    acknowledged or read before.
     """
     known = {element: call for element, call in group.added.items() if _is_done(call)}
     judged: set[str] = set()
     for read in sorted(group.reads, key=lambda read: read.call.indexes[-1]):
-        for element in set(read.found) - judged:  # later reads may see it too
+        # validate each element only at the first read that returns it
+        for element in set(read.found) - judged:
             wrong = _wrongly_there(group, element, read)
             if wrong is not None:
                 return wrong
@@ -170,8 +170,9 @@ def _wrongly_there(group: Group, element: str, read: GroupRead) -> Wrong | None:
 
 
 def _lost(known: Mapping[str, TimedCall], reads: Iterable[GroupRead]) -> Wrong | None:
-    """Return acknowledged elements that a read misses; `known` has the call that first proves each
-    one.
+    """Find a read that lacks an element that was known to exist before the read started.
+
+    `known` maps each element to the first call that proved its existence.
     """
     waiting = sorted(known, key=lambda element: known[element].indexes[-1], reverse=True)
     due: set[str] = set()
@@ -188,9 +189,7 @@ def _lost(known: Mapping[str, TimedCall], reads: Iterable[GroupRead]) -> Wrong |
 
 
 def _out_of_order(group: Group) -> Wrong | None:
-    """Every read must be a prefix of the longest one, and its words in an order that real time
-    allows.
-    """
+    """Check that each read is a prefix of the longest read, whose order must respect real time."""
     if not group.reads:
         return None
     longest = max(group.reads, key=lambda read: len(read.found))
@@ -209,17 +208,17 @@ def _out_of_order(group: Group) -> Wrong | None:
     return None
 
 
-# -- Counters that clients read and write back plus one: every increment counts exactly once
-#
-# Each write has a unique value, `NUMBER NAME`, so the store's log shows what became of it.
+# -- Counters: each read-modify-write increment must count exactly once
+# Each write has a unique value, `NUMBER NAME`, so the change log shows whether it was applied.
 
 
 COUNTERS = "counters"
 
 
 def check_counters(events: Iterable[Event], prefix: str) -> Finding:
-    """Check the counters below `prefix` against the store's log; without a log, only acknowledged
-    writes.
+    """Check the counters under `prefix` against the store's change log.
+
+    If the history has no change log, only the acknowledged writes are compared with each other.
     """
     calls = [call for call in timed_calls(events) if call.key.startswith(prefix)]
     increments = writes(calls)
@@ -291,7 +290,7 @@ def _wrong_read(calls: Iterable[TimedCall], log: Sequence[Change]) -> Finding | 
 
 
 def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
-    """A read must see every write that was acknowledged, or read by somebody, before it began."""
+    """Check that each read sees all writes that were acknowledged or read before it started."""
     ends: list[tuple[int, TimedCall]] = []
     for call in calls:
         if call.is_ok and call.f in ("get", "fenced_put"):
@@ -318,7 +317,7 @@ def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
 
 
 def _without_log(increments: Iterable[Write]) -> Finding:
-    """Two clients cannot both have been told that they wrote the same number."""
+    """Check that no two acknowledged writes set a counter to the same number."""
     given: dict[tuple[str, str], TimedCall] = {}
     for call, number in ((each.call, (each.value or "0").split()[0]) for each in increments):
         if not call.is_ok:
@@ -344,9 +343,8 @@ def _invalid(sentence: str, key: str, *calls: TimedCall) -> Finding:
 
 
 # -- Money: the sum of all accounts is constant, none is negative, and no transfer counts twice
-#
-# Checked against the store's log at every revision, so for everything that a reader could have
-# seen, and against every client's answers.
+# The rules are checked at every revision of the store's change log, which covers every state that a
+# reader could have seen. They are also checked against each client's responses.
 
 
 BANK_CHECKER = "bank"
@@ -354,12 +352,12 @@ BANK = "bank/"
 ACCOUNT = "bank/account/"
 TRANSFER = "bank/transfer/"
 PROBLEMS = 5
-"""How many problems are listed; the rest is only counted."""
+"""Maximum number of problems that a report lists."""
 
 
 @dataclass(slots=True)
 class BankReport:
-    """The result of checking the log."""
+    """The result of checking a bank's change log."""
 
     revisions: int = 0
     transfers: set[str] = field(default_factory=set)
@@ -367,17 +365,17 @@ class BankReport:
 
     @property
     def verdict(self) -> Verdict:
-        """VALID, or INVALID with problems."""
+        """INVALID if any problem was found, otherwise VALID."""
         return Verdict.INVALID if self.problems else Verdict.VALID
 
     def sentence(self) -> str:
-        """One line for people."""
+        """Return a one-line summary."""
         found = "; ".join(self.problems[:PROBLEMS]) or "the sum never changed"
         return f"bank: {len(self.transfers)} transfers in {self.revisions} revisions: {found}"
 
 
 def check_log(changes: Iterable[Change], opening: Mapping[str, int]) -> BankReport:
-    """Replay the changes that follow the opening balances (by account key)."""
+    """Replay the changes, starting from the opening balances, which are given by account key."""
     report = BankReport()
     balances = dict(opening)
     total = sum(opening.values())
@@ -401,7 +399,7 @@ def check_log(changes: Iterable[Change], opening: Mapping[str, int]) -> BankRepo
 
 
 def check_bank(events: Iterable[Event]) -> Finding:
-    """Check the balances that clients read, and the final log if the history has one."""
+    """Check the balances that clients read, and the final change log if the history has one."""
     calls = [call for call in timed_calls(events) if call.key.startswith(BANK)]
     opening = next(filter(None, map(_opening, calls)), None)
     if opening is None:
@@ -432,7 +430,7 @@ def _bank_judged(calls: Sequence[TimedCall], opening: Mapping[str, int]) -> Find
 
 
 def _opening(call: TimedCall) -> dict[str, int] | None:
-    """Return the balances with which a call opens the accounts."""
+    """Return the opening balances if the call opens the accounts, otherwise None."""
     if call.f != "txn":
         return None
     steps = call.argument.get("then", ())
@@ -447,7 +445,7 @@ def _is_account(key: str) -> bool:
 def _counts(
     calls: Iterable[TimedCall], opening: Mapping[str, int]
 ) -> Iterator[tuple[TimedCall, dict[str, int]]]:
-    """Return every answer that shows all accounts at one revision."""
+    """Yield each call that read all accounts at one revision, with the balances that it read."""
     for call in calls:
         if not call.is_ok:
             continue

@@ -1,6 +1,9 @@
-"""Rules for Jepsen's histories, which were written for its checker Knossos.
+"""Rules for checking Jepsen histories, which were recorded for Jepsen's checker Knossos.
 
-Knossos takes the model and its initial state from the test's code, so the file states neither.
+Knossos takes the model and its initial state from the test's code, so a history file contains
+neither. A lock is checked like Knossos's mutex: it is not reentrant, has no leases or tokens, and
+is held until any process releases it successfully. A read of nil means that a register is absent,
+whereas Knossos accepts such a read in any state.
 """
 
 import json
@@ -40,7 +43,9 @@ _MUTEX = Model("mutex", _FREE, _mutex_step, _observes)
 
 
 def check_mutex(events: Sequence[Event]) -> list[Finding]:
-    """Check that the successful acquisitions and releases of each key can alternate."""
+    """Check that the successful acquire and release operations on each key
+    can be ordered alternately.
+    """
     own = [event for event in events if event.f in MUTEX_OPERATIONS]
     return linearizability_findings(check(own, model=_MUTEX))
 
@@ -51,11 +56,11 @@ def check_mutex(events: Sequence[Event]) -> list[Finding]:
 def doubt_initial_value(
     finding: Finding, events: Sequence[Event], initial: Register | None, unwritten: Any
 ) -> Finding:
-    """Return the finding, as UNKNOWN if another plausible initial value may explain its key.
+    """Downgrade an INVALID finding to UNKNOWN if another initial value may explain the history.
 
-    Without a stated `initial` state, the plausible values are 0, which many of Jepsen's tests use,
-    and `unwritten`: a value that was read but never written, or None. With a stated value, nil is
-    still plausible, because Knossos accepts a read of nil in any state.
+    Without `--initial` (`initial` is None), two values are tried: 0, which many Jepsen tests start
+    with, and `unwritten`, a value that was read before any write of it. With `--initial`, nil is
+    tried, because Knossos accepts a read of nil in any state.
     """
     if finding.verdict is not Verdict.INVALID:
         return finding

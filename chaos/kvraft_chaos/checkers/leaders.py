@@ -1,4 +1,4 @@
-"""Election safety: at most one node leads in a term (Raft, figure 3)."""
+"""Checks election safety: each term has at most one leader (Raft paper, figure 3)."""
 
 import re
 from collections import defaultdict
@@ -10,22 +10,22 @@ from kvraft_chaos.checkers.verdict import Verdict
 
 @dataclass(frozen=True, slots=True)
 class LeaderFact:
-    """An observation that a node led in a term."""
+    """An observation that a node was the leader in a term."""
 
     node: str
     term: int
     source: str
-    """Where it was observed: a line of a log, or a status poll."""
+    """The source of the observation: a log line or a status poll."""
 
 
 LOGGED = re.compile(r"(?:^|\bINFO )leads term (\d+)\b")
-"""The line that a node logs when it becomes leader. It does not match lines about other nodes: "has
-no leader in term 7: n1 leads term 7".
+"""Matches the line that a node logs when it becomes leader, but not lines in which a node mentions
+the leadership of another node.
 """
 
 
 def facts_in_log(node: str, lines: Iterable[str]) -> list[LeaderFact]:
-    """Return every term that the node led according to its own log."""
+    """Return the terms in which the node was leader according to its own log file."""
     return [
         LeaderFact(node, int(found[1]), f"line {number} of its log: {line.strip()}")
         for number, line in enumerate(lines, 1)
@@ -37,11 +37,11 @@ def facts_in_log(node: str, lines: Iterable[str]) -> list[LeaderFact]:
 class LeaderReport:
     verdict: Verdict
     leaders: dict[int, tuple[str, ...]]
-    """By term: every node that led in it."""
+    """Maps each term to the nodes that were leader in that term."""
     contradictions: tuple[LeaderFact, ...] = ()
 
     def sentence(self) -> str:
-        """One line for people."""
+        """Return a summary, followed by one line for each contradicting observation."""
         if self.verdict is Verdict.UNKNOWN:
             return "unknown: nobody was seen leading"
         terms = ", ".join(f"{term}: {'+'.join(nodes)}" for term, nodes in self.leaders.items())
@@ -52,7 +52,7 @@ class LeaderReport:
 
 
 def check_leaders(facts: Iterable[LeaderFact]) -> LeaderReport:
-    """Invalid if two nodes led in one term; unknown if no leader was observed."""
+    """Return INVALID if a term had two leaders, and UNKNOWN if no leader was observed."""
     by_term: dict[int, dict[str, LeaderFact]] = defaultdict(dict)
     for fact in facts:
         by_term[fact.term].setdefault(fact.node, fact)

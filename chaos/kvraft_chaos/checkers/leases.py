@@ -1,7 +1,7 @@
-"""Checks that leases never end early, and not too late, and that a lease's keys go in one revision.
+"""Checks that leases expire on time, and that all keys of a lease are deleted in one revision.
 
-A lease lives at least its TTL from when its last acknowledged renewal was sent. It should not live
-longer than its TTL from when that renewal was answered.
+A lease must last at least its TTL from the time its last acknowledged renewal was sent. It should
+expire within its TTL from the time the response to that renewal arrived.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,30 +21,30 @@ from kvraft_chaos.history import Event
 TIMES, KEYS = "lease times", "lease keys"
 MS = 1_000_000
 RATE_ERROR = 0.01
-"""Largest clock rate error that is allowed."""
+"""Maximum relative difference between clock rates that the check tolerates."""
 LATE_MS = 4_000
-"""How late a lease may end without faults: a change of leader (two election timeouts of 1.1 s,
-which a returning node can cause), a tick period (a quarter of the smallest TTL), and a busy
-machine.
+"""Maximum delay of a lease's expiry while no fault is active. It allows for a leader change (two
+election timeouts of 1.1 s, which a returning node can cause), one tick interval (a quarter of the
+smallest TTL), and a busy machine.
 """
 
 
 @dataclass(slots=True)
 class ObservedLease:
-    """What its client knows about one lease."""
+    """The calls in a history that concern one lease."""
 
     grant: TimedCall
     renewals: list[TimedCall] = field(default_factory=list)
     """The acknowledged renewals, including the grant."""
     unsure: bool = False
-    """Whether a renewal got no answer; it may have taken effect at any time."""
+    """Whether a renewal got no response. Such a renewal may have taken effect at any time."""
     revoke: TimedCall | None = None
     written: dict[str, TimedCall] = field(default_factory=dict)
-    """Acknowledged writes that attached a key, by key."""
+    """Maps each key to the acknowledged write that attached it to the lease."""
     alive: list[TimedCall] = field(default_factory=list)
-    """Reads that saw one of its keys."""
+    """The reads that found a key of the lease."""
     gone: list[TimedCall] = field(default_factory=list)
-    """Answers that show that the lease had ended."""
+    """The calls whose responses show that the lease no longer existed."""
 
     @property
     def ttl_ns(self) -> int:
@@ -52,24 +52,28 @@ class ObservedLease:
 
     @property
     def sure(self) -> TimedCall:
-        """The acknowledged renewal that lasts longest."""
+        """The acknowledged renewal that was sent last."""
         return max(self.renewals, key=lambda each: each.sent_ns)
 
     @property
     def earliest_ns(self) -> int:
-        """The lease lives at least until then, unless it is revoked."""
+        """The earliest time at which the lease may expire."""
         return self.sure.sent_ns + int(self.ttl_ns * (1 - RATE_ERROR))
 
     @property
     def latest_ns(self) -> int | None:
-        """The lease should end by then; None: unknown."""
+        """The time by which the lease should have expired, or None if a
+        renewal's outcome is unknown.
+        """
         if self.unsure:
             return None
         return max(each.ended_ns for each in self.renewals) + int(self.ttl_ns * (1 + RATE_ERROR))
 
     @property
     def first_gone(self) -> TimedCall | None:
-        """The first answer that shows that it expired; None also if it may have been revoked."""
+        """The first call that found the lease expired, or None if there is
+        none or a revoke may explain it.
+        """
         first = min(self.gone, key=lambda each: each.ended_ns, default=None)
         if first is None or self.revoke is None:
             return first
@@ -81,7 +85,7 @@ class ObservedLease:
 
     @property
     def late_ms(self) -> float:
-        """By how many milliseconds it certainly ended late."""
+        """A lower bound on the delay of the lease's expiry, in milliseconds."""
         latest_ns, last = self.latest_ns, self.last_alive
         if latest_ns is None or last is None:
             return 0.0
@@ -89,8 +93,10 @@ class ObservedLease:
 
 
 def check_lease_times(events: Iterable[Event], healed: str) -> Finding:
-    """Check the ends of leases. Keys with the prefix `healed` were written after all faults, and
-    only their leases have an upper bound.
+    """Check that no lease expires early, and that no lease expires late once faults are healed.
+
+    Late expiry is checked only for leases with keys under the prefix `healed`, which the workload
+    writes after the last fault.
     """
     leases = _observed(timed_calls(events))
     wrong = (each for lease in leases for each in _wrong_times(lease, healed) if each is not None)
@@ -134,8 +140,8 @@ def _figures(leases: Sequence[ObservedLease]) -> Finding:
 
 
 def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Finding:
-    """Check that the keys of a lease are deleted in one revision, and that no ended lease leaves
-    keys.
+    """Check that the keys of a lease are deleted in one revision, and that
+    none outlives the lease.
     """
     calls = timed_calls(events)
     log = final_log(calls, prefix)
@@ -166,7 +172,7 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
 
 
 def _observed(calls: Sequence[TimedCall]) -> list[ObservedLease]:
-    """Collect what is known about each lease. A key is attached once, and nobody deletes it."""
+    """Group the calls by lease. The workload attaches each key once and never deletes it."""
     leases: dict[int, ObservedLease] = {}
     by_key: dict[str, ObservedLease] = {}
     for call in calls:
@@ -202,9 +208,7 @@ def _renewed(lease: ObservedLease, call: TimedCall) -> None:
 
 
 def _ends(log: Iterable[Change]) -> tuple[set[str], dict[str, int]]:
-    """Return the keys that exist at the end, and the revision at which each of the others was
-    deleted.
-    """
+    """Return the keys that still exist, and the revision at which each deleted key was deleted."""
     standing: set[str] = set()
     deleted: dict[str, int] = {}
     for change in log:

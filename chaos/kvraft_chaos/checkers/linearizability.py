@@ -30,31 +30,31 @@ from kvraft_chaos.history import Event, Operation, operations
 #
 # Four rules reduce the search without losing a legal order:
 #
-# - A read that fits now takes effect now. No other operation depends on it, so any later position
-#   can be moved here, and it is never undone by itself.
+# - A read that matches the current state is linearized immediately. No other operation depends on
+#   a read, so the search never needs to try a later position for it.
 # - Of several unknown operations with the same request, the first one invoked takes effect first,
 #   because exchanging them does not change an order's legality.
-# - If answers show revisions, which only grow, the operation with the lowest one comes next.
-# - An unknown operation takes effect only if it changes the result of the next one.
+# - If results contain revisions, the operation with the lowest revision comes next.
+# - An unknown operation takes effect only if it changes the result of the next operation.
 
 
 LOOK_EVERY = 1_024
-"""Steps between checks of the limits."""
+"""Number of search steps between checks of the time and memory limits."""
 CONFIGURATION_BYTES = 300
-"""Memory of one visited configuration without its unknown operations, measured on CPython."""
+"""Memory for one visited search state, excluding its unknown operations. Measured on CPython."""
 
 
 class _Taken(NamedTuple):
-    """The set of operations that took effect, in little memory however long the history is."""
+    """The set of linearized operations, stored compactly regardless of the history's length."""
 
     below: int = 0
-    """All answered calls before this position took effect."""
+    """All completed calls before this position are linearized."""
     above: int = 0
-    """A bit for each answered call from that position on; there are no more than run
-    concurrently.
+    """One bit for each completed call from position `below` onwards. The number of bits depends on
+    the concurrency, not on the length of the history.
     """
     unknown: int = 0
-    """A bit for each unknown call."""
+    """One bit for each call with an unknown outcome."""
 
     def plus(self, entry: "_Entry") -> "_Taken":
         if entry.match is None:
@@ -66,29 +66,34 @@ class _Taken(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Entry:
-    """A call or a return in a list. `match` is a call's return (None: there is none)."""
+    """A call or a return in a linked list. `match` links a call to its return, if it has one."""
 
     number: int
     at: int
-    """Index of its event."""
+    """Index of the corresponding event in the history."""
     step: Step | None = None
     place: int = 0
-    """A call's position among the answered or the unknown calls."""
+    """The position of a call among the completed calls, or among the calls
+    with unknown outcomes.
+    """
     match: "_Entry | None" = None
     observes: bool = False
     twin: int = 0
-    """Bit of the unknown operation that must take effect before this one; 0: none."""
+    """The bit of an identical unknown-outcome operation that must be linearized first, or 0."""
     before: "_Entry | None" = field(default=None, repr=False)
     after: "_Entry | None" = field(default=None, repr=False)
 
     def lift(self) -> None:
-        """Remove this call and its return from the list; they remember their positions."""
+        """Unlink this call and its return.
+
+        Both keep their pointers, so that they can be relinked.
+        """
         self.unlink()
         if self.match is not None:
             self.match.unlink()
 
     def unlift(self) -> None:
-        """Put back the call that was removed last."""
+        """Undo `lift`. Calls must be restored in the reverse order of their removal."""
         if self.match is not None:
             self.match.relink()
         self.relink()
@@ -107,7 +112,7 @@ class _Entry:
 
 
 class _Done(NamedTuple):
-    """An operation that took effect, the state before it, and whether there was an alternative."""
+    """A linearized operation, the state before it, and whether it is a backtracking point."""
 
     entry: _Entry
     before: State
@@ -119,16 +124,18 @@ class Search:
     """Depth-first search over the orders in which the operations may have taken effect."""
 
     def __init__(self, given: Sequence[Operation], model: Model, *, by_rank: bool = True) -> None:
-        """`given` is in order of invocation. Ranks only reduce the search; without them, an order
-        is followed until an answer contradicts it.
+        """Prepare a search over `given`, which must be sorted by invocation.
+
+        `by_rank` prunes the search by the model's ranks. Without pruning, the search follows each
+        order until a result contradicts it, which gives a better explanation of a failure.
         """
         self.operations = given
         self.seen: set[tuple[_Taken, State]] = set()
         self.longest: list[Operation] = []
-        """The longest legal order found, from the beginning."""
+        """The longest valid order of operations that the search found."""
         self.longest_state = model.initial
         self.stuck: Operation | None = None
-        """The operation that had returned by then but did not fit."""
+        """The operation that had to follow `longest`, but whose result was impossible there."""
         self._answered, self._unknown = _linked(given, model)
         self._open_returns = sum(operation.completed is not None for operation in given)
         self._done: list[_Done] = []
@@ -137,12 +144,12 @@ class Search:
         self._taken = _Taken()
         self._state = model.initial
         self._kept = 0
-        """How many operations of `longest` the current order shares."""
+        """Length of the common prefix of `longest` and the current order."""
         self._unknown_bytes = 0
 
     @property
     def ranked(self) -> bool:
-        """Whether ranks were used."""
+        """Whether the search is pruned by ranks."""
         return self._ranks.any
 
     @property
@@ -152,11 +159,11 @@ class Search:
 
     @property
     def spare(self) -> int:
-        """Configurations tried beyond the one that each operation needs."""
+        """Number of visited configurations in excess of one per operation."""
         return max(0, len(self.seen) - len(self.operations))
 
     def run(self, exhausted: Callable[[], bool]) -> Verdict:
-        """Search; the verdict is UNKNOWN once `exhausted` returns true."""
+        """Run the search. Return UNKNOWN as soon as `exhausted` returns true."""
         self._settle()
         levels = [self._candidates()]
         steps = 0
@@ -176,7 +183,7 @@ class Search:
         return Verdict.VALID
 
     def _candidates(self) -> Iterator[_Entry]:
-        """Yield the calls that may take effect next: those made before the next return."""
+        """Yield the calls that can be linearized next: all calls invoked before the next return."""
         entry = self._answered.after
         while entry is not None and entry.step is not None:
             yield entry
@@ -189,7 +196,7 @@ class Search:
             unknown = unknown.after
 
     def _settle(self) -> None:
-        """Let every read that fits take effect."""
+        """Linearize every pending read whose result matches the current state."""
         entry = self._answered.after
         while entry is not None and entry.step is not None:
             if entry.observes and entry.step(self._state) == self._state:
@@ -197,8 +204,10 @@ class Search:
             entry = entry.after
 
     def _choose(self, entry: _Entry) -> bool:
-        """Let an operation take effect now; False: the model, an equal earlier operation or a
-        visited configuration rules it out.
+        """Try to linearize an operation next.
+
+        Returns False if the model rejects the operation, an identical earlier operation must come
+        first, or the resulting configuration was already visited.
         """
         assert entry.step is not None, "a return is no candidate"
         if self._ranks.forbid(entry.number):
@@ -229,7 +238,7 @@ class Search:
         entry.lift()
 
     def _undo(self) -> None:
-        """Undo the last choice and everything that followed from it."""
+        """Backtrack: undo the last choice and the reads that were linearized after it."""
         chosen = False
         while not chosen:
             done = self._done.pop()
@@ -250,7 +259,7 @@ class Search:
 
 
 class _Ranks:
-    """Finds the remaining operation with the lowest rank."""
+    """Tracks the lowest rank among the operations that are not linearized yet."""
 
     def __init__(self, ranks: Sequence[int | None]) -> None:
         self._ranks = ranks
@@ -259,14 +268,14 @@ class _Ranks:
         self._places = {number: place for place, number in enumerate(self._order)}
         self._is_done = [False] * len(ranks)
         self._lowest = 0
-        """Position of the first remaining operation in the order of ranks."""
+        """Position, in rank order, of the first operation that is not linearized yet."""
 
     @property
     def any(self) -> bool:
         return bool(self._order)
 
     def forbid(self, number: int) -> bool:
-        """Whether an operation with a lower rank remains."""
+        """Whether an operation with a lower rank must be linearized first."""
         rank = self._ranks[number]
         if rank is None or self._lowest == len(self._order):
             return False
@@ -284,7 +293,7 @@ class _Ranks:
 
 
 def _linked(given: Sequence[Operation], model: Model) -> tuple[_Entry, _Entry]:
-    """Build the two lists: calls with their returns, and unknown calls."""
+    """Build two linked lists: completed calls with their returns, and unknown-outcome calls."""
     answered: list[_Entry] = []
     unknown: list[_Entry] = []
     last_alike: dict[str, int] = {}
@@ -320,42 +329,46 @@ def _request(operation: Operation) -> str:
 
 
 CHECK_SECONDS = 10.0
-"""Time limit for one key. A correct history takes milliseconds, a hopeless one forever."""
+"""Time limit for one key. A valid history takes milliseconds, but the worst case is exponential."""
 TOTAL_SECONDS = 60.0
-"""Time limit for one history; keys not reached are unknown."""
+"""Time limit for a whole history. Keys that are not checked by then get the verdict UNKNOWN."""
 OPERATION_SECONDS = 0.0002
-"""Added to both limits for each operation; a correct one takes a fifth of this on its own core."""
+"""Added to both time limits for each operation.
+Checking a valid operation takes a fifth of this.
+"""
 SHOWN_CHARACTERS = 200
-"""Characters of an argument or answer in messages: a value can be a megabyte."""
+"""Maximum length of an argument or result in messages. A value can be a megabyte long."""
 CONFIGURATIONS = 500_000
-"""Visited configurations kept for one key."""
+"""Maximum number of visited configurations that the search keeps for one key."""
 EXPLAINING_CONFIGURATIONS = 50_000
-"""Limit of the second search of an invalid key, which shows how far any order gets. The first
-search stops earlier, when later answers prove that there is no legal order.
+"""Configuration limit for the second search of an invalid key, which looks for the longest valid
+prefix to explain the failure. The first search is pruned by revisions, so it stops earlier.
 """
 PARALLEL_OPERATIONS = 20_000
-"""With fewer operations, starting processes takes as long as they save."""
+"""Minimum number of operations for parallel checking. Below it, starting workers saves no time."""
 MEMORY_BYTES = 256 << 20
-"""Memory for all processes, by estimate; reached first if a key has thousands of operations."""
+"""Limit on the estimated memory of one key's search.
+Keys with very many operations reach it first.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyReport:
-    """The verdict on one key; if it is invalid, also how far the longest legal order gets."""
+    """The verdict for one key. For an invalid key, it includes the longest valid order."""
 
     key: str | None
     verdict: Verdict
     operations: int
     configurations: int
     prefix: tuple[Operation, ...] = ()
-    """The longest legal order found, from the beginning."""
+    """The longest valid order of operations that the search found."""
     stuck: Operation | None = None
-    """The operation that had returned by then, and cannot have taken effect anywhere."""
+    """The operation that had to follow `prefix`, but whose result was impossible there."""
     state: str = ""
-    """What the key contains after `prefix`, in words."""
+    """A description of the key's state after `prefix`."""
 
     def sentence(self) -> str:
-        """One line for people."""
+        """Return a one-line summary."""
         name = "" if self.key is None else f"{self.key}: "
         words = f"{name}{self.verdict.value} ({self.operations} operations)"
         if self.stuck is None:
@@ -391,9 +404,9 @@ def check(
     jobs: int | None = None,
     now: Callable[[], float] = time.monotonic,
 ) -> Report:
-    """Check a history; `register` describes the arguments and results.
+    """Check a history against a model. The module `register` describes the default model.
 
-    `jobs` is the number of processes; by default one per core if the history is large enough.
+    `jobs` is the number of worker processes. By default, a large history uses one per core.
     """
     by_key: dict[str | None, list[Operation]] = defaultdict(list)
     total = 0
@@ -403,11 +416,11 @@ def check(
     if jobs is None:
         jobs = (os.cpu_count() or 1) if total >= PARALLEL_OPERATIONS else 1
     if not model.step_of.__module__.startswith(__package__):
-        jobs = 1  # another process may not be able to import the model
+        jobs = 1  # a worker process may be unable to import a user's model
     deadline = now() + seconds + total * OPERATION_SECONDS
 
     def tasks() -> Iterator[_Task]:
-        """Yield the largest keys first, so that no process is left with a large one at the end."""
+        """Yield the keys with the most operations first, which balances the load of the workers."""
         for key in sorted(by_key, key=lambda key: len(by_key[key]), reverse=True):
             own = seconds_per_key + len(by_key[key]) * OPERATION_SECONDS
             yield _Task(model, key, by_key[key], min(own, deadline - now()))
@@ -448,7 +461,7 @@ def check_key(
     memory_bytes: int = MEMORY_BYTES,
     now: Callable[[], float] = time.monotonic,
 ) -> KeyReport:
-    """Check the operations on one key, in order of invocation."""
+    """Check the operations on one key, which must be sorted by invocation."""
     deadline = now() + seconds
 
     def bounded(search: Search, configurations: int) -> Verdict:
@@ -478,7 +491,7 @@ def check_key(
 
 
 def described(operation: Operation) -> str:
-    """Describe an operation."""
+    """Format an operation with its argument, result, process and event indexes."""
     argument = "" if operation.argument in (None, {}) else f" {shortened(operation.argument)}"
     ended = "" if operation.completed is None else f" to {operation.completed}"
     answer = "unknown" if operation.completed is None else shortened(operation.result)
@@ -489,15 +502,14 @@ def described(operation: Operation) -> str:
 
 
 def shortened(value: Any) -> str:
-    """Return an argument or an answer, shortened."""
+    """Format an argument or result as JSON, truncated to `SHOWN_CHARACTERS`."""
     text = json.dumps(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
 
 
 # -- Revisions: one order for the whole store
-#
-# Linearizability is checked key by key; revisions relate the keys. They must be unique and grow in
-# real time. Takes linear time.
+# Linearizability is checked for each key separately, but revisions are shared by all keys. This
+# check takes linear time, and verifies that revisions are unique and increase in real time.
 
 
 @dataclass(frozen=True, slots=True)
@@ -505,18 +517,18 @@ class RevisionReport:
     verdict: Verdict
     writes: int
     contradiction: str = ""
-    """The first pair of events that no single order explains, in words."""
+    """A description of the first pair of events whose revisions contradict each other."""
     events: tuple[int, ...] = ()
-    """Their indexes."""
+    """The indexes of the contradicting events."""
 
     def sentence(self) -> str:
-        """One line for people."""
+        """Return a one-line summary."""
         words = f"{self.verdict.value}: {self.writes} writes in one order of revisions"
         return f"{words}: {self.contradiction}" if self.contradiction else words
 
 
 def written_revision(operation: Operation) -> int | None:
-    """Return the revision at which the operation certainly changed something."""
+    """Return the revision of the operation's write, or None if no write is confirmed."""
     result = operation.result or {}
     if operation.f == "delete":
         revision = result.get("revision") if result.get("deleted") else None
@@ -528,7 +540,7 @@ def written_revision(operation: Operation) -> int | None:
 
 
 def seen_revision(operation: Operation) -> int:
-    """Return the highest revision in the answer; 0: none."""
+    """Return the highest revision in the operation's result, or 0 if the result has none."""
     result = operation.result or {}
     current = result.get("current") or {}
     shown = (written_revision(operation), result.get("mod_revision"), current.get("mod_revision"))
@@ -536,8 +548,8 @@ def seen_revision(operation: Operation) -> int:
 
 
 def check_revisions(events: Iterable[Event]) -> RevisionReport:
-    """Invalid if a revision was used twice, or if a write that began after the revision was seen
-    got it.
+    """Check that each write has a unique revision, above all revisions seen
+    before the write started.
     """
     answered = [op for op in operations(events) if op.completed is not None]
     starts = {op.invoked: op for op in answered}
@@ -576,7 +588,7 @@ REVISIONS = "revisions"
 
 
 def on_keys(events: Sequence[Event]) -> list[Event]:
-    """Return the events of get, put, cas and delete; a history may have others."""
+    """Return only the events of `get`, `put`, `cas` and `delete` operations."""
     return [event for event in events if event.f in STEPS]
 
 
@@ -586,9 +598,7 @@ def linearizable(events: Sequence[Event]) -> list[Finding]:
 
 
 def linearizability_findings(report: Report) -> list[Finding]:
-    """Return one finding if all keys are linearizable; else one for each key that is not, or may
-    not be.
-    """
+    """Return one finding for each invalid or unknown key, or one summary if all keys are valid."""
     doubtful = [key for key in report.keys if key.verdict is not Verdict.VALID]
     if doubtful:
         return [_finding(key) for key in doubtful]
@@ -596,7 +606,7 @@ def linearizability_findings(report: Report) -> list[Finding]:
 
 
 def ordered(events: Sequence[Event]) -> Finding:
-    """Check that revisions are unique and grow in real time over all keys."""
+    """Check that revisions are unique and increase in real time across all keys."""
     report = check_revisions(on_keys(events))
     return Finding(REVISIONS, report.verdict, report.sentence(), contradiction=report.events)
 

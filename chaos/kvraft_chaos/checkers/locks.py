@@ -1,6 +1,4 @@
-"""Checks locks: one holder at a time, growing tokens, and writes accepted only with a current
-token.
-"""
+"""Checks locks: mutual exclusion, increasing fencing tokens, and rejection of stale tokens."""
 
 from bisect import bisect
 from collections.abc import Iterable, Mapping, Sequence
@@ -20,27 +18,26 @@ from kvraft_chaos.history import Event
 from kvraft_client.policy.progress import ATTACH_MARGIN_S, ATTACH_S, LeaseClock
 
 # -- Exclusion and tokens, as clients observed them
-#
-# Only certain facts are judged. A client certainly holds a lock from when it was told until the
-# last moment at which it could rely on it: by its clock, by the store's answer, or by the lease of
-# the lock.
+# The check uses only the periods in which a client certainly held a lock. Such a period starts when
+# the grant arrives. It lasts until the latest time for which the client's clock, a response from
+# the store or the lock's lease proves that the lock was still held.
 
 
 EXCLUSION, TOKENS = "one holder", "tokens"
 MS = 1_000_000
 SECOND = 1_000 * MS
 UNCONFIRMED_NS = int((ATTACH_S - ATTACH_MARGIN_S) * SECOND)
-"""How long a client may rely on a grant that it has not confirmed."""
+"""Time for which a client may rely on a lock grant that it has not confirmed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A time span in which a token was certainly held."""
+    """A period in which a client certainly held a lock with one fencing token."""
 
     acquire: TimedCall
     until_ns: int
     witness: TimedCall
-    """The call that shows that it was still held."""
+    """The call that proves that the lock was held until `until_ns`."""
 
     @property
     def name(self) -> str:
@@ -55,15 +52,18 @@ class Holding:
         return self.acquire.ended_ns
 
     def given(self) -> str:
-        """Describe the token; a negative one was made up for a program that does not name
-        tokens.
+        """Describe the grant.
+
+        A negative token is a placeholder, used if the program records none.
         """
         event = f"event {self.acquire.ended_index}"
         return f"token {self.token} ({event})" if self.token >= 0 else f"since {event}"
 
     def meets(self, earlier: "Holding") -> bool:
-        """Whether both were held at the same time. Even if nothing shows that a lock was held until
-        the answer came, it was held at some moment between request and answer.
+        """Whether this period certainly overlaps an earlier one.
+
+        Even if this period is empty, the lock was held at some moment between the acquire request
+        and its response.
         """
         lasts = self.until_ns > self.from_ns
         within = self.acquire.sent_ns >= earlier.from_ns
@@ -71,7 +71,7 @@ class Holding:
 
 
 def holdings(calls: Sequence[TimedCall]) -> list[Holding]:
-    """Return what was certainly held, in order of the grants' answers."""
+    """Return the periods in which locks were certainly held, sorted by their start."""
     by_token: dict[tuple[str, int], list[TimedCall]] = {}
     renewals: dict[int, list[TimedCall]] = {}
     for call in calls:
@@ -117,7 +117,9 @@ def check_exclusion(events: Iterable[Event]) -> Finding:
 
 
 def check_tokens(events: Iterable[Event]) -> Finding:
-    """Check that a lock requested after another grant was answered has a larger token."""
+    """Check that each token is unique, and larger than all tokens granted
+    before it was requested.
+    """
     grants = [call for call in timed_calls(events) if call.f == "acquire" and call.is_ok]
     if not grants:
         return Finding(TOKENS, Verdict.UNKNOWN, "no lock was granted")
@@ -143,7 +145,9 @@ def check_tokens(events: Iterable[Event]) -> Finding:
 
 
 def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
-    """Yield the calls that show that the token was held."""
+    """Yield each call that proves that the lock was held, with the time for
+    which it proves this.
+    """
     for use in uses:
         if not use.is_ok:
             continue
@@ -156,7 +160,10 @@ def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
 def _by_lease(
     acquire: TimedCall, uses: Iterable[TimedCall], lease: Iterable[TimedCall]
 ) -> Iterable[tuple[int, TimedCall]]:
-    """Return until when the lease given by the script keeps the lock; leases never end early."""
+    """Yield the times until which each lease renewal guarantees the lock.
+
+    Leases never expire early.
+    """
     given_up = [each.sent_ns for each in uses if each.f == "release"]
     given_up += [each.sent_ns for each in lease if each.f == "revoke"]
     given_up += [acquire.sent_ns + UNCONFIRMED_NS]
@@ -179,16 +186,16 @@ def _invalid(checker: str, sentence: str, *calls: TimedCall) -> Finding:
     return Finding(checker, Verdict.INVALID, sentence, calls[-1].key, indexes)
 
 
-# -- Fenced writes: accepted with the newest token of the lock, and only with that
+# -- Fenced writes: only the current token of a lock may be accepted
 
 
 NAME = "fences"
 Place = tuple[str, int]
-"""A lock's name and one of its tokens."""
+"""A lock name and a fencing token of that lock."""
 
 
 def check_fences(events: Iterable[Event]) -> Finding:
-    """Check fenced writes by revision, by what each client knew, and by what was refused."""
+    """Check that fenced writes are accepted with a current token and rejected with a stale one."""
     calls = timed_calls(events)
     fenced = [call for call in calls if call.f == "fenced_put"]
     if not fenced:
@@ -211,7 +218,7 @@ def _as_promised(fenced: Sequence[TimedCall]) -> Finding:
 
 
 def _not_as_logged(calls: Sequence[TimedCall]) -> Finding | None:
-    """The log must contain the accepted writes, and none that was refused or never sent."""
+    """Check that the change log has every accepted write, and no rejected or unsent write."""
     for prefix in dict.fromkeys(call.key for call in calls if call.f == "log"):
         log = final_log(calls, prefix)
         below = [write for write in writes(calls) if write.key.startswith(prefix)]
@@ -222,7 +229,7 @@ def _not_as_logged(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _out_of_order(calls: Sequence[TimedCall], fenced: Iterable[TimedCall]) -> Finding | None:
-    """In order of revisions, the tokens of a lock never decrease, including unknown writes."""
+    """Check that, in revision order, the applied writes of a lock never have a decreasing token."""
     logged = revisions_of_values(calls)
     applied: list[tuple[int, TimedCall]] = []
     for call in fenced:
@@ -246,8 +253,8 @@ def _out_of_order(calls: Sequence[TimedCall], fenced: Iterable[TimedCall]) -> Fi
 
 
 def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
-    """A token must not be accepted after somebody was told that it is no longer held, or has seen a
-    newer one.
+    """Check that no token is accepted after a client saw that it was stale,
+    or got a newer token.
     """
     newest: dict[str, TimedCall] = {}
     over: dict[Place, TimedCall] = {}
@@ -276,7 +283,7 @@ def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _accepted(call: TimedCall, logged: Mapping[tuple[str, str], int]) -> bool:
-    """Whether the token was accepted, according to the answer, or without one to the log."""
+    """Whether the token was accepted, according to the response or else to the change log."""
     if call.f == "check_fence":
         return call.is_ok and bool(call.result["held"])
     in_log = (call.key, call.argument.get("value", "")) in logged
@@ -293,7 +300,7 @@ def _learn(call: TimedCall, newest: dict[str, TimedCall], over: dict[Place, Time
 
 
 def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
-    """While somebody certainly holds a lock, no other token of it may be accepted."""
+    """Check that no other token of a lock is accepted while a client certainly holds the lock."""
     held: dict[str, list[Holding]] = {}
     for holding in holdings(calls):
         held.setdefault(holding.name, []).append(holding)
@@ -313,7 +320,7 @@ def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _refused_while_held(calls: Sequence[TimedCall]) -> Finding | None:
-    """A write must not be refused while its client can rely on the lock."""
+    """Check that a token is not rejected while its client is entitled to rely on the lock."""
     refusals: dict[Place, TimedCall] = {}
     for call in calls:
         if call.f in ("fenced_put", "check_fence") and _says_over(call):
@@ -336,7 +343,7 @@ def _says_over(call: TimedCall) -> bool:
             return call.failed_with("STALE_FENCE")
         case "check_fence":
             return call.is_ok and not call.result["held"]
-        case "release":  # either it was released now, or it was not held any more
+        case "release":  # the lock was either released by this call or already lost
             return call.is_ok and call.result["released"] is not None
     return False
 

@@ -1,4 +1,4 @@
-"""Checks histories of chaos runs and of users' programs, by the name of a model."""
+"""Checks a history from a chaos run or a user's program against a named model."""
 
 import difflib
 import json
@@ -32,7 +32,7 @@ from kvraft_chaos.checkers.replay import check_replay
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError, Operation, operations, require_one_clock
 
-# -- Fields that a model compares; others cannot affect a verdict
+# -- The fields that the models compare
 
 
 FIELDS = "fields"
@@ -63,7 +63,7 @@ ANSWERS: dict[str, frozenset[str]] = {
     "check_fence": frozenset({"held"}),
     "hold": frozenset({"held"}),
 }
-"""By operation. An `open` may answer anything."""
+"""The result fields that the models compare, by operation. The result of `open` is ignored."""
 REFUSED_CAS = frozenset({"succeeded", "current"})
 
 
@@ -72,14 +72,14 @@ class Unread(NamedTuple):
 
     f: str
     part: str
-    """Where it was found: `argument`, `answer` or `current`."""
+    """The location of the field: `argument`, `answer` or `current`."""
     name: str
     known: frozenset[str]
-    """The fields that the model compares there."""
+    """The fields that the model compares at that location."""
 
 
 def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Return a finding for each field that the model of these operations does not read."""
+    """Return a finding for each field of the operations in `words` that the model ignores."""
     found: dict[Unread, list[int]] = {}
     for event in events:
         if event.f in words:
@@ -89,10 +89,10 @@ def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Findi
 
 
 def mixed(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Return a finding if a register contains both `true` and 1, or `false` and 0, which compare as
-    equal here.
+    """Return a finding if a register holds both `true` and 1, or both `false` and 0.
 
-    One finding is enough, because a program that mixes them does so everywhere.
+    Python compares these values as equal, so the checker cannot distinguish them. Only the first
+    case is reported.
     """
     seen: dict[tuple[str | None, float], bool] = {}
     for event in events:
@@ -132,7 +132,7 @@ def _unread(event: Event) -> Iterator[Unread]:
 def _beyond(
     f: str, part: str, said: dict[str, Any], known: frozenset[str] | None
 ) -> Iterator[Unread]:
-    """Return unknown fields. A field that is null counts as missing."""
+    """Yield the fields that are not in `known`. A null field counts as missing."""
     if known is not None:
         for name, value in said.items():
             if name not in known and value is not None:
@@ -152,13 +152,15 @@ def _snake_case(name: str) -> str:
     return re.sub("([A-Z])", r"_\1", name).lower()
 
 
-# -- Contradictions that something not compared may explain
+# -- Contradictions that may result from the way the history was recorded
 
 
 def excused(
     findings: Iterable[Finding], events: Sequence[Event], model: str, initial: Register | None
 ) -> list[Finding]:
-    """Return the findings; a contradiction is UNKNOWN if it may come from how it was recorded."""
+    """Downgrade INVALID findings to UNKNOWN if the way the history was
+    recorded may explain them.
+    """
     given = list(findings)
     if not any(each.verdict is Verdict.INVALID for each in given):
         return given
@@ -173,7 +175,10 @@ def excused(
 
 
 def _excused(finding: Finding, reason: str | None) -> Finding:
-    """Only the order of the operations is in doubt: revisions and tokens speak for themselves."""
+    """Downgrade a finding about operation order.
+
+    Findings about revisions and tokens stay INVALID.
+    """
     in_doubt = finding.checker in (LINEARIZABILITY, EXCLUSION)
     if reason is None or not in_doubt or finding.verdict is not Verdict.INVALID:
         return finding
@@ -183,7 +188,7 @@ def _excused(finding: Finding, reason: str | None) -> Finding:
 def _with_initial_value(
     finding: Finding, events: Sequence[Event], initial: Register | None
 ) -> Finding:
-    """Qualify a contradiction that the register's initial value may explain."""
+    """Downgrade a finding, or add a hint to it, if the register's initial value may explain it."""
     if finding.checker != LINEARIZABILITY or not finding.contradiction:
         return finding
     unwritten = _unwritten(finding, events)
@@ -215,7 +220,7 @@ def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
 
 
 def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, str]:
-    """Return the keys that an operation may have changed that the model does not know."""
+    """Map each key that an operation unknown to the model may have changed to an explanation."""
     return {
         event.key: f"{event.f!r} (event {event.index}) is not judged and may have changed it"
         for event in events
@@ -226,7 +231,9 @@ def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, s
 def _numbers_as_text(
     events: Sequence[Event], model: str, initial: Register | None
 ) -> dict[str | None, str]:
-    """Return the keys of a register that hold a number and also its text, such as 5 and "5"."""
+    """Map each register that holds both a number and its text, such as 5 and
+    "5", to an explanation.
+    """
     if model != "register":
         return {}
     values: dict[str | None, set[Any]] = defaultdict(lambda: {(initial or INITIAL).value})
@@ -242,7 +249,11 @@ def _numbers_as_text(
 
 
 def _other_keys(events: Sequence[Event], model: str) -> dict[str | None, str]:
-    """Return the keys under which operations on several objects, or on half of one, may stand."""
+    """Map each `key` value that seems to be recorded wrongly to an explanation.
+
+    Either the key was recorded in the argument instead of the event, or the operations of one bank
+    were recorded under several keys.
+    """
     named = any(
         event.key is None and isinstance(event.value, dict) and "key" in event.value
         for event in events
@@ -257,7 +268,7 @@ def _other_keys(events: Sequence[Event], model: str) -> dict[str | None, str]:
     return found
 
 
-# -- The types of arguments and answers: wrong ones are refused, not ignored
+# -- Type checks of arguments and results
 
 
 PARTS: dict[str, tuple[type | UnionType, str]] = {
@@ -271,7 +282,7 @@ PARTS: dict[str, tuple[type | UnionType, str]] = {
     "lease_id": (int | None, "a whole number"),
     "ms": (int | float, "a number"),
 }
-"""The expected type of each part of an argument or answer."""
+"""The required type of each field of an argument or result, and its description for errors."""
 NEEDED = {
     ("fenced_put", "invoke"): ("token",),
     ("check_fence", "invoke"): ("token",),
@@ -279,15 +290,15 @@ NEEDED = {
     ("hold", "invoke"): ("token", "ms"),
     ("hold", "ok"): ("held",),
 }
-"""Parts without which an event has no meaning."""
+"""The required fields, by operation and event type."""
 
 
 def objects(
     events: Iterable[Event], words: Collection[str], *, yes_or_no: Collection[str] = ()
 ) -> None:
-    """Raise HistoryError unless arguments and answers of these operations are objects or missing.
+    """Raise HistoryError unless the operations in `words` have objects or null as their values.
 
-    `yes_or_no`: operations that may answer true or false instead.
+    The operations in `yes_or_no` may also have true or false as their result.
     """
     for event in events:
         if event.f not in words:
@@ -319,20 +330,22 @@ def _parts(event: Event, value: dict[str, Any]) -> None:
 # -- The specification of a bank in a user's program: all accounts are one object
 #
 #     open      {"balances": {name: n}}                  -> anything
-#     transfer  {"from": name, "to": name, "amount": n}  -> {"done": true | false}, nothing: done
-#     read      null                                     -> {"balances": {name: n}}, all or some
+#     transfer  {"from": name, "to": name, "amount": n}  -> {"done": true | false}, default true
+#     read      null                                     -> {"balances": {name: n}}, any subset
 #
-# No account may be overdrawn, so a transfer succeeds if and only if there is enough money. Accounts
-# that nobody opened hold 0.
+# No account may be overdrawn, so a transfer succeeds if and only if there is enough money. An
+# account that was never opened has a balance of 0.
 
 
 Balances = frozenset[tuple[str, int]]
-"""The accounts that are not empty; hashable, so that states can be compared and remembered."""
+"""The accounts with a nonzero balance.
+The type is hashable, so that the search can cache states.
+"""
 BANK_OPERATIONS = frozenset({"open", "transfer", "read"})
 
 
 def step_of(operation: Operation) -> Step:
-    """Return the step of the operation."""
+    """Return the state transition of a bank operation."""
     try:
         return _step(operation)
     except (KeyError, TypeError, AttributeError, ValueError) as error:
@@ -396,17 +409,17 @@ def _shows(state: State, seen: Mapping[str, int]) -> bool:
 
 
 def observes(operation: Operation) -> bool:
-    """True for a read and a refused transfer."""
+    """Whether the operation is a read or a rejected transfer, which change nothing."""
     return operation.f == "read" or (operation.result or {}).get("done") is False
 
 
 def placeable(operations: Sequence[Operation]) -> list[Operation]:
-    """Remove unknown reads, which constrain nothing."""
+    """Remove reads with an unknown outcome, because they cannot affect the verdict."""
     return [each for each in operations if each.completed is not None or each.f != "read"]
 
 
 def shown(state: State) -> str:
-    """The balances, for people."""
+    """Format the balances for messages."""
     balances: dict[str, Any] = _thawed(state)
     return ", ".join(f"{name}: {balances[name]}" for name in sorted(balances)) or "nothing"
 
@@ -415,15 +428,15 @@ BANK_MODEL = Model("bank", frozenset(), step_of, observes, placeable, shown=show
 
 
 # -- Locks in a user's program, converted to the events that the lock checkers expect
-#
-# A program may record only that it acquired and released. What it leaves out proves nothing.
+# A program may record as little as its acquire and release calls. The checkers draw no conclusions
+# from details that the program omits.
 
 
 RELEASES = "releases"
 LOST = "STALE_FENCE", "LOCK_LOST"
-"""Errors of a write after a loss: the store's, and the client's own."""
+"""The error reasons that the store and the client give for a write after a lock was lost."""
 Place = tuple[str | None, int | None]
-"""A lock's name and one of its tokens."""
+"""A lock name and a fencing token of that lock."""
 
 
 class LockEvents:
@@ -431,18 +444,18 @@ class LockEvents:
 
     def __init__(self) -> None:
         self._ambiguous: Event | None = None
-        self._made_up = count(-1, -1)  # below those of any store
+        self._made_up = count(-1, -1)  # placeholder tokens are negative, unlike real tokens
         self._invokes: dict[int, Event] = {}
         self._tokens: dict[tuple[int, str | None], int] = {}
-        """The token of each process and lock."""
+        """The latest token, by process and lock name."""
         self._ended: set[Place] = set()
-        """Released (perhaps) or lost: another release has no effect and raises no error."""
+        """Grants that were lost or possibly released. Releasing them again is a harmless no-op."""
 
     @property
     def ambiguous(self) -> Finding | None:
-        """The finding for a release that may belong to any of several grants, if there is one.
+        """An UNKNOWN finding if a release could not be matched to a grant, otherwise None.
 
-        Then it is not known how long any of them lasted.
+        Without the match, the checker cannot determine how long the lock was held.
         """
         event = self._ambiguous
         if event is None:
@@ -452,7 +465,7 @@ class LockEvents:
         return Finding(RELEASES, Verdict.UNKNOWN, f"{words} acquired: {advice}", event.key)
 
     def convert(self, events: Iterable[Event]) -> Iterator[Event]:
-        """Yield the converted events, with times that grow in their order."""
+        """Yield the converted events, with strictly increasing timestamps."""
         last_ns: int | None = None
         for event in events:
             last_ns = event.time_ns if last_ns is None else max(event.time_ns, last_ns + 1)
@@ -460,7 +473,8 @@ class LockEvents:
 
     def _convert(self, event: Event) -> Event:
         answer = event.value if isinstance(event.value, dict) else {}
-        number = int | None if event.type == "ok" else int  # null: the lock was not acquired
+        # a null token means that the lock was not acquired
+        number = int | None if event.type == "ok" else int
         if not isinstance(answer.get("token", 0), number):
             raise HistoryError(f"event {event.index}: a token is a number, not {answer['token']!r}")
         if event.type == "invoke":
@@ -508,7 +522,7 @@ class LockEvents:
 LOCK_OPERATIONS = frozenset({"acquire", "release", "fenced_put", "check_fence", "hold"})
 LEASE_OPERATIONS = frozenset({"grant", "keep_alive", "revoke"})
 CHAOS_OPERATIONS = LEASE_OPERATIONS | {"log", "pause", "txn", "list"}
-"""Operations that only chaos workloads record; checkers read them or ignore them."""
+"""Operations that only chaos workloads record. They are never reported as unknown to a model."""
 OPERATIONS = {"register": frozenset(STEPS), "bank": BANK_OPERATIONS, "lock": LOCK_OPERATIONS}
 """The operations of each model, by the names that `kvraft verify --model` accepts."""
 
@@ -525,7 +539,7 @@ def judge(
         raise HistoryError(f"there is no model {model!r}: {', '.join(OPERATIONS)}")
     if initial is not None and model != "register":
         raise HistoryError("only the model register takes an initial value")
-    operations(events)  # pairs events, so that a malformed history is reported first
+    operations(events)  # report unpaired events before any other problem
     require_one_clock(events)
     if isinstance(model, Model):
         return linearizability_findings(check(events, model=model))
@@ -543,7 +557,11 @@ def judge(
 
 
 def _harmless(model: str) -> frozenset[str]:
-    """Return the operations that need no doubt: a lock may share its key with what it protects."""
+    """Return the operations that cannot explain a contradiction in this model.
+
+    They include some operations of other models, because a lock may have the same name as the key
+    that it protects.
+    """
     others = OPERATIONS["register"] if model == "lock" else LOCK_OPERATIONS - {"fenced_put"}
     return OPERATIONS[model] | CHAOS_OPERATIONS | others
 
@@ -551,9 +569,9 @@ def _harmless(model: str) -> frozenset[str]:
 def not_judged(
     events: Sequence[Event], model: str, *, on_judged_keys: bool = False
 ) -> dict[str, int]:
-    """Count the operations that the model does not know, which may be misspelt.
+    """Count the operations that the model does not know, which may be misspelled.
 
-    `on_judged_keys`: only those on keys with known operations.
+    With `on_judged_keys`, count only operations on keys that the model checks.
     """
     words = _harmless(model) if on_judged_keys else OPERATIONS[model] | CHAOS_OPERATIONS
     asked = Counter((event.f, event.key) for event in events if event.type == "invoke")
@@ -566,7 +584,7 @@ def not_judged(
 
 
 def not_compared(events: Sequence[Event], model: str) -> list[Finding]:
-    """Return findings about fields that the model does not read, or does not distinguish."""
+    """Return findings for fields that the model ignores and values that it cannot distinguish."""
     words = OPERATIONS[model]
     found = unread_fields(events, words)
     return found + (mixed(events, words) if model == "register" else [])
@@ -580,7 +598,7 @@ def _register(events: Sequence[Event], initial: Register) -> list[Finding]:
 
 
 def _bank(events: Sequence[Event]) -> list[Finding]:
-    """Check a bank, recorded by a user's program or by the workload of that name."""
+    """Check a bank history from a user's program or from the `bank` workload."""
     if any(event.f in BANK_OPERATIONS for event in events):
         own = [event for event in events if event.f in BANK_OPERATIONS]
         objects(own, BANK_OPERATIONS)
@@ -599,7 +617,7 @@ def _lock(events: Sequence[Event]) -> list[Finding]:
     if converter.ambiguous is not None:
         findings.append(converter.ambiguous)
     grants = [event for event in converted if event.f == "acquire" and event.type == "ok"]
-    if all(event.value["token"] >= 0 for event in grants):  # none is made up
+    if all(event.value["token"] >= 0 for event in grants):  # the program recorded every token
         findings.append(check_tokens(converted))
     if any(event.f == "fenced_put" for event in events):
         findings.append(check_fences(converted))
@@ -622,7 +640,7 @@ def _some(events: Sequence[Event], words: Collection[str], model: str) -> None:
 
 
 OTHERS_SHOWN = 8
-"""Names of unknown operations in a message, which has one line."""
+"""Maximum number of unknown operation names in an error message."""
 
 
 def _unanswered(events: Iterable[Event], words: Collection[str]) -> list[Finding]:

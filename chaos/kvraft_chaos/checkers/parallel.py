@@ -1,8 +1,8 @@
-"""Checks keys in several processes; a key whose process dies is unknown.
+"""Runs checks in worker processes. If a worker dies, its key gets the verdict UNKNOWN.
 
-The processes are plain children that communicate over pipes. Nothing of the caller is forked (gRPC
-and threads do not survive that) or imported again (a script without a `__main__` guard would
-rerun).
+The workers are ordinary subprocesses that communicate over pipes. They are not forked, because gRPC
+and threads do not survive a fork. They do not import the caller's main module either, because a
+script without a `__main__` guard would run again.
 """
 
 import contextlib
@@ -21,9 +21,9 @@ COMMAND = (sys.executable, "-m", "kvraft_chaos.checkers.parallel")
 
 
 def serve(requests: BinaryIO, replies: BinaryIO) -> None:
-    """Process requests in order until the input ends: (function, task) -> result.
+    """Read (function, task) pairs until end of input, and write the result of each call.
 
-    An exception is returned for the caller to raise, except MemoryError, which ends the process.
+    Exceptions are sent back for the parent to raise. MemoryError makes the worker exit instead.
     """
     while True:
         try:
@@ -34,14 +34,14 @@ def serve(requests: BinaryIO, replies: BinaryIO) -> None:
             result = function(task)
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - it is raised where it was asked for
+        except Exception as error:  # noqa: BLE001 - the parent process raises it
             result = error
         pickle.dump(result, replies)
         replies.flush()
 
 
 class _Worker(Generic[Task, Result]):
-    """A child process, started when first needed, and again after it died."""
+    """A worker process that is started on first use, and restarted if it dies."""
 
     def __init__(self, function: Callable[[Task], Result], command: Sequence[str]) -> None:
         self._function = function
@@ -49,7 +49,7 @@ class _Worker(Generic[Task, Result]):
         self._process: subprocess.Popen[bytes] | None = None
 
     def ask(self, task: Task) -> Result | None:
-        """Return the result; None: the process died, usually because memory ran out."""
+        """Run a task in the worker. Return None if the worker died, usually for lack of memory."""
         if self._process is None:
             self._process = subprocess.Popen(  # noqa: S603  (our own command)
                 self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -87,9 +87,10 @@ def spread(
     *,
     command: Sequence[str] = COMMAND,
 ) -> list[tuple[Task, Result | None]]:
-    """Run all tasks, in any order; each is taken from the iterator when a process is free.
+    """Run all tasks in `jobs` workers, and return them with their results in any order.
 
-    The first exception ends everything and is raised.
+    A task is taken from the iterator only when a worker is free. The first exception stops all
+    workers and is raised.
     """
     done: list[tuple[Task, Result | None]] = []
     taking = Lock()

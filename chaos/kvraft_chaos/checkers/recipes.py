@@ -1,4 +1,4 @@
-"""Checks the seats, quota and queue recipes against the store's log."""
+"""Checks the seats, quota and work queue recipes against the store's change log."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -8,7 +8,7 @@ from kvraft_chaos.checkers.store_log import Change, TimedCall, final_log, timed_
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event
 
-# -- Seats: never more guests than seats, and every guest got the right answer
+# -- Seats: a show is never oversold, and each response matches the change log
 
 
 SEATS = "seats"
@@ -16,8 +16,9 @@ TAKEN, FREED = "taken", "given back"
 
 
 def check_seats(events: Iterable[Event], prefix: str, seats: int) -> Finding:
-    """Replay `PREFIX/SHOW/free` and `PREFIX/SHOW/guests/GUEST`; each guest belongs to one
-    client.
+    """Replay the changes of `PREFIX/SHOW/free` and `PREFIX/SHOW/guests/GUEST`.
+
+    The check assumes that only one client makes the calls for each guest.
     """
     calls = timed_calls(events)
     log = final_log(calls, f"{prefix}/")
@@ -63,7 +64,7 @@ def _wrong_seats(show: str, changes: Sequence[Change], seats: int) -> str | None
 
 
 def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Change]) -> str | None:
-    """Return an answer to a guest that contradicts the log."""
+    """Describe a response to a guest that contradicts the change log, or return None."""
     happened = [FREED if change.value is None else TAKEN for change in changes if change.key == key]
     known: list[str] = []
     open_ends: list[str] = []
@@ -73,7 +74,7 @@ def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Cha
         if ask.is_unknown:
             open_ends.append(step)
         elif open_ends or not ask.is_ok:
-            continue  # after an unknown call nothing is certain
+            continue  # after an unknown outcome, the guest's state is uncertain
         elif step is TAKEN and ask.result["seated"] is not has_one:
             if has_one:
                 return f"was turned away (event {ask.ended_index}), and has a seat"
@@ -123,7 +124,7 @@ def _wrong_sum(log: Sequence[Change], total: int) -> str | None:
 
 
 def _spent_otherwise(key: str, spends: Sequence[TimedCall], log: Sequence[Change]) -> str | None:
-    """Return amounts that were spent but not reported, or reported but not spent."""
+    """Describe amounts that were spent without acknowledgement, or acknowledged but not spent."""
     values = [0, *(int(change.value or 0) for change in log if change.key == key)]
     counted = Counter(after - before for before, after in pairwise(values))
     told = Counter(
@@ -138,14 +139,14 @@ def _spent_otherwise(key: str, spends: Sequence[TimedCall], log: Sequence[Change
     return None
 
 
-# -- Work queues: every item is processed once, with its effect, in the order of its key
+# -- Work queues: each item is processed exactly once, and in order within its key
 
 
 QUEUE = "work queue"
 
 
 def check_queue(events: Iterable[Event], prefix: str) -> Finding:
-    """Compare `PREFIX/KEY/ITEM`, which workers remove, with the effect `PREFIX-done/ITEM`."""
+    """Check that each queue item `PREFIX/KEY/ITEM` has exactly one result `PREFIX-done/ITEM`."""
     calls = timed_calls(events)
     queue, done = final_log(calls, f"{prefix}/"), final_log(calls, f"{prefix}-done/")
     if queue is None or done is None:
@@ -192,7 +193,7 @@ def _added_otherwise(adds: Iterable[TimedCall], queue: Sequence[Change], prefix:
 
 
 def _done_otherwise(queue: Sequence[Change], done: Sequence[Change], prefix: str) -> str | None:
-    """An item's effect and its removal must be in one revision."""
+    """Check that an item's result is written in the same revision that removes the item."""
     removed = {change.key.split("/")[-1]: change for change in queue if change.value is None}
     effects = {change.key.removeprefix(f"{prefix}-done/"): change.revision for change in done}
     for item, change in removed.items():

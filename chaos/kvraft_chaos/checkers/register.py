@@ -1,16 +1,17 @@
 """The specification of one key: a register whose every write has a revision (etcd's mod_revision).
 
-Arguments and results of operations, as JSON (every part may be missing; a missing part constrains
-nothing, so that histories of registers without revisions are judged too):
+The arguments and results have the following JSON formats. A missing field is not checked, so
+histories without revisions can be checked too.
 
     get                                       -> {"value": v | null, "mod_revision": r}
-    put    {"value": v}                       -> {"mod_revision": r}, and its value again
+    put    {"value": v}                       -> {"mod_revision": r}, optionally with "value"
     cas    {"value": v, "expect": {...}}      -> {"succeeded": true, "mod_revision": r}
-                                              or {"succeeded": false, "current": as of a get}
+                                              or {"succeeded": false, "current": result of a get}
     delete                                    -> {"deleted": true | false, "revision": r}
 
-`expect` holds one or more of "absent", "value" (null: absent), "mod_revision". `current` null:
-absent. What a cas did has to be said, and a get has to answer with an object.
+`expect` has one or more of "absent", "value" and "mod_revision". A null "value" or "current" means
+that the key is absent. The result of a cas must have "succeeded", and the result of a get must be
+an object.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,17 +27,23 @@ EXPECTATIONS = {"absent", *SHOWN}
 
 
 class Register(NamedTuple):
-    """The state of one key. After an unknown write its revision is open until an answer shows
+    """The state of one key.
+
+    After a write with an unknown outcome, the revision stays undetermined until a response shows
     it.
     """
 
     value: str | None = ABSENT
     revision: int | None = 0
-    """mod_revision of the value, 0 while absent; None: unknown, but at least `floor`."""
+    """The value's mod_revision: 0 if the key is absent, or None if only its `floor` is known."""
     floor: int = 0
-    """Every later change of this key has a higher revision."""
+    """A lower bound on the current revision.
+    Every later change of the key has a higher revision.
+    """
     ruled_out: frozenset[int] = frozenset()
-    """Revisions that an open revision cannot be, because an expectation of them was refused."""
+    """Values that an undetermined revision cannot have, because a `cas` that
+    expected them failed.
+    """
 
     def __str__(self) -> str:
         if self.value is ABSENT:
@@ -53,11 +60,13 @@ def holding(value: Any) -> Register:
 
 
 Step = Callable[[Register], Register | None]
-"""Returns the state after the operation, or None if it cannot have taken effect in that state."""
+"""A function that returns the next state, or None if the operation is impossible in a state."""
 
 
 def bound(state: Register, revision: int | None) -> Register | None:
-    """Return the state if its revision was seen (None: it was not)."""
+    """Return the state with its revision set to an observed `revision`, or
+    None if that is impossible.
+    """
     if revision is None or revision == state.revision:
         return state
     if state.revision is not None or revision < state.floor or revision in state.ruled_out:
@@ -66,7 +75,7 @@ def bound(state: Register, revision: int | None) -> Register | None:
 
 
 def observed(state: Register, shown: dict[str, Any]) -> Register | None:
-    """Return the state, given an answer with its value, its revision, or both."""
+    """Return the state refined by an observed value or revision, or None if they contradict it."""
     revision = shown.get("mod_revision")
     if "value" not in shown and state.value is ABSENT:
         return None if revision else state
@@ -76,7 +85,10 @@ def observed(state: Register, shown: dict[str, Any]) -> Register | None:
 
 
 def written(state: Register, value: str | None, revision: int | None) -> Register | None:
-    """Return the state after a write at this revision (None: unknown, but higher)."""
+    """Return the state after a write, or None if `revision` is too low.
+
+    An unknown `revision` is None.
+    """
     if revision is not None and revision <= state.floor:
         return None
     floor = state.floor + 1 if revision is None else revision
@@ -84,7 +96,7 @@ def written(state: Register, value: str | None, revision: int | None) -> Registe
 
 
 def matched(state: Register, expect: dict[str, Any]) -> Register | None:
-    """Return the state if the expectation holds in it; None: it cannot hold."""
+    """Return the state refined by a `cas` condition being true, or None if it cannot be true."""
     if "absent" in expect and expect["absent"] != (state.value is ABSENT):
         return None
     if "value" in expect and state.value != expect["value"]:
@@ -95,7 +107,7 @@ def matched(state: Register, expect: dict[str, Any]) -> Register | None:
 
 
 def refusing(state: Register, expect: dict[str, Any]) -> Register | None:
-    """Return the state if the expectation fails in it; None: it cannot fail."""
+    """Return the state refined by a `cas` condition being false, or None if it cannot be false."""
     held = matched(state, expect)
     if held is None:
         return state
@@ -108,10 +120,10 @@ def refusing(state: Register, expect: dict[str, Any]) -> Register | None:
 
 
 def step_of(operation: Operation) -> Step:
-    """Return the step of the operation.
+    """Return the state transition of a register operation.
 
-    For an unknown operation this is the step if it changed something; if it changed nothing, it
-    need not be placed in the order at all.
+    For an unknown outcome, the transition assumes that the operation changed the key. An operation
+    that changed nothing can simply be left out of the order.
     """
     make = STEPS.get(operation.f)
     if make is None:
@@ -130,7 +142,10 @@ def step_of(operation: Operation) -> Step:
 
 
 def _revision(said: dict[str, Any], name: str = "mod_revision") -> int | None:
-    """Return the revision in an entry. TypeError: the revision or the value cannot be compared."""
+    """Return the revision field of an entry.
+
+    Raise TypeError if the revision or value has a wrong type.
+    """
     revision, value = said.get(name), said.get("value")
     if not isinstance(revision, int | None):
         raise TypeError(f"{name} is a whole number, not {revision!r}")
@@ -193,23 +208,28 @@ def _cas(argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Ste
 
 
 def observes(operation: Operation) -> bool:
-    """True for a get and for refused operations. A read that determines an open revision changes
-    the state, which the search notices by comparing.
+    """Whether the operation is a `get`, a failed `cas`, or a `delete` of an absent key.
+
+    Such an operation can still change the model's state by revealing an undetermined revision. The
+    search detects this by comparing the states.
     """
     result = operation.result or {}
     return operation.f == "get" or False in (result.get("succeeded"), result.get("deleted"))
 
 
 def covers(state: Register, other: Register) -> bool:
-    """Whether the values are equal, and the first state's future revisions are bound no more
-    closely.
+    """Whether `state` has the same value as `other`, and allows all revisions
+    that `other` allows.
     """
     bound_less = state.floor <= other.floor and not state.ruled_out
     return state == other or (state[:2] == other[:2] and bound_less)
 
 
 def rank(operation: Operation) -> int | None:
-    """Return the key's revision in the answer, below which `floor` cannot be from then on."""
+    """Return the key's revision in the operation's result.
+
+    It never decreases along a valid order.
+    """
     result = operation.result or {}
     if operation.f == "delete":
         revision = result.get("revision") if result.get("deleted") else None
@@ -217,7 +237,7 @@ def rank(operation: Operation) -> int | None:
         revision = (result.get("current") or {}).get("mod_revision")
     else:
         revision = result.get("mod_revision")
-    return revision or None  # 0: absent, at an unknown revision
+    return revision or None  # revision 0 means that the key is absent, which gives no rank
 
 
 STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
@@ -229,12 +249,12 @@ STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
 
 
 def placeable(operations: Iterable[Operation]) -> list[Operation]:
-    """Remove unknown operations that no order needs, which reduces the search.
+    """Remove unknown-outcome operations that cannot affect the verdict, to speed up the search.
 
-    An unknown read constrains nothing. An unknown write can be left out if no answer and no
-    expectation shows its value: it was overwritten unseen. It may be needed only if somebody
-    noticed a write without its value: a delete that found something, a refusal without a reason, an
-    unknown expected revision, or an expectation that the key exists.
+    An unknown read can always be removed. An unknown write can be removed if its value appears in
+    no result and no `cas` condition. The exception is a history in which a write can be detected
+    without its value: through a delete, a failed `cas` without the current entry, an expected
+    revision that no result shows, or a condition that the key exists.
     """
     given = list(operations)
     if all(operation.completed is not None for operation in given):
@@ -252,8 +272,8 @@ def placeable(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _shown_values(operations: Iterable[Operation]) -> tuple[set[str | None], bool]:
-    """Return every value that was seen or expected, and whether a write may be noticed without its
-    value.
+    """Return all values that were read or expected, and whether a write is
+    detectable without its value.
     """
     values: set[str | None] = set()
     known_revisions: set[int | None] = {None}
@@ -280,7 +300,7 @@ def _got(operation: Operation) -> dict[str, Any]:
 MODEL = model.Model(
     "register",
     INITIAL,
-    cast("Callable[[Operation], model.Step]", step_of),  # only called with its own states
+    cast("Callable[[Operation], model.Step]", step_of),  # the search passes only `Register` states
     observes,
     placeable,
     rank,

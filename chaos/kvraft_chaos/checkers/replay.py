@@ -1,11 +1,13 @@
-"""Replays the store's log: is there one order of all calls that explains every answer?
+"""Replays the store's change log to check that one order of all calls explains every response.
 
-The final log has all changes in order, so no search is needed. Each acknowledged write has a
-revision: the log must have its change there, its answer must fit the state before, and it must not
-have begun after that revision was seen. A read takes effect at the earliest revision that explains
-its answer and is not older than what had been seen when it began; an earlier revision never hurts
-later calls. Changes in the log that no client was told of must belong to calls with unknown
-outcomes, which settles those too. Takes n log n time.
+The change log, which is read at the end of a run, gives the order of all writes, so no search is
+needed. The check takes O(n log n) time and has three rules:
+
+- An acknowledged write must appear in the log at its revision, its response must match the
+  preceding state, and it must have started before any client saw that revision.
+- A read must match a revision at least as new as any that a client saw before the read started. The
+  read is placed at the earliest such revision, which constrains later calls least.
+- Every other change in the log must belong to a call with an unknown outcome.
 """
 
 import operator
@@ -19,26 +21,26 @@ from kvraft_chaos.checkers.store_log import Change, TimedCall, final_log, timed_
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
-# -- The specification of the store: what a call changes and answers, one after another
-#
-# Pure and short; calls and answers are described in `workloads.perform`. Replay compares answers
-# with it, and the in-memory store in tests is built on it.
+# -- The sequential specification of the store
+# The specification consists of pure functions. `workloads.perform` describes the format of calls
+# and results. The replay compares responses with this specification, and the tests build an
+# in-memory store on it.
 
 
 Version = tuple[str, int]
 """A value and the revision that wrote it."""
 Writes = dict[str, str | None]
-"""What a call writes, by key; None: deleted."""
+"""The values that a call writes, by key. None means that the key is deleted."""
 
 
 class View(Protocol):
     """The store at one revision."""
 
     def get(self, key: str) -> Version | None:
-        """Return the version of a key; None: absent."""
+        """Return the value and revision of a key, or None if the key is absent."""
 
     def keys(self, prefix: str) -> Sequence[str]:
-        """Return the existing keys, in order."""
+        """Return the existing keys with this prefix, in sorted order."""
 
 
 COMPARISONS: Mapping[str, Callable[[Any, Any], bool]] = {
@@ -53,8 +55,8 @@ WRITING_STEPS = {"put", "append", "add"}
 """Steps of a transaction that always write; a delete writes only if the key exists."""
 
 
-class Refused(Exception):  # noqa: N818  (an answer, as in the client)
-    """The store refuses the call in this state, and changes nothing."""
+class Refused(Exception):  # noqa: N818  (named like the client's result type)
+    """The store rejects the call in this state, and changes nothing."""
 
 
 class _Overlay:
@@ -82,7 +84,7 @@ class _Overlay:
         return True
 
     def change(self, key: str, kind: str, operand: Any) -> str:
-        """Append or add; return the new value."""
+        """Apply an `append` or `add` action to a key, and return the new value."""
         old = self.get(key)
         if kind == "append":
             value = f"{old[0] if old else ''}{operand}"
@@ -93,14 +95,14 @@ class _Overlay:
 
 
 def ask(view: View, f: str, key: str, argument: Any, revision: int) -> tuple[Writes, Any]:
-    """Return what the call writes, at `revision` if anything, and its complete answer."""
+    """Return a call's writes and its complete result, assuming that it writes at `revision`."""
     overlay = _Overlay(view, revision)
     answer = ANSWERS[f](overlay, key, argument or {}, revision)
     return overlay.writes, answer
 
 
 def entry(version: Version | None) -> dict[str, Any]:
-    """Return an entry as a get shows it."""
+    """Format a key's value and revision as the result of a `get`."""
     if version is None:
         return {"value": None}
     return {"value": version[0], "mod_revision": version[1]}
@@ -164,7 +166,10 @@ def _expected(found: Version | None, expect: Mapping[str, Any]) -> bool:
 
 
 def _holds(store: _Overlay, clause: Sequence[Any]) -> bool:
-    """For an absent key `!=` is true and every other comparison false."""
+    """Evaluate a transaction clause.
+
+    For an absent key, `!=` is true and other comparisons are false.
+    """
     kind, key, *rest = clause
     found = store.get(key)
     if kind in {"absent", "exists"}:
@@ -203,11 +208,11 @@ def _number(text: str) -> int:
 
 
 class Versions:
-    """Looks up versions in time logarithmic in the changes of a key."""
+    """All versions of all keys, indexed for binary search by revision."""
 
     def __init__(self, changes: Iterable[Change]) -> None:
         self.groups: dict[int, Writes] = defaultdict(dict)
-        """What each revision wrote, in order."""
+        """The writes of each revision, in revision order."""
         self._revisions: dict[str, list[int]] = defaultdict(list)
         self._values: dict[str, list[str | None]] = defaultdict(list)
         for change in changes:
@@ -217,7 +222,7 @@ class Versions:
         self._keys = sorted(self._revisions)
 
     def at(self, revision: int) -> "At":
-        """Return the store at that revision."""
+        """Return a view of the store at a revision."""
         return At(self, revision)
 
     def version(self, key: str, revision: int) -> Version | None:
@@ -249,7 +254,7 @@ class Versions:
 
 
 class At:
-    """Implements `View`."""
+    """A `View` of the store at one revision."""
 
     def __init__(self, versions: Versions, revision: int) -> None:
         self._versions, self._revision = versions, revision
@@ -261,7 +266,7 @@ class At:
         return [key for key in self._versions.keys(prefix) if self.get(key) is not None]
 
 
-# -- What an answer claims, compared with what it had to be
+# -- Comparing recorded results with expected results
 
 
 def wrote(call: TimedCall) -> bool:
@@ -279,14 +284,14 @@ def wrote(call: TimedCall) -> bool:
 
 
 def revision_of(call: TimedCall) -> int | None:
-    """Return the revision at which a call reports that it wrote or was decided."""
+    """Return the revision at which a call wrote or was evaluated, if its response states one."""
     if call.f in {"txn", "delete", "list"}:
         return call.result.get("revision")
     return call.result.get("mod_revision") if wrote(call) else None
 
 
 def shown_revision(call: TimedCall) -> int:
-    """Return the newest revision in the answer to a read."""
+    """Return the highest revision in the result of a read."""
     result = call.result
     shown = [each.get("mod_revision") for each in (result, result.get("current") or {})]
     shown += [row[2] for row in result.get("entries", ())]
@@ -302,7 +307,10 @@ def written_keys(call: TimedCall) -> set[str]:
 
 
 def agrees(told: Any, right: Any) -> bool:
-    """Whether all parts of the answer are right; missing parts constrain nothing."""
+    """Whether a recorded result matches the expected one.
+
+    Fields that were not recorded are ignored.
+    """
     if told == right:
         return True
     if isinstance(told, dict) and isinstance(right, dict):
@@ -316,7 +324,7 @@ NAME = "replay"
 
 
 def check_replay(events: Iterable[Event], prefix: str) -> Finding:
-    """Check all calls on keys below `prefix` against the final log, which the last call reads."""
+    """Check all calls on keys under `prefix` against the change log that was read at the end."""
     every = timed_calls(events)
     log = final_log(every, prefix)
     if log is None:
@@ -348,7 +356,7 @@ class _Contradiction(Exception):  # noqa: N818  (a finding)
 
 @dataclass(frozen=True, slots=True)
 class _Floor:
-    """The newest revision that any answer had shown, and the call that showed it."""
+    """The highest revision in any response so far, and the call that returned it."""
 
     revision: int = 0
     witness: TimedCall | None = None
@@ -358,19 +366,23 @@ class _Replay:
     def __init__(self, versions: Versions) -> None:
         self._versions = versions
         self._floors: dict[int, _Floor] = {}
-        """By index of the invocation."""
+        """The highest revision that clients had seen when each call started,
+        by invocation index.
+        """
         self._owners: dict[int, TimedCall] = {}
-        """By revision: the call that wrote it."""
+        """The call that wrote each revision."""
         self._points: list[tuple[int, bool, int]] = []
-        """Where each call took effect: revision, whether it only read, index of its invocation."""
+        """The linearization point of each call, as (revision, is read-only, invocation index)."""
         self.settled = 0
 
     def explained(self) -> list[int]:
-        """Return the invocations of the explained calls, in the order in which they took effect."""
+        """Return the invocation indexes of the calls that were linearized, in
+        linearization order.
+        """
         return [index for _, _, index in sorted(self._points)]
 
     def order(self, calls: Sequence[TimedCall]) -> None:
-        """Place every answered call, in order of the answers."""
+        """Assign a linearization point to each successful call, in the order of the responses."""
         newest = _Floor()
         for call, is_end in _moments(calls):
             if not is_end:
@@ -385,7 +397,7 @@ class _Replay:
                 newest = _Floor(point, call)
 
     def settle(self, calls: Sequence[TimedCall]) -> None:
-        """Find an unknown call for each change that no client was told of."""
+        """Match each unacknowledged change in the log to a call with an unknown outcome."""
         unknown = _by_key(call for call in calls if call.is_unknown)
         for revision, group in self._versions.groups.items():
             if revision in self._owners:
@@ -430,7 +442,7 @@ class _Replay:
         return revision
 
     def _read(self, call: TimedCall) -> int:
-        """Return the revision that explains the answer of a call that changed nothing."""
+        """Return the revision that explains the result of a call that changed nothing."""
         past = call.argument.get("revision") if call.f == "list" else None
         if past is not None:
             self._explains(call, past)
@@ -482,7 +494,7 @@ class _Replay:
         words = f"revision {revision} wrote {_shown(group)}"
         owners = {call.invoke.index: call for call in self._owners.values()}
         others = [c for c in calls if c.invoke.index not in owners and not c.is_unknown]
-        # Those that say where come first.
+        # Try the calls whose responses state this revision first.
         others.sort(key=lambda call: call.result.get("revision") != revision)
         denied = self._behind(others, revision, group)
         if denied is not None:
@@ -509,7 +521,7 @@ def _by_key(calls: Iterable[TimedCall]) -> dict[str, list[TimedCall]]:
 
 
 def _moments(calls: Iterable[TimedCall]) -> Iterator[tuple[TimedCall, bool]]:
-    """Return the invocations of all calls and the ends of answered ones, by time; True: an end."""
+    """Return all invocations and successful completions in time order, as (call, is completion)."""
     moments = [(call.invoke.index, call, False) for call in calls]
     moments += [(call.end.index, call, True) for call in calls if call.is_ok and call.end]
     moments.sort(key=lambda moment: moment[0])

@@ -1,4 +1,6 @@
-"""Calls with their answers, and the store's log, which settles unknown outcomes."""
+"""Calls paired with their responses, and the store's change log, which
+resolves unknown outcomes.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -8,14 +10,14 @@ from typing import Any
 from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
-# -- Calls with their answers and times, including failures
+# -- Calls with their responses and times, including failures
 #
 # If a call took effect, it did so at one moment between `sent_ns` and `ended_ns`.
 
 
 @dataclass(frozen=True, slots=True)
 class TimedCall:
-    """An invocation and its completion; `end` is None if there never was one."""
+    """An invocation and its completion. `end` is None if the call never completed."""
 
     invoke: Event
     end: Event | None
@@ -34,7 +36,9 @@ class TimedCall:
 
     @property
     def result(self) -> dict[str, Any]:
-        """The answer of a successful call; empty if it is not an object."""
+        """The result of a successful call, or an empty dictionary if the
+        result is not an object.
+        """
         value = None if self.end is None else self.end.value
         return value if isinstance(value, dict) else {}
 
@@ -52,7 +56,7 @@ class TimedCall:
 
     @property
     def ended_ns(self) -> int:
-        """When the answer came; only for calls that ended."""
+        """The time of the completion. The call must have completed."""
         assert self.end is not None
         return self.end.time_ns
 
@@ -63,15 +67,15 @@ class TimedCall:
 
     @property
     def indexes(self) -> tuple[int, ...]:
-        """The indexes of its events."""
+        """The history indexes of the call's invocation and completion."""
         return (self.invoke.index,) if self.end is None else (self.invoke.index, self.end.index)
 
     def follows(self, other: "TimedCall") -> bool:
-        """Whether it began after the other one had ended."""
+        """Whether this call started after `other` had completed."""
         return other.end is not None and other.end.index < self.invoke.index
 
     def failed_with(self, reason: str) -> bool:
-        """Whether the store refused it for this reason."""
+        """Whether the call failed with an error that contains this reason code."""
         return self.end is not None and self.end.type == "fail" and reason in (self.end.error or "")
 
 
@@ -89,12 +93,12 @@ def timed_calls(events: Iterable[Event]) -> list[TimedCall]:
     return list(found.values())
 
 
-# -- The store's log for some keys, read at the end
+# -- The store's change log for a key prefix, read at the end of a run
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One change of one key; `value` None: deleted."""
+    """One change of one key. `value` is None for a deletion."""
 
     revision: int
     key: str
@@ -102,7 +106,7 @@ class Change:
 
 
 def final_log(calls: Iterable[TimedCall], prefix: str) -> list[Change] | None:
-    """Return the last log of the prefix that was read; None: there is none."""
+    """Return the last change log that was read for the prefix, or None if none was read."""
     found: list[Change] | None = None
     for call in calls:
         if call.f == "log" and call.key == prefix and call.is_ok and call.end is not None:
@@ -111,7 +115,7 @@ def final_log(calls: Iterable[TimedCall], prefix: str) -> list[Change] | None:
 
 
 def revisions_of_values(calls: Iterable[TimedCall]) -> dict[tuple[str, str], int]:
-    """Return the revisions of each key's values in the logs that were read; values are unique."""
+    """Map each (key, value) in the change logs to its revision. Workloads write unique values."""
     logs = [call.end for call in calls if call.f == "log" and call.is_ok]
     changes = [each for end in logs if end is not None for each in _changes(end.value, end.index)]
     return {(each.key, each.value): each.revision for each in changes if each.value is not None}
@@ -119,7 +123,10 @@ def revisions_of_values(calls: Iterable[TimedCall]) -> dict[tuple[str, str], int
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A value that a call writes to a key (None: deleted), and the revision it was told, if any."""
+    """A call's write to one key, with the acknowledged revision if any.
+
+    `value` is None for a delete.
+    """
 
     call: TimedCall
     key: str
@@ -128,7 +135,9 @@ class Write:
 
 
 def writes(calls: Iterable[TimedCall]) -> list[Write]:
-    """Return the writes of calls; a transaction that took its other branch has none."""
+    """Return the writes that the calls requested, except in transactions
+    whose condition was false.
+    """
     found: list[Write] = []
     for call in calls:
         if call.f in ("put", "put_leased", "fenced_put"):
@@ -144,13 +153,13 @@ def writes(calls: Iterable[TimedCall]) -> list[Write]:
 
 
 def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Write] | None:
-    """Return the first write that the log has at another revision than its client was told."""
+    """Find the first write whose response contradicts the change log, and describe the problem."""
     changes = list(log)
     at = {(change.key, change.value): change.revision for change in changes}
     deleted = {(change.key, change.revision) for change in changes if change.value is None}
     for write in given:
         call, revision = write.call, at.get((write.key, write.value))
-        if write.value is None:  # a delete is seldom the last one of its key
+        if write.value is None:  # a key can be deleted many times, so match by revision
             revision = write.revision if (write.key, write.revision) in deleted else None
         if call.is_ok and (revision is None or write.revision not in (None, revision)):
             stands = "nowhere" if revision is None else f"at revision {revision}"
@@ -163,8 +172,8 @@ def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Wri
 
 
 def contradicted(checker: str, given: Iterable[Write], log: Iterable[Change]) -> Finding | None:
-    """Return a finding if the log has a write at another revision than told, or one that nobody
-    sent.
+    """Return a finding if the change log contradicts a response or has a
+    write that no client sent.
     """
     every, changes = list(given), list(log)
     wrong = not_as_told(every, changes)
@@ -175,7 +184,7 @@ def contradicted(checker: str, given: Iterable[Write], log: Iterable[Change]) ->
 
 
 def _nobodys(given: Iterable[Write], log: Iterable[Change]) -> str | None:
-    """Return the first value in the log that nobody wrote, or that occurs twice."""
+    """Describe the first value in the change log that no client wrote, or that occurs twice."""
     written = {(write.key, write.value) for write in given}
     seen: dict[tuple[str, str], int] = {}
     for change in log:

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvraft.formats.printable import printable
 
-# -- Verdicts. A checker that runs out of time says so; it never guesses
+# -- Verdicts. A checker that runs out of time returns UNKNOWN instead of guessing
 
 
 class Verdict(Enum):
@@ -15,11 +15,11 @@ class Verdict(Enum):
     INVALID = "invalid"
     UNKNOWN = "unknown"
     NOT_LOOKED_AT = "not looked at"
-    """There was nothing to read; it changes no verdict."""
+    """The checker's input was not available. This value does not affect the overall verdict."""
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:
-    """Combine verdicts: INVALID if any is, else UNKNOWN if any is."""
+    """Return INVALID if any verdict is invalid, else UNKNOWN if any is unknown, else VALID."""
     given = set(verdicts)
     for verdict in (Verdict.INVALID, Verdict.UNKNOWN):
         if verdict in given:
@@ -34,15 +34,17 @@ class Finding:
     checker: str
     verdict: Verdict
     sentence: str
-    """One line for people; names the first contradiction, if any."""
+    """A one-line explanation that describes the first contradiction, if there is one."""
     key: str | None = None
     contradiction: Sequence[int] = ()
-    """Indexes of the events that no legal order explains."""
+    """Indexes of the events that no valid order explains."""
     prefix: Sequence[int] = ()
-    """Indexes of the invocations of the longest legal order before them, in that order."""
+    """Invocation indexes of the longest valid order that precedes the contradiction."""
 
     def __post_init__(self) -> None:
-        """Keep keys with a line end from making lines of their own."""
+        """Escape control characters, so that a key with a newline cannot add
+        lines to the output.
+        """
         object.__setattr__(self, "sentence", printable(self.sentence))
 
     def in_doubt(self, reason: str) -> "Finding":

@@ -1,7 +1,7 @@
-"""Checks watches against the store's log, by etcd's guarantees for watches.
+"""Checks watches against the store's change log, using etcd's watch guarantees.
 
-An answer claims to contain all changes `from` one revision `through` another. Broken streams do not
-matter for that, so every answer is checked by itself.
+Each recorded watch result claims to contain all changes between the revisions `from` and `through`.
+The claim must hold even if the stream broke, so each result is checked separately.
 """
 
 from bisect import bisect_left, bisect_right
@@ -23,8 +23,9 @@ NAME = "watches"
 
 
 def check_watches(events: Iterable[Event], prefix: str) -> Finding:
-    """Check that events are ordered, unique, complete and equal to the log; without `from`, a watch
-    starts now.
+    """Check that watch events are ordered, unique, complete and equal to the change log.
+
+    A watch without `from` must start at the current revision.
     """
     calls = timed_calls(events)
     watches = [call for call in calls if call.f == "watch" and call.is_ok]
@@ -51,7 +52,7 @@ def check_watches(events: Iterable[Event], prefix: str) -> Finding:
 
 
 def _out_of_itself(watch: TimedCall) -> str | None:
-    """Check without the log: order, repeats, and the revisions that the answer itself claims."""
+    """Check that a watch result's events are ordered, unique and within its revision range."""
     begins, through = watch.result["from"], watch.result["through"]
     wanted = watch.argument.get("from")
     if wanted is not None and begins > wanted:
@@ -74,7 +75,7 @@ def _out_of_itself(watch: TimedCall) -> str | None:
 
 
 def _behind(watch: TimedCall) -> str | None:
-    """Check that a watch read after all faults has reached the end."""
+    """Check that a watch that ran after all faults were healed has reached the last revision."""
     until = watch.argument.get("until")
     if until is None or watch.result["through"] >= until:
         return None
@@ -106,8 +107,8 @@ def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
 
 
 def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
-    """A watch that starts now must start after everything that was acknowledged before the
-    request.
+    """Check that a watch without `from` starts after all writes acknowledged
+    before it was requested.
     """
     acknowledged = sorted(
         (write for write in writes(calls) if write.call.is_ok),

@@ -1,4 +1,8 @@
-"""A payment whose answer is lost is repeated blindly, or its outcome is asked for."""
+"""Drill: the response to a payment is lost, and the caller retries or asks for the outcome.
+
+A blind retry charges the account again. The kvraft client retries with the same request ID, and
+gets the stored response. If the call still times out, `Client.outcome` gives the final outcome.
+"""
 
 import time
 from collections.abc import Callable
@@ -22,17 +26,15 @@ QUESTION = "A payment of 30 timed out. Was the account charged? Should it be sen
 OPENING, PRICE = 100, 30
 NAIVE_TIMEOUT_S = 0.4
 TIMEOUT_S = 0.7
-"""Timeout of a call that should get no answer, but must end before another node leads."""
+"""Timeout for the calls that get no response. They must time out before a new leader is elected."""
 ARRIVAL_S = 0.05
-"""How long a request takes to arrive, without being processed."""
+"""Time to wait until a request has reached the leader but is not yet committed."""
 OUTAGE_S = 0.8
-"""How long answers are lost while requests arrive."""
+"""Duration of the outage in which requests arrive but responses are dropped."""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Lose the answer, then the request; repeat it, let the client repeat it, and ask for the
-    outcome.
-    """
+    """Compare blind retries, retries with a request ID, and asking the store for the outcome."""
     with environment.client() as kv:
         out.act("the naive way: no answer, so send it again")
         naive = naive_payment(out, environment, kv)
@@ -60,7 +62,7 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def naive_payment(out: Output, environment: Environment, kv: Client) -> int:
-    """Repeat plain calls until one is answered; return how often the account was charged."""
+    """Retry without a request ID until a response arrives, and return the number of charges."""
     kv.put("naive/account", str(OPENING))
     with plain_calls(environment.cluster.endpoint(environment.leader())) as calls:
 
@@ -76,7 +78,7 @@ def naive_payment(out: Output, environment: Environment, kv: Client) -> int:
 
 
 def store_payment(out: Output, environment: Environment, kv: Client) -> int:
-    """Pay with the client, whose answer is lost; return how often the account was charged."""
+    """Pay with the kvraft client while responses are dropped, and return the number of charges."""
     kv.put("store/account", str(OPENING))
     before = kv.metrics()
 
@@ -93,7 +95,7 @@ def store_payment(out: Output, environment: Environment, kv: Client) -> int:
 
 
 def _lose_the_answer(out: Output, environment: Environment, pay: Callable[[Event], None]) -> None:
-    """Lose the answers to a payment that has arrived."""
+    """Start a payment, and drop responses once its request has reached the leader."""
     go = Event()
 
     def lose() -> None:
@@ -110,7 +112,9 @@ def _lose_the_answer(out: Output, environment: Environment, pay: Callable[[Event
 
 
 def _ask(out: Output, environment: Environment, kv: Client) -> list[Fate]:
-    """Let a payment time out before and after it arrives, then ask for its outcome."""
+    """Return the outcomes of two timed-out payments: one lost its response,
+    the other its leader.
+    """
     identities: list[Identity] = []
 
     def pay(go: Event) -> None:

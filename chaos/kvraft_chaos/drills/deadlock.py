@@ -1,4 +1,8 @@
-"""Three transfers in a ring, each holding the lock that the previous one needs."""
+"""Drill: three transfers form a cycle in which each holds a lock that another one needs.
+
+With plain keys as locks, no transfer finishes. The store detects the cycle and rejects the one
+request that would close it. Locks that are acquired in one call cannot deadlock.
+"""
 
 import time
 from collections.abc import Callable
@@ -15,17 +19,19 @@ QUESTION = (
 )
 RING = (("a", "b"), ("b", "c"), ("c", "a"))
 PATIENCE_S = 1.5
-"""How long a naive transfer tries; any limit would do, because nobody ever continues."""
+"""Time after which a naive transfer gives up. No limit would be enough, as they are deadlocked."""
 TRY_AGAIN_S = 0.05
 WAIT_S = 5.0
-"""Limit of waits that should not be needed."""
+"""Timeout for lock acquisitions that are expected to succeed quickly."""
 
 Transfer = Callable[[Output, Client, tuple[str, str], Barrier], int | None]
-"""Returns how often it was refused before it succeeded; None: it did not succeed."""
+"""A transfer, which returns the number of rejections before it succeeded, or None if it gave up."""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Run the ring with homemade locks, with the store's, and with both locks acquired at once."""
+    """Run the transfers with keys as locks, with kvraft's locks, and with
+    both locks in one call.
+    """
     with environment.client() as kv:
         out.act("the naive way: keys as locks, taken one after the other, with retries")
         naive, naive_s = _ring(out, kv, naive_transfer)
@@ -62,7 +68,7 @@ def _ring(out: Output, kv: Client, transfer: Transfer) -> tuple[list[int | None]
 def naive_transfer(
     out: Output, kv: Client, pair: tuple[str, str], all_hold_one: Barrier
 ) -> int | None:
-    """Create a key as a lock; if it exists, try again."""
+    """Lock each account by creating a key, and retry while the key exists."""
     who = "->".join(pair)
     first, second = (f"naive/lock/{account}" for account in pair)
     kv.cas(first, who, expect_absent=True)
@@ -78,7 +84,7 @@ def naive_transfer(
                 return 0
             time.sleep(TRY_AGAIN_S)
     finally:
-        all_hold_one.wait()  # the first to give up must not free a lock for the others
+        all_hold_one.wait()  # keep the lock until all transfers have given up
         kv.delete(first)
     out.say(who, f"gives up after {tries} tries: {pair[1]} was never free")
     return None
@@ -108,7 +114,7 @@ def store_transfer(
 def transfer_at_once(
     out: Output, kv: Client, pair: tuple[str, str], all_hold_one: Barrier
 ) -> int | None:
-    """Acquire both locks at once or none."""
+    """Acquire the locks of both accounts atomically."""
     who = "->".join(pair)
     all_hold_one.wait()
     with kv.lock([f"account/{account}" for account in pair], wait=WAIT_S, owner=who):

@@ -26,28 +26,25 @@ from kvraft_client import Client
 
 
 ELECTION_SECONDS = 5.0
-"""Much longer than an election takes."""
+"""Timeout for a leader election, which normally takes much less time."""
 
 COMMIT_MS = 250
-"""How long a delayed write takes. With a heartbeat interval of 100 ms this is still shorter than
-any election timeout.
+"""Latency that `slow_commits` adds to the leader's messages. Together with the heartbeat interval
+of 100 ms, it stays below the shortest election timeout.
 """
 
 
 class Environment:
-    """A cluster, the faults on its client links, and everything else that must end with the
-    drill.
-    """
+    """A drill's cluster, with methods that inject faults and start child processes."""
 
     def __init__(self, cluster: ChaosCluster) -> None:
-        """Use a running cluster."""
         self.cluster = cluster
         self._children: list[subprocess.Popen[str]] = []
         self._lock, self._is_over = threading.Lock(), False
 
     @property
     def proxies(self) -> Proxies:
-        """The links and their faults. Not thread-safe."""
+        """The Toxiproxy controller for the cluster's links. It is not thread-safe."""
         return self.cluster.proxies
 
     @property
@@ -56,7 +53,7 @@ class Environment:
         return ",".join(self.cluster.endpoint(name) for name in self.cluster.names)
 
     def client(self, *, timeout: float = 5.0) -> Client:
-        """Create a client like an ordinary application."""
+        """Create a client that connects to all nodes, as an application would."""
         return Client(self.endpoints, timeout=timeout)
 
     def leader(self) -> str:
@@ -69,9 +66,7 @@ class Environment:
 
     @contextlib.contextmanager
     def replies_lost(self, first: str) -> Iterator[None]:
-        """While this context is active, requests arrive but answers are lost, on the links of all
-        clients, this node's first.
-        """
+        """Drop all responses to clients within the block, starting with the node `first`."""
         links = sorted(self._client_links(), key=self.cluster.link(client_link(first)).__ne__)
         for link in links:
             self.proxies.add_toxic(link, "timeout", "downstream", {"timeout": 0})
@@ -80,9 +75,10 @@ class Environment:
 
     @contextlib.contextmanager
     def slow_commits(self) -> Iterator[str]:
-        """Delay the leader's messages, and with them every write; yields the leader.
+        """Delay the leader's messages to its peers, and yield the leader's name.
 
-        A request in this time arrives before it is finished, so its answer can certainly be lost.
+        Writes then commit slowly, which leaves time to drop a response after its request has
+        arrived.
         """
         leader = self.leader()
         links = [self.cluster.link(peer_link(a, b)) for a, b in peer_links() if a == leader]
@@ -112,16 +108,14 @@ class Environment:
 
     @contextlib.contextmanager
     def latency(self, latency_ms: int) -> Iterator[None]:
-        """Delay all client links by this latency."""
+        """Add latency to all client links within the block."""
         links = self._client_links()
         self.proxies.latency(*links, latency_ms=latency_ms)
         with self._healed(links):
             yield
 
     def start(self, command: Sequence[str]) -> subprocess.Popen[str]:
-        """Start a process with line-based input and output, which ends with the drill in any
-        case.
-        """
+        """Start a child process with text pipes. The process is killed when the drill finishes."""
         with self._lock:
             if self._is_over:
                 raise RuntimeError("the drill was stopped")
@@ -131,13 +125,14 @@ class Environment:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 text=True,
-                start_new_session=True,  # Ctrl-C ends the drill, which ends this process
+                # only the drill receives Ctrl-C, and it then kills the child
+                start_new_session=True,
             )
             self._children.append(child)
         return child
 
     def end_children(self) -> None:
-        """Kill the drill's processes, also paused ones."""
+        """Kill the drill's child processes, including suspended ones."""
         for child in self._children:
             child.kill()
             child.wait()
@@ -148,7 +143,10 @@ class Environment:
         self._children = []
 
     def end(self) -> None:
-        """Kill everything at once, because the nodes' data is deleted anyway."""
+        """Kill all child processes and nodes.
+
+        Their data is temporary, so no clean shutdown is needed.
+        """
         with self._lock:
             self._is_over = True
         self.end_children()
@@ -179,18 +177,17 @@ def private_environment() -> Iterator[Environment]:
         yield environment
 
 
-# -- Plain calls of the generated stubs: with a timeout, but without session or identity
+# -- Plain gRPC calls with a timeout, but without a session or request ID
 
 
 class PlainCalls:
-    """A connection to one node. Thread-safe."""
+    """A thread-safe gRPC connection to one node that sends no request IDs and does not retry."""
 
     def __init__(self, channel: grpc.Channel) -> None:
-        """Use a separate channel."""
         self._store = kv_pb2_grpc.KVServiceStub(channel)
 
     def add(self, key: str, amount: int, timeout_s: float) -> bool:
-        """Add to a number; False: no answer in time."""
+        """Add `amount` to a key's value. Return False if the call fails or times out."""
         request = kv_pb2.UpdateRequest(key=key.encode(), actions=[kv_pb2.Action(add=amount)])
         try:
             self._store.Update(request, timeout=timeout_s)
@@ -213,7 +210,7 @@ def plain_calls(endpoint: str) -> Iterator[PlainCalls]:
 Result = TypeVar("Result")
 
 ACT_SECONDS = 30.0
-"""Every call in a drill has a shorter timeout; a longer one hangs."""
+"""Time after which an actor is considered stuck. Every call in a drill has a shorter timeout."""
 
 
 def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
@@ -227,7 +224,7 @@ def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
     def act(place: int, call: Callable[[], Result]) -> None:
         try:
             results[place] = call()
-        except BaseException as error:  # noqa: BLE001 - raised below, in the thread that asked
+        except BaseException as error:  # noqa: BLE001 - raised below, in the calling thread
             errors.append(error)
 
     threads = [threading.Thread(target=act, args=each, daemon=True) for each in enumerate(calls)]
@@ -243,34 +240,31 @@ def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
 
 
 def barrier(people: int) -> threading.Barrier:
-    """Return a barrier at which the actors wait for each other, which makes a race certain."""
+    """Return a barrier that synchronizes the actors, so that their race occurs in every run."""
     return threading.Barrier(people, timeout=ACT_SECONDS)
 
 
 # -- A card company: an external service with a text protocol that charges and refunds
-#
-# It does not know the store, and is reached through the fault proxy like everything else.
+# The card company is independent of the store. Clients reach it through the fault proxy.
 
 
 SLOW, FAST = "slow-line", "fast-line"
-"""Two connections to the company, each with its own link, so that one can be slow without the
-other.
-"""
+"""Names of the two proxied links to the card company. Only the `SLOW` link gets added latency."""
 HOST = "127.0.0.1"
 ANSWER_SECONDS = 10.0
 
 
 class CardCompany:
-    """Who was charged, and the connections to the company."""
+    """A client of the simulated card company, with a record of the charges."""
 
     def __init__(self, environment: Environment, ports: dict[str, int]) -> None:
-        """`ports` are the proxy's port for each connection."""
+        """`ports` maps each link name to the port of its proxy."""
         self._proxies, self._ports = environment.proxies, ports
         self.charged: dict[str, int] = {}
-        """Charges minus refunds, by name."""
+        """The number of charges minus refunds, by customer name."""
 
     def charge(self, name: str, line: str) -> None:
-        """Charge a card, and wait for the answer however long it takes."""
+        """Charge a customer's card through the given link, and wait for the response."""
         self._call(f"charge {name}", line)
 
     def refund(self, name: str) -> None:
@@ -278,7 +272,7 @@ class CardCompany:
         self._call(f"refund {name}", FAST)
 
     def slow_down(self, latency_ms: int) -> None:
-        """Add latency to the slow connection from now on."""
+        """Add latency to the `SLOW` link."""
         self._proxies.latency(SLOW, latency_ms=latency_ms)
 
     def _call(self, words: str, line: str) -> None:
@@ -291,7 +285,7 @@ class CardCompany:
 
 @contextlib.contextmanager
 def card_company(environment: Environment) -> Iterator[CardCompany]:
-    """Start the company, with both connections."""
+    """Start the card company's server and its two proxies."""
     ports = dict(zip((SLOW, FAST), free_ports(2), strict=True))
     company = CardCompany(environment, ports)
     lock = threading.Lock()

@@ -1,4 +1,9 @@
-"""A seat is reserved during a call to a card company that takes longer than the reservation."""
+"""Drill: a buyer's claim on a seat expires during a slow call to a card company.
+
+With an expiring key as a lock, two buyers are charged for one seat. A reservation can be confirmed
+only while it is held, so the late buyer gets a refund. A lock with keepalives is also safe, but
+makes each buyer wait for the calls of all other buyers.
+"""
 
 import time
 from collections.abc import Callable
@@ -23,13 +28,13 @@ QUESTION = (
     "Bob wants the seat too. Who is charged, and who gets it?"
 )
 HOLD_S = 1.0
-"""The shortest TTL."""
+"""TTL of the claim on the seat: the minimum that the store allows."""
 SLOW_MS = 1_750
 TRY_AGAIN_S = 0.05
 ALICE, BOB = "alice", "bob"
 BUYERS = 3
 QUEUE_CALL_MS = 300
-"""Duration of the calls of several buyers who want different seats."""
+"""Duration of each card payment in the last act, in which buyers want different seats."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,12 +49,12 @@ class Sale:
 
 
 Buy = Callable[[Sale, str], bool]
-"""Returns whether the buyer was told that the seat is theirs."""
+"""A purchase, which returns whether the buyer was told that the seat is theirs."""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Sell a seat during a slow call, with an expiring key and with a reservation; then show a
-    queue.
+    """Sell a seat with an expiring key and with a reservation, then compare
+    locks and reservations.
     """
     with environment.client() as kv, card_company(environment) as company:
         out.act("the naive way: an expiring key keeps others out while the card is charged")
@@ -76,9 +81,7 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def _sell(sale: Sale, buy: Buy) -> tuple[int, int]:
-    """Return how many buyers were told that the seat is theirs, and how many were charged in the
-    end.
-    """
+    """Return the number of buyers who were promised the seat, and the number of net charges."""
     sale.company.charged.clear()
     sale.company.slow_down(SLOW_MS)
     told = together([partial(buy, sale, each) for each in (ALICE, BOB)])
@@ -88,20 +91,20 @@ def _sell(sale: Sale, buy: Buy) -> tuple[int, int]:
 
 
 def _come(sale: Sale, buyer: str) -> None:
-    if buyer == BOB:  # Bob starts a moment later
+    if buyer == BOB:  # Bob starts once Alice is paying
         sale.alice_pays.wait()
 
 
 def _pay(sale: Sale, buyer: str) -> None:
     sale.out.say(buyer, "pays ...")
     begun = time.monotonic()
-    sale.alice_pays.set()  # Bob pays only after that
+    sale.alice_pays.set()  # lets Bob start
     sale.company.charge(buyer, SLOW if buyer == ALICE else FAST)
     sale.out.say(buyer, f"is charged, after {time.monotonic() - begun:.2f} s")
 
 
 def naive_buy(sale: Sale, buyer: str) -> bool:
-    """Keep others out with an expiring key, and write the result without checking it."""
+    """Lock the seat with an expiring key, pay, and record the sale without rechecking the lock."""
     _come(sale, buyer)
     while not sale.kv.try_cas(f"{sale.seat}/lock", buyer, expect_absent=True, ttl=HOLD_S):
         time.sleep(TRY_AGAIN_S)
@@ -132,14 +135,17 @@ def store_buy(sale: Sale, buyer: str) -> bool:
 
 
 def locked_buy(kv: Client, company: CardCompany, number: int) -> None:
-    """Pay while holding a lock for the whole flight: safe, because it is renewed, but slow."""
+    """Pay while holding a lock on the whole flight.
+
+    Keepalives make this safe, but buyers must queue.
+    """
     with kv.lock("flight", wait=10.0):
         company.charge(f"locked-{number}", SLOW)
         kv.put(f"naive/flight/{number}", b"sold")
 
 
 def held_buy(kv: Client, company: CardCompany, number: int) -> None:
-    """Pay while holding only the seat."""
+    """Pay while holding a reservation for one seat."""
     seats = Reservations(kv, "store/flight", BUYERS)
     order = f"held-{number}"
     is_held = seats.hold(order, 5.0)

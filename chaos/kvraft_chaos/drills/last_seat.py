@@ -1,4 +1,8 @@
-"""Several buyers want one seat: checking and taking it in two steps, and in one."""
+"""Drill: several buyers compete for the last seat.
+
+If checking and taking the seat are separate requests, every buyer who reads before the first write
+gets a ticket. In one transaction, only one buyer gets a ticket.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -13,16 +17,16 @@ QUESTION = "Two buyers read 'one seat left'. How many tickets are sold?"
 PAIR = ("alice", "bob")
 CROWD = tuple(f"buyer-{number:02}" for number in range(20))
 LATENCY_MS = 30
-"""Latency of the crowd's clients."""
+"""Network latency of the clients in the act with many buyers."""
 
 Buy = Callable[[Output | None, Client, str, str, Barrier], bool]
-"""Returns whether the buyer was told that the seat is theirs; without it nothing is
-printed.
+"""A purchase, which returns whether the buyer got the seat.
+It prints only if it has an `Output`.
 """
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Sell the last seat to two buyers, then to a crowd; naively, and in one transaction."""
+    """Offer the last seat to two buyers and then to twenty, with and without a transaction."""
     with environment.client() as kv:
         out.act("the naive way: check, then take the seat")
         naive = _sell(out, kv, "naive/pair", PAIR, naive_buy)
@@ -48,7 +52,7 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def _sell(out: Output | None, kv: Client, event: str, buyers: Sequence[str], buy: Buy) -> int:
-    """Return how many tickets the store has afterwards."""
+    """Let all buyers try at the same time, and return the number of tickets in the store."""
     kv.delete_prefix(f"{event}/tickets/")
     kv.put(f"{event}/seats", "1")
     all_have_looked = barrier(len(buyers))
@@ -64,7 +68,7 @@ def _sell(out: Output | None, kv: Client, event: str, buyers: Sequence[str], buy
 def naive_buy(
     out: Output | None, kv: Client, event: str, buyer: str, all_have_looked: Barrier
 ) -> bool:
-    """Take the seat if it was free a moment ago."""
+    """Take the seat if an earlier read showed that it was free."""
     left = _left(out, kv, event, buyer)
     all_have_looked.wait()
     if left < 1:
@@ -78,7 +82,7 @@ def naive_buy(
 def store_buy(
     out: Output | None, kv: Client, event: str, buyer: str, all_have_looked: Barrier
 ) -> bool:
-    """Take the seat if it is free now."""
+    """Take the seat in a transaction that checks that it is still free."""
     _left(out, kv, event, buyer)
     all_have_looked.wait()
     sold = kv.txn(

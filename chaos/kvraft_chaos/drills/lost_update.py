@@ -1,4 +1,8 @@
-"""Two clerks change one balance: with read and write, and with compare-and-set."""
+"""Drill: two clerks change one balance at the same time.
+
+With a read followed by a write, one change is lost. With compare-and-set, the second write fails
+and the clerk retries.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -14,7 +18,7 @@ QUESTION = (
 OPENING, DEPOSIT, WITHDRAWAL = 100, 30, -50
 EXPECTED = OPENING + DEPOSIT + WITHDRAWAL
 LATENCY_MS = 20
-"""Latency of the crowd's clients, which leaves time between a read and a write."""
+"""Network latency of the concurrent workers, which widens the gap between a read and its write."""
 CROWD, EACH = 4, 5
 
 Change = Callable[[Output, Client, str, int, Barrier], None]
@@ -22,8 +26,8 @@ Increment = Callable[[Client, str], None]
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Change a balance by two clerks at the same moment, then by a crowd; naively, and with
-    compare-and-set.
+    """Update a key with two clerks and then with several workers, with and
+    without compare-and-set.
     """
     with environment.client() as kv:
         out.act("the naive way: read, change, write")
@@ -58,7 +62,7 @@ def _two_clerks(out: Output, kv: Client, key: str, change: Change) -> int:
 
 
 def naive_change(out: Output, kv: Client, key: str, amount: int, both_have_read: Barrier) -> None:
-    """Write the changed value without checking."""
+    """Read the balance, and write the new balance unconditionally."""
     clerk = _clerk(amount)
     found = _number(kv, key)
     out.say(clerk, f"reads {found}")
@@ -68,7 +72,9 @@ def naive_change(out: Output, kv: Client, key: str, amount: int, both_have_read:
 
 
 def store_change(out: Output, kv: Client, key: str, amount: int, both_have_read: Barrier) -> None:
-    """Write if nobody else has written since; otherwise start again with the current value."""
+    """Write the new balance with compare-and-set, and retry with the current
+    value on a conflict.
+    """
     clerk = _clerk(amount)
     seen = kv.get(key)
     out.say(clerk, f"reads {int(seen.value) if seen else 0}")
@@ -87,12 +93,12 @@ def store_change(out: Output, kv: Client, key: str, amount: int, both_have_read:
 
 
 def naive_increment(kv: Client, key: str) -> None:
-    """Read, add 1, write."""
+    """Increment a counter with a read and an unconditional write."""
     kv.put(key, str(_number(kv, key) + 1))
 
 
 def store_increment(kv: Client, key: str) -> None:
-    """Change the current value with a function."""
+    """Increment a counter with `modify`, which retries on conflicts."""
     kv.modify(key, lambda value: str(int(value or b"0") + 1))
 
 

@@ -1,4 +1,4 @@
-"""What a drill is, and how its output looks."""
+"""The `Drill` type, and the printing of a drill's progress and results."""
 
 import contextlib
 import os
@@ -22,9 +22,10 @@ from kvraft_chaos.drills.environment import Environment
 
 @contextlib.contextmanager
 def keyboard(keys: TextIO = sys.stdin) -> Iterator[Callable[[], None]]:
-    """Yield a function that waits for a key, and restore the terminal afterwards.
+    """Yield a function that waits for a key press, and restore the terminal mode afterwards.
 
-    It is restored even if the function still waits in an abandoned thread. Ctrl-C remains a signal.
+    The mode is restored even if the function is still waiting in another thread. Ctrl-C still sends
+    SIGINT.
     """
     before = termios.tcgetattr(keys)
     tty.setcbreak(keys)
@@ -35,16 +36,16 @@ def keyboard(keys: TextIO = sys.stdin) -> Iterator[Callable[[], None]]:
 
 
 def _wait(keys: TextIO) -> None:
-    os.read(keys.fileno(), 1)  # bypasses Python's buffer; the end of the input counts as a key
+    os.read(keys.fileno(), 1)  # bypasses Python's buffer; end of input counts as a key press
 
 
 # -- Output: the question, acts, actors, figures, checks and a lesson; in colour on a terminal
 
 
 Figure = int | float | str
-"""A float is in seconds."""
+"""A measured value. A float is a duration in seconds."""
 WHO_WIDTH = 12
-"""Columns for the name of the actor."""
+"""Width of the column that shows the actor's name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +64,9 @@ class Report:
     drill: str
     question: str
     figures: dict[str, tuple[Figure | None, Figure | None]] = field(default_factory=dict)
-    """By name: the figures of the naive program and of the store. None: it has none."""
+    """Each measurement by name, as (naive program, store).
+    None means that a side was not measured.
+    """
     checks: list[Check] = field(default_factory=list)
     lesson: str = ""
     call: str = ""
@@ -72,13 +75,13 @@ class Report:
 
     @property
     def passed(self) -> bool:
-        """Whether the drill was completed, with both sides and all checks passed."""
+        """Whether the drill finished, made checks for both sides, and passed all of them."""
         sides = {check.side for check in self.checks}
         whole = bool(self.lesson) and sides == {"naive", "store"} and not self.interrupted
         return whole and all(check.held for check in self.checks)
 
     def as_json(self) -> dict[str, Any]:
-        """Return everything as JSON."""
+        """Return the report as a JSON-compatible dictionary."""
         return {
             "drill": self.drill,
             "question": self.question,
@@ -97,14 +100,14 @@ class Report:
 
 
 def no_wait() -> None:
-    """Continue at once, because nobody presses keys."""
+    """Return immediately. Used when the drill runs without waiting for key presses."""
 
 
 class Output:
     """Prints one drill, and collects its report. Thread-safe."""
 
     def __init__(self, out: TextIO, wait: Callable[[], None] = no_wait) -> None:
-        """`wait` returns once the user wants to see the next act."""
+        """`wait` is called before each act, and blocks until the user wants to continue."""
         self._console = Console(
             file=out, highlight=False, soft_wrap=True, markup=False, emoji=False
         )
@@ -123,7 +126,7 @@ class Output:
         self._print(Text(text, "dim"))
 
     def act(self, title: str) -> None:
-        """Wait for the user, and begin the next act."""
+        """Wait for the user, and print the title of the next act."""
         self._print(Text())
         if self._wait is not no_wait:
             self._print(Text("(any key for the next act, Ctrl-C to stop)", "dim"))
@@ -133,7 +136,7 @@ class Output:
         self._act_begun = time.monotonic()
 
     def say(self, who: str, what: str) -> None:
-        """Print what an actor does."""
+        """Print an actor's action, with the time since the start of the act."""
         at = f"{time.monotonic() - self._act_begun:6.2f} s  "
         self._print(Text.assemble((at, "dim"), (f"{who:<{WHO_WIDTH}} ", "cyan"), what))
 
@@ -152,7 +155,7 @@ class Output:
         self._check("store", what, held=held)
 
     def close(self, lesson: str, call: str) -> None:
-        """Print the figures, the lesson, and the call to use."""
+        """Print the measurements, the checks, the lesson and the recommended API call."""
         self.report.lesson, self.report.call = lesson, call
         table = Table(box=None, pad_edge=False, padding=(0, 3, 0, 0), title_justify="left")
         table.add_column("measured", style="bold")
@@ -192,7 +195,7 @@ def _shown(figure: Figure | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """One drill; `run` causes the failure on a cluster, and prints what happens."""
+    """One drill. `run` causes the failure on a cluster and prints the events."""
 
     name: str
     question: str

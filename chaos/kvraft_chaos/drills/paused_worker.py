@@ -1,4 +1,8 @@
-"""A worker is paused for longer than its lock lasts, and writes when it continues."""
+"""Drill: a worker is suspended until its lock expires, and then writes as if it held the lock.
+
+The store can reject the late write only if the write carries a fencing token. A guarded prefix also
+rejects writes that carry no token.
+"""
 
 import json
 import signal
@@ -16,17 +20,19 @@ QUESTION = (
 )
 LOCK = "jobs/report"
 TTL_S = 1.0
-"""The shortest TTL."""
+"""TTL of the first worker's lock: the minimum that the store allows."""
 WAIT_S = 8.0
 FIRST_TOKEN = 41
-"""The first worker's token, as in the well-known example; the second one gets 42."""
+"""The fencing token of the first worker. The second worker gets 42."""
 NAMES = 40
-"""Most names in one acquisition of `_run_tokens_to`; each uses up a token."""
+"""Maximum number of locks that `_run_tokens_to` acquires in one call.
+Each lock consumes a token.
+"""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Pause the first worker while the second takes over; then let it write without a fence, and
-    with it.
+    """Suspend worker 1 until worker 2 has the lock, then let worker 1 write
+    with and without a token.
     """
     with environment.client() as kv:
         worker = _Worker(environment)
@@ -79,7 +85,7 @@ def _late_writes(out: Output, kv: Client, worker: "_Worker", second: Lock, first
 
 
 def late_write(out: Output, worker: "_Worker", key: str, *, fenced: bool) -> str | None:
-    """Let worker 1 write; return the name of the error, if any."""
+    """Make worker 1 write a key. Return the name of the error, or None if the write succeeded."""
     told = worker.write(key, "by worker 1", fenced=fenced)
     how = "with its token" if fenced else "without a token"
     met = "done" if told["error"] is None else f"{told['error']}: {told['message']}"
@@ -96,7 +102,7 @@ def _report(out: Output, kv: Client, key: str) -> str:
 
 
 def _run_tokens_to(kv: Client, wanted: int) -> None:
-    """Use up tokens until the next one is the wanted one, if it is not past that."""
+    """Acquire and release locks until the next fencing token is at least `wanted`."""
     with kv.lock("tokens/0") as lock:
         left = wanted - 1 - lock.token
     while left > 0:
@@ -106,7 +112,7 @@ def _run_tokens_to(kv: Client, wanted: int) -> None:
 
 
 class _Worker:
-    """The process of worker 1."""
+    """Controls the child process that acts as worker 1."""
 
     def __init__(self, environment: Environment) -> None:
         command = [sys.executable, "-m", "kvraft_chaos.drills.worker", environment.endpoints]

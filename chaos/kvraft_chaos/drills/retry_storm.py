@@ -1,4 +1,8 @@
-"""Answers are lost for a second: what retries do."""
+"""Drill: all responses are dropped for a second, and every caller retries.
+
+Naive callers retry immediately, and each retry creates another order. The kvraft client uses one
+deadline for the whole call, and the store recognizes a retry by its request ID.
+"""
 
 import time
 from collections.abc import Callable
@@ -17,20 +21,24 @@ QUESTION = (
 )
 CALLERS = 20
 OUTAGE_S = 1.0
-"""Shorter than the client waits for one attempt, like many outages."""
+"""Duration of the outage.
+Like many real outages, it is shorter than the client's attempt timeout.
+"""
 NAIVE_TIMEOUT_S = 0.1
-"""Timeout of a naive caller's attempts, which is too short."""
+"""Timeout of each attempt of a naive caller. It is deliberately too short."""
 NAIVE_TRIES = 100
-"""Then it gives up: on a slow machine the storm might never end."""
+"""Maximum number of attempts of a naive caller. On a slow machine, retries might never stop."""
 SENT_SECONDS = 3.0
-"""Longest wait until every caller has sent its first request."""
+"""Timeout for waiting until every caller has sent its first request."""
 
 Caller = Callable[[int, Event], None]
-"""Places one order, starting when answers are lost."""
+"""A function that waits for the start event and then places one order."""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Let 20 callers each place one order during an outage; naively, and with the client."""
+    """Let 20 callers each place one order during an outage, first naively and
+    then with the client.
+    """
     with environment.client() as kv:
         out.act(f"the naive way: {CALLERS} callers, {NAIVE_TIMEOUT_S:g} s time-out, no back-off")
         naive_sent, naive_orders = naive_storm(out, environment, kv)
@@ -51,7 +59,9 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def naive_storm(out: Output, environment: Environment, kv: Client) -> tuple[int, int]:
-    """Order with plain calls; return the number of requests and of orders."""
+    """Place the orders without request IDs, and return the numbers of
+    requests and stored orders.
+    """
     kv.put("naive/orders", "0")
     sent = [0] * CALLERS
     with plain_calls(environment.cluster.endpoint(environment.leader())) as calls:
@@ -67,7 +77,9 @@ def naive_storm(out: Output, environment: Environment, kv: Client) -> tuple[int,
 
 
 def store_storm(out: Output, environment: Environment, kv: Client) -> tuple[int, int]:
-    """Order with the client; return the number of requests and of orders."""
+    """Place the orders with the kvraft client, and return the numbers of
+    requests and stored orders.
+    """
     kv.put("store/orders", "0")
     before = kv.metrics().attempts
 
@@ -91,10 +103,10 @@ def _through_an_outage(
     caller: Caller,
     all_sent: Callable[[], bool] | None = None,
 ) -> None:
-    """Lose all answers for a while; with `all_sent`, only once all requests are on their way.
+    """Run the callers during an outage that drops all responses.
 
-    The client checks that a node is reachable before it sends, so it would send nothing during an
-    outage.
+    With `all_sent`, the outage starts only after all requests were sent. This is needed for the
+    kvraft client, which checks that a node is reachable before it sends a request.
     """
     outage = Event()
 

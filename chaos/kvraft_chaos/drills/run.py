@@ -1,4 +1,4 @@
-"""The list of drills, and a function that runs one from start to end."""
+"""The list of drills, and the function that runs a drill."""
 
 import contextlib
 import threading
@@ -20,7 +20,7 @@ from kvraft_chaos.machine import signals_noted
 from kvraft_chaos.observer import ClusterError
 from kvraft_chaos.proxies import ToxiproxyError
 
-# -- All drills, in the order in which to see them
+# -- All drills, in the recommended order
 
 
 DRILLS: dict[str, Drill] = {
@@ -38,13 +38,13 @@ DRILLS: dict[str, Drill] = {
 }
 
 
-# -- Running one of them
+# -- Running a drill
 
 
 NO_CLUSTER = (ClusterError, ToxiproxyError)
-"""Errors of `run` if the cluster does not start or recover."""
+"""The errors that `run` raises if the cluster does not start or recover."""
 LOOK_SECONDS = 0.05
-"""How often signals are checked during a drill."""
+"""Interval between checks for a stop signal during a drill."""
 
 
 def run(
@@ -52,10 +52,10 @@ def run(
     out: Output,
     environment: Callable[[], contextlib.AbstractContextManager[Environment]] = private_environment,
 ) -> Report:
-    """Run a drill on its own cluster. A signal ends it without leaving processes: `interrupted`.
+    """Run a drill on its own cluster. A signal stops the drill and sets `Report.interrupted`.
 
-    Signals raise no exception, because one between two lines of a start or clean-up would leave
-    processes behind. The drill runs in its own thread, which is abandoned after a signal.
+    Signals do not raise an exception, because an exception during startup or cleanup could leave
+    processes running. The drill runs in a separate thread, which is abandoned after a signal.
     """
     out.open(drill.name, drill.question)
     with signals_noted() as told_to_stop:

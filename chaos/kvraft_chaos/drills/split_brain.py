@@ -1,4 +1,9 @@
-"""The leader is cut off from the other nodes but not from its clients, so there are two sides."""
+"""Drill: the leader is partitioned from its peers, but its clients can still reach it.
+
+The other nodes elect a new leader. A program that reads the old leader's local state acts on stale
+data, whereas linearizable reads and writes fail on that side. After healing, all nodes have the
+same state, including every acknowledged write.
+"""
 
 import contextlib
 import time
@@ -16,14 +21,16 @@ QUESTION = (
 KEY = "primary"
 ORDERS = 5
 EAST_TIMEOUT_S = 0.7
-"""After the election, a node without a majority notices that within 0.5 s."""
+"""Timeout of the isolated side's client. After the election, the old leader detects its lost quorum
+within 0.5 s.
+"""
 
 MaySell = Callable[[Client, str], bool]
 
 
 @dataclass(frozen=True, slots=True)
 class _Sides:
-    """A client of the old leader only, and one of the other two nodes."""
+    """The two sides: `east` connects only to the old leader, and `west` to the other two nodes."""
 
     old_leader: str
     east: Client
@@ -81,13 +88,13 @@ def _sides(environment: Environment) -> Iterator[_Sides]:
 
 
 def naive_may_sell(side: Client, name: str) -> bool:
-    """Trust the node that answers."""
+    """Decide whether this side is the primary with a serializable read, which may be stale."""
     entry = side.get(KEY, consistency="serializable")
     return entry is not None and entry.value.decode() == name
 
 
 def store_may_sell(side: Client, name: str) -> bool:
-    """Trust only a majority; without its answer, do not sell."""
+    """Decide whether this side is the primary with a linearizable read. An error counts as no."""
     try:
         entry = side.get(KEY)
     except KvraftError:
@@ -96,7 +103,9 @@ def store_may_sell(side: Client, name: str) -> bool:
 
 
 def _sell(out: Output, sides: _Sides, may_sell: MaySell) -> int:
-    """Return how many order numbers were sold on both sides."""
+    """Let each side sell if it considers itself the primary, and return the
+    number of double sales.
+    """
     sold: dict[str, set[int]] = {}
     for name, side in (("east", sides.east), ("west", sides.west)):
         is_primary = may_sell(side, name)
@@ -122,7 +131,7 @@ def _write_in_the_east(out: Output, sides: _Sides) -> tuple[Outcome | None, floa
 
 
 def _write_in_the_west(out: Output, sides: _Sides) -> dict[bytes, int]:
-    """Return the revision of each acknowledged write."""
+    """Write orders on the majority side, and return the revision of each key."""
     keys = [f"west/order/{number}" for number in range(1, ORDERS + 1)]
     written = {key.encode(): sides.west.put(key, b"sold").mod_revision for key in keys}
     out.say("west", f"writes {ORDERS} orders: done")
@@ -132,7 +141,7 @@ def _write_in_the_west(out: Output, sides: _Sides) -> dict[bytes, int]:
 def _compare(
     out: Output, environment: Environment, sides: _Sides, written: dict[bytes, int]
 ) -> tuple[int, int]:
-    """Return how many of the writes are missing, and how many different states there are."""
+    """Return the number of lost writes, and the number of distinct state hashes among the nodes."""
     took = environment.cluster.wait_ready()
     out.say("the cluster", f"follows one leader again after {took:.2f} s")
     found = {each.key: each.mod_revision for each in sides.east.list("west/order/", timeout=5.0)}

@@ -1,7 +1,8 @@
-"""A worker in its own process, so that it can be paused: `python -m ...worker ENDPOINTS`.
+"""The worker of the paused-worker drill. It runs as a separate process so that it can be suspended.
 
-On command it takes a lock, and later writes with or without the fence that it got then. Commands
-and answers are lines of JSON.
+Usage: `python -m kvraft_chaos.drills.worker ENDPOINTS`. The worker reads JSON commands from
+standard input, to acquire a lock or to write with or without the lock's fencing token. It prints
+one line of JSON for each command.
 """
 
 import json
@@ -19,7 +20,8 @@ def main() -> None:
             command = json.loads(line)
             answer: dict[str, Any]
             if "lock" in command:
-                # Not `with`, because this worker must not notice that it lost the lock.
+                # No `with` block is used, because this worker must keep writing after it loses the
+                # lock.
                 lock = kv.lock(command["lock"], ttl=command["ttl"]).acquire()
                 fence = lock.fence
                 answer = {"token": fence.token}

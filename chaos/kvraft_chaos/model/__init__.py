@@ -1,1 +1,1 @@
-"""A second, simple implementation of the store's rules, to compare the real one with."""
+"""A simple reference implementation of the state machine, to test the real one against."""

@@ -1,4 +1,4 @@
-"""Exactly-once execution: sessions, idempotency keys, and what was answered."""
+"""The model of exactly-once execution: sessions, idempotency keys and stored responses."""
 
 from dataclasses import dataclass, field
 
@@ -9,23 +9,23 @@ from kvraft_chaos.model.replies import outlined, with_both_keys
 
 
 def refused(reason: Reason) -> Refused:
-    """Return a refusal without its message, which is for people."""
+    """Return a refusal with an empty message, because the model does not compare messages."""
     return Refused(reason, "")
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What became of an identity's request."""
+    """The stored outcome of one request ID."""
 
     content: object
-    """The request without its identity."""
+    """The request's mutation, condition and fences, used to detect a reused request ID."""
     result: Result | None
-    """None: the identity was resolved before its request came, which will never be applied."""
+    """The result, or None if the ID was resolved first, so the request can never be applied."""
     revision: int
     done_ms: int
 
     def kept(self, limits: ApplyLimits) -> tuple[Result, bool]:
-        """Return what is kept of the answer, and whether that is less than all of it."""
+        """Return the result as the store retains it, and whether any part was omitted."""
         assert self.result is not None
         kept = outlined(self.result, limits.outcome_reply_bytes)
         return with_both_keys(kept), kept != self.result
@@ -48,10 +48,13 @@ class Identities:
     sessions: dict[int, Session] = field(default_factory=dict)
     keys: dict[bytes, Outcome] = field(default_factory=dict)
     obsolete: list[tuple[int, int]] = field(default_factory=list)
-    """Outcomes that nobody may ask for any more; they count until they are freed."""
+    """Outcomes that clients can no longer request. They count towards the limit until freed."""
 
     def begin_cluster(self, cluster_id: int) -> None:
-        """Begin at another id than other clusters: 2^32 ids for each value of the first 21 bits."""
+        """Derive the first session ID from the cluster ID, so that clusters use different IDs.
+
+        The top 21 bits of the cluster ID select a range of 2^32 session IDs.
+        """
         self.next_session_id += (cluster_id >> 42) << 32
 
     def count(self) -> int:
@@ -60,7 +63,7 @@ class Identities:
         return len(self.keys) + kept + len(self.obsolete)
 
     def age_out(self, now_ms: int, limits: ApplyLimits, commands: int) -> None:
-        """End idle sessions and forget old keys, a limited number in each entry."""
+        """Expire idle sessions and old idempotency keys, up to a limit for each log entry."""
         budget = limits.expiries_per_entry + 2 * commands
         used_ms, done_ms = now_ms - limits.session_idle_ms, now_ms - limits.key_retention_ms
         idle = [(each.used_ms, i) for i, each in self.sessions.items() if each.used_ms <= used_ms]
@@ -80,7 +83,7 @@ class Identities:
         return SessionResult(session_id)
 
     def close(self, session_id: int) -> Result:
-        """End a session."""
+        """Close a session."""
         if session_id not in self.sessions:
             return refused(Reason.SESSION_EXPIRED)
         self._drop(session_id, None)
@@ -90,19 +93,20 @@ class Identities:
     def find(
         self, identity: RequestId, content: object, now_ms: int, limits: ApplyLimits
     ) -> Result | None:
-        """Return the answer to a request that is known already; None: it is to be done."""
+        """Return the stored response or a refusal, or None if the request must be executed."""
         found = self._look_up(identity, now_ms, limits)
         if not isinstance(found, Outcome):
             return found
         if found.result is None:
             return refused(Reason.ABANDONED)
-        if repr(found.content) != repr(content):  # unlike equality, it tells 1 from 1.0 and True
+        # unlike ==, repr distinguishes 1 from 1.0 and True
+        if repr(found.content) != repr(content):
             return refused(Reason.KEY_REUSED)
         kept, omitted = found.kept(limits)
         return Replayed(kept, found.revision, omitted)
 
     def record(self, identity: RequestId, outcome: Outcome) -> None:
-        """Keep an outcome."""
+        """Store the outcome of a request."""
         if isinstance(identity, SessionRequestId):
             self.sessions[identity.session_id].outcomes[identity.sequence] = outcome
         else:
@@ -111,7 +115,7 @@ class Identities:
     def resolve(
         self, identity: RequestId, revision: int, now_ms: int, limits: ApplyLimits
     ) -> Result:
-        """Return the final outcome of an identity, which is made final if it has none."""
+        """Return the outcome of a request ID. An unknown ID is recorded as never applied."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
@@ -144,7 +148,7 @@ class Identities:
         return found
 
     def _drop(self, session_id: int, end: int | None) -> None:
-        """Make a session's outcomes before `end` obsolete; None: all."""
+        """Mark a session's outcomes below sequence `end` as obsolete, or all if `end` is None."""
         outcomes = self.sessions[session_id].outcomes
         for sequence in [each for each in outcomes if end is None or each < end]:
             del outcomes[sequence]

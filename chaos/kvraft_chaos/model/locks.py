@@ -1,4 +1,4 @@
-"""Leases, and the locks, fences and guards that stand on them."""
+"""The model of leases, locks, fencing tokens and guarded prefixes."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -37,18 +37,18 @@ from kvraft_chaos.model.values import Refusal
 
 NEVER = 1 << 80
 CHOSEN_IDS = 1 << 48
-"""The store chooses lease ids below this one."""
+"""Lease IDs that the store assigns are below this value."""
 HOLDERS_TOLD = 16
-"""The most tokens of holders in an answer to a waiter."""
+"""Maximum number of holders' tokens in the response to a waiting lock request."""
 
 
 def weight_of_place(place: Place) -> int:
-    """Return how much work the end of a place is, in entries."""
+    """Return the cost of removing a lock request, counted as touched entries."""
     return PLACE_ENTRIES + len(place.names)
 
 
 class Locks(State):
-    """What the store does with leases, locks and guards."""
+    """The lease, lock and guard commands of the model."""
 
     # -- Leases
 
@@ -66,7 +66,7 @@ class Locks(State):
         return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
 
     def keep_alive(self, command: LeaseKeepAlive) -> LeaseResult:
-        """Renew a lease, which also confirms the grant that it was made for."""
+        """Renew a lease. If the lease was created for a lock request, also confirm that request."""
         lease = self.leases.get(command.lease_id)
         if lease is None:
             raise Refusal(Reason.LEASE_NOT_FOUND)
@@ -78,7 +78,7 @@ class Locks(State):
         return LeaseResult(command.lease_id, lease.ttl_ms, lease.ttl_ms)
 
     def revoke(self, command: LeaseRevoke) -> RevokeResult:
-        """End a lease on request."""
+        """Revoke a lease."""
         if command.lease_id not in self.leases:
             raise Refusal(Reason.LEASE_NOT_FOUND)
         return RevokeResult(command.lease_id, self.end(command.lease_id, Cause.REVOKED))
@@ -88,7 +88,7 @@ class Locks(State):
         self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit)
 
     def end(self, lease_id: int, cause: Cause) -> int:
-        """End a lease with its places and keys; return the number of keys."""
+        """Remove a lease with its lock requests and keys, and return the number of keys."""
         ending = Ending.LEASE_EXPIRED if cause == Cause.EXPIRED else Ending.LEASE_REVOKED
         for place in self.places_of(lease_id):
             self.leave(place, ending)
@@ -104,7 +104,7 @@ class Locks(State):
         return len(keys)
 
     def forget_orphans(self) -> None:
-        """End the leases of keys that are gone, or have another one."""
+        """Remove the implicit leases whose key was deleted or attached to another lease."""
         attached = {entry.lease_id for entry in self.entries.values()}
         for lease_id in [each for each, lease in self.leases.items() if lease.implicit]:
             if lease_id not in attached:
@@ -115,7 +115,7 @@ class Locks(State):
         return sorted(key for key, entry in self.entries.items() if entry.lease_id == lease_id)
 
     def choose_id(self) -> int:
-        """Return the id of a new lease."""
+        """Allocate an unused lease ID."""
         while self.next_lease_id in self.leases:
             self.next_lease_id += 1
         self.next_lease_id += 1
@@ -127,22 +127,22 @@ class Locks(State):
             raise Refusal(Reason.TTL_OUT_OF_RANGE)
 
     def check_grant(self, ttl_ms: int) -> None:
-        """Refuse a lease that is one too many."""
+        """Reject a new lease if its TTL is out of range or the lease limit is reached."""
         self.check_ttl(ttl_ms)
         if sum(not lease.implicit for lease in self.leases.values()) >= self.limits.leases:
             raise Refusal(Reason.TOO_MANY_LEASES)
 
     def describe(self, lease_id: int) -> LeaseDescription:
-        """Describe a lease as the store does."""
+        """Return the description of a lease, as the store reports it."""
         lease = self.leases[lease_id]
         keys = tuple(self.keys_of(lease_id))
         remaining_ms = max(0, lease.deadline_ms - self.now_ms)
         return LeaseDescription(lease_id, lease.ttl_ms, remaining_ms, keys, len(keys))
 
-    # -- What ends by time, before the first command of an entry
+    # -- Expiry, which runs before the first command of a log entry
 
     def expire(self) -> None:
-        """End the leases and places that are due; none of them is granted a lock any more."""
+        """Expire the overdue leases and lock requests, without granting locks to any of them."""
         leases, places = self.due()
         own = {place.lease_id for place in places if place.own_lease}
         self.ending_leases, self.ending_places = own | set(leases), set(places)
@@ -158,7 +158,7 @@ class Locks(State):
         self.ending_leases, self.ending_places = set(), set()
 
     def due(self) -> tuple[list[int], list[Place]]:
-        """Return what is due, the oldest first, as far as one entry may end it."""
+        """Return the overdue leases and lock requests, oldest first, up to the per-entry limits."""
         now_ms, most = self.now_ms, self.limits.expiries_per_entry
         late = [
             (lease.deadline_ms, lease_id)
@@ -185,10 +185,10 @@ class Locks(State):
         return leases, places
 
     def weight_of(self, lease_id: int) -> int:
-        """Return how much work the end of a lease is, in entries."""
+        """Return the cost of removing a lease, counted as touched entries."""
         return len(self.keys_of(lease_id)) + sum(map(weight_of_place, self.places_of(lease_id)))
 
-    # -- Who holds a lock, and who waits
+    # -- Holders and waiters
 
     def holders(self, name: bytes) -> list[Place]:
         """Return the holders of a lock."""
@@ -199,11 +199,11 @@ class Locks(State):
         return [place for place in self.places if not place.tokens and name in place.names]
 
     def places_of(self, lease_id: int) -> list[Place]:
-        """Return the places of a lease."""
+        """Return the lock requests that use a lease."""
         return [place for place in self.places if place.lease_id == lease_id]
 
     def place_of(self, key: bytes) -> Place | None:
-        """Return the place of an acquisition."""
+        """Return the lock request with this acquisition key, or None."""
         return next((place for place in self.places if place.request.key == key), None)
 
     def holder(self, fence: Fence) -> Place | None:
@@ -214,13 +214,13 @@ class Locks(State):
         return None
 
     def lock_names(self) -> list[bytes]:
-        """Return the locks that are in use."""
+        """Return the names of all locks that have a holder or a waiter."""
         return sorted({name for place in self.places for name in place.names})
 
     # -- Granting, first in, first out
 
     def admits(self, name: bytes, request: Acquire) -> bool:
-        """Whether the holders of a lock allow another one."""
+        """Whether the current holders of a lock allow this request to hold it too."""
         holders = self.holders(name)
         if not holders:
             return True
@@ -232,14 +232,14 @@ class Locks(State):
         return len(holders) < room
 
     def could_hold(self, place: Place) -> bool:
-        """Whether a waiter is first in all its queues, and all holders allow it."""
+        """Whether a waiter is first in all its queues and compatible with all current holders."""
         return place.wait_until_ms > self.now_ms and all(
             self.queue(name)[0] is place and self.admits(name, place.request)
             for name in place.names
         )
 
     def grant_free_locks(self) -> None:
-        """Grant what became free, as far as one entry may."""
+        """Grant the locks that have become free, up to the limit for one log entry."""
         if self.grants_left <= 0:
             return
         grantable, self.grantable = sorted(self.grantable), set()
@@ -256,19 +256,19 @@ class Locks(State):
                 self.grant_place(head)
 
     def grant_pending(self) -> None:
-        """Grant what the entry before could not."""
+        """Make the grants that the previous log entry postponed."""
         before = self.next_token
         self.grant_free_locks()
         self.revision += self.next_token != before
 
     def postpone_grants(self) -> None:
-        """Note for the next entry whom this one could not grant a lock."""
+        """Record the grants that exceeded this log entry's limit, for the next entry to make."""
         waited_for = {name for place in self.places if not place.tokens for name in place.names}
         heads = {self.queue(name)[0] for name in waited_for}
         self.grantable = {place.names[0] for place in heads if self.could_hold(place)}
 
     def grant_place(self, place: Place) -> None:
-        """Make a place a holder, with new tokens."""
+        """Grant a lock request, and assign its fencing tokens."""
         waiting_since = place.since_ms
         place.tokens = tuple(self.next_token + number for number in range(len(place.names)))
         self.next_token += len(place.names)
@@ -279,7 +279,7 @@ class Locks(State):
     def note(
         self, kind: LockRequestState, place: Place, since_ms: int, ending: Ending | None = None
     ) -> None:
-        """Note a change of a place, at the next revision."""
+        """Record a state change of a lock request at the next revision."""
         request = place.request
         change = LockChange(
             revision=self.revision + 1,
@@ -297,12 +297,12 @@ class Locks(State):
         )
         self.lock_changes.append(change)
 
-    # -- The end of a place
+    # -- Removing lock requests
 
     def end_place(
         self, place: Place, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """End a place, and its own lease if that was never used."""
+        """Remove a lock request, and the lease created for it if the lock was never used."""
         used = place.tokens and ending != Ending.UNATTENDED
         self.leave(place, ending)
         if with_lease or (place.own_lease and not used):
@@ -312,7 +312,7 @@ class Locks(State):
             self.revision += 1
 
     def leave(self, place: Place, ending: Ending) -> None:
-        """Take a place out of its locks."""
+        """Remove a lock request from the holders and queues of its locks."""
         self.places.remove(place)
         self.grantable.update(place.names)
         released = ending == Ending.RELEASED and place.tokens
@@ -321,11 +321,11 @@ class Locks(State):
         self.note(LockRequestState.ENDED, place, place.since_ms, ending)
 
     def remember(self, number: int, key: bytes, ending: Ending, kept_ms: int) -> None:
-        """Remember an ending for as long as a copy of its request may arrive."""
+        """Remember why a lock request finished, for as long as a duplicate of it may arrive."""
         self.ended.append(Ended(self.now_ms + kept_ms, number, key, ending))
 
     def forget_ended(self, commands: int) -> None:
-        """Forget old endings, a limited number in each entry."""
+        """Discard old records of finished lock requests, up to a limit for each log entry."""
         budget = self.limits.expiries_per_entry + 2 * commands
         old = sorted(each for each in self.ended if each.until_ms <= self.now_ms)[:budget]
         if old:
@@ -334,7 +334,7 @@ class Locks(State):
     # -- Acquiring
 
     def acquire(self, command: Acquire) -> AcquireResult:
-        """Acquire locks, queue for them, or tell how an earlier request stands."""
+        """Grant or queue a new lock request, or return the state of a repeated request."""
         place = self.place_of(command.key)
         if place is not None:
             return self.acquire_again(place, command)
@@ -354,12 +354,13 @@ class Locks(State):
         return self.enter(command, free=free)
 
     def acquire_again(self, place: Place, command: Acquire) -> AcquireResult:
-        """Answer a repeated request."""
+        """Return the state of a lock request that the client has sent again."""
 
         def wanted(request: Acquire) -> tuple[object, ...]:
             return request.names, request.mode, request.capacity, request.owner
 
-        lease_id = command.lease_id  # None: one of its own, which may be named too
+        # None asks for a new lease; a retry may also give that lease's ID
+        lease_id = command.lease_id
         same_lease = place.own_lease if lease_id is None else lease_id == place.lease_id
         if wanted(command) != wanted(place.request) or not same_lease:
             raise Refusal(Reason.KEY_REUSED)
@@ -367,7 +368,7 @@ class Locks(State):
         return self.standing(place)
 
     def enter(self, command: Acquire, *, free: bool) -> AcquireResult:
-        """Add a place, as a holder if its locks are free."""
+        """Add a lock request: as a holder if its locks are free, otherwise as a waiter."""
         lease_id = command.lease_id
         if lease_id is None:
             assert command.ttl_ms is not None
@@ -387,17 +388,17 @@ class Locks(State):
         return self.standing(place)
 
     def next_number(self) -> int:
-        """Return the number of a new place."""
+        """Allocate the number of a new lock request."""
         self.next_place += 1
         return self.next_place - 1
 
     def check_memory(self) -> None:
-        """Refuse more places than the store remembers."""
+        """Reject a lock request if the limit on active and finished requests is reached."""
         if len(self.places) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
 
     def check_carrier(self, command: Acquire) -> None:
-        """Refuse a lease that cannot carry these locks."""
+        """Reject a lock request whose lease does not exist, cannot be created, or is full."""
         if command.lease_id is None:
             assert command.ttl_ms is not None
             self.check_grant(command.ttl_ms)
@@ -412,7 +413,7 @@ class Locks(State):
             raise Refusal(Reason.TOO_MANY_LOCKS)
 
     def check_locks(self, command: Acquire) -> None:
-        """Refuse a lock that the owner has already, or that is in use in another way."""
+        """Reject a request if its owner already requested the lock, or the lock modes conflict."""
         involved = [each for each in self.places if set(each.names) & set(command.names)]
         if command.owner and any(each.request.owner == command.owner for each in involved):
             raise Refusal(Reason.ALREADY_HELD)
@@ -421,14 +422,14 @@ class Locks(State):
             raise Refusal(Reason.LOCK_MODE)
 
     def check_queue(self, command: Acquire) -> None:
-        """Refuse a wait in a full queue, or for oneself."""
+        """Reject a waiting request if a queue is full or waiting would deadlock."""
         if any(len(self.queue(name)) >= self.limits.waiters_per_lock for name in command.names):
             raise Refusal(Reason.TOO_MANY_WAITERS)
         if command.owner and self.would_wait_for_itself(command):
             raise Refusal(Reason.DEADLOCK)
 
     def would_wait_for_itself(self, command: Acquire) -> bool:
-        """Follow who waits for whom, from a place that does not exist yet."""
+        """Whether the wait-for graph would have a cycle if this request were queued."""
         seen: set[Place] = set()
         following = [Place(NEVER, command, 0, NEVER, NEVER, self.now_ms)]
         while following:
@@ -443,9 +444,9 @@ class Locks(State):
         return False
 
     def in_the_way(self, place: Place) -> Iterable[Place]:
-        """Return the places that must end before this one is granted.
+        """Return the lock requests that must finish before this one can be granted.
 
-        There are none for a counted lock, where any of the holders can make room.
+        For a counted lock the result is empty, because a release by any holder makes room.
         """
         request = place.request
         if request.mode == LockMode.COUNTED and request.capacity > 1:
@@ -459,22 +460,22 @@ class Locks(State):
         shared = LockMode.SHARED
         return [each for each in ahead if not each.request.mode == request.mode == shared]
 
-    # -- Signs of life, and releasing
+    # -- Keepalives, confirmation and release
 
     def attach(self, command: Attach) -> AttachResult:
-        """Note that the clients of some places still wait."""
+        """Apply the keepalives of several waiting lock requests."""
         there = [each for number in command.places for each in self.places if each.number == number]
         for place in there:
             self.attach_place(place)
         return AttachResult(len(there))
 
     def attach_place(self, place: Place) -> None:
-        """Note a sign of life of a waiter."""
+        """Extend the keepalive deadline of a waiting lock request."""
         if not place.tokens:
             place.attached_until_ms = self.now_ms + self.limits.attach_ms
 
     def confirm(self, command: Confirm) -> AcquireResult:
-        """Confirm a grant."""
+        """Record that the client has received its lock grant."""
         place = self.place_of(command.key)
         if place is not None:
             self.confirm_place(place)
@@ -485,13 +486,16 @@ class Locks(State):
         return ended
 
     def confirm_place(self, place: Place) -> None:
-        """Let a holder stay for as long as its lease; for a waiter it is a sign of life."""
+        """Let a holder keep its lock as long as its lease lasts.
+
+        For a waiter, act as a keepalive.
+        """
         self.attach_place(place)
         if place.tokens:
             place.attached_until_ms = NEVER
 
     def release(self, command: Release) -> ReleaseResult:
-        """End a place on request; one that is not known yet will not begin."""
+        """Release a lock request. An unknown request is recorded, so it cannot be granted later."""
         if command.key is None:
             assert command.fence is not None
             place = self.holder(command.fence)
@@ -506,22 +510,24 @@ class Locks(State):
         self.end_place(place, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
         return ReleaseResult(True)
 
-    # -- What is told of a lock
+    # -- Queries
 
     def acquisition(self, key: bytes) -> AcquireResult | None:
-        """Return how an acquisition stands; None: it is not known."""
+        """Return the state of the lock request with this key, or None if the key is unknown."""
         place = self.place_of(key)
         return self.ending_of(key) if place is None else self.standing(place)
 
     def ending_of(self, key: bytes) -> AcquireResult | None:
-        """Return how an acquisition ended, if that is remembered."""
+        """Return the final state of a finished lock request, or None if there
+        is no record of it.
+        """
         for ended in self.ended:
             if ended.key == key:
                 return AcquireResult(ended.number, LockRequestState.ENDED, ending=ended.ending)
         return None
 
     def standing(self, place: Place) -> AcquireResult:
-        """Return how a place stands."""
+        """Return the state of an active lock request: granted or queued."""
         if place.tokens:
             fences = tuple(map(Fence, place.names, place.tokens))
             return AcquireResult(place.number, LockRequestState.GRANTED, place.lease_id, fences)
@@ -535,12 +541,12 @@ class Locks(State):
         )
 
     def tokens_of(self, name: bytes) -> list[tuple[int, Place]]:
-        """Return the holders of a lock with their tokens, in the order of these."""
+        """Return the (token, holder) pairs of a lock, sorted by token."""
         held = [(each.tokens[each.names.index(name)], each) for each in self.holders(name)]
         return sorted(held, key=lambda pair: pair[0])
 
     def describe_lock(self, name: bytes, limit: int) -> LockDescription | None:
-        """Describe a lock as the store does; None: it is not in use."""
+        """Return the description of a lock, or None if it has no holders and no waiters."""
         held, queue = self.tokens_of(name), self.queue(name)
         if not held and not queue:
             return None
@@ -552,7 +558,7 @@ class Locks(State):
     # -- Fences and guards
 
     def check_fences(self, fences: Iterable[Fence]) -> None:
-        """Refuse a fence whose token no holder has, and note the exclusive ones."""
+        """Reject stale fencing tokens, and record which locks the command holds exclusively."""
         self.fenced = set()
         for fence in fences:
             place = self.holder(fence)
@@ -562,7 +568,7 @@ class Locks(State):
                 self.fenced.add(fence.lock)
 
     def check_guard(self, key: bytes) -> None:
-        """Refuse to change a key without the lock that its longest guard demands."""
+        """Reject a write without the lock that the key's longest guarded prefix requires."""
         deciding = [prefix for prefix in self.guards if key.startswith(prefix)]
         if not deciding:
             return
@@ -571,7 +577,7 @@ class Locks(State):
             raise Refusal(Reason.FENCE_REQUIRED)
 
     def guard_prefix(self, command: GuardPrefix) -> GuardResult:
-        """Set or remove a guard."""
+        """Add or remove a guarded prefix."""
         prefix, before = command.prefix, self.guards.get(command.prefix)
         if command.lock is None and not command.per_key:
             self.guards.pop(prefix, None)
@@ -586,7 +592,7 @@ class Locks(State):
 
 
 def _kind(request: Acquire) -> tuple[bool, int]:
-    """Return what all places of a lock have in common."""
+    """Return the properties on which all requests for one lock must agree."""
     return request.mode == LockMode.COUNTED, request.capacity
 
 

@@ -1,4 +1,4 @@
-"""What is left out of answers that are too large."""
+"""The model of how the store shortens responses that exceed a size limit."""
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -18,11 +18,11 @@ from kvraft.core.results import (
 
 T = TypeVar("T")
 MISMATCHES = 256
-"""The most clauses of a condition."""
+"""Maximum number of clauses in a condition."""
 
 
 def trimmed(result: T, size: int) -> T:
-    """Leave out, in reading order, the values that do not fit into `size`."""
+    """Omit the values that do not fit into a total of `size` bytes, in response order."""
     left = size
 
     def trim(entry: KeyValue) -> KeyValue:
@@ -37,7 +37,7 @@ def trimmed(result: T, size: int) -> T:
 
 
 def outlined(result: Result, limit: int) -> Result:
-    """Leave out as much as it takes for the encoding to fit, trying one value at a time."""
+    """Omit values until the encoded result fits into `limit`, testing one value at a time."""
     if size_of(result) <= limit:
         return result
     values = len(entries_of(result))
@@ -51,7 +51,7 @@ def outlined(result: Result, limit: int) -> Result:
 
 
 def with_both_keys(result: Result) -> Result:
-    """Fill in the key that `outlined` has kept once, where the answer has it twice."""
+    """Restore the key of the previous entry, which `outlined` drops as a duplicate."""
     if isinstance(result, PutResult | UpdateResult) and result.entry and result.previous:
         previous = result.previous._replace(key=result.entry.key)
         return replace(result, previous=previous)
@@ -59,7 +59,7 @@ def with_both_keys(result: Result) -> Result:
 
 
 def shortest(result: Result, limit: int) -> Result:
-    """Leave out more than values."""
+    """Shorten a result that is still too large after all its values were omitted."""
     match without_values(result, range(len(entries_of(result)))):
         case PutResult(entry, previous) | UpdateResult(entry, previous) as both if (
             entry and previous
@@ -84,12 +84,12 @@ def shortest(result: Result, limit: int) -> Result:
 
 
 def size_of(result: Result) -> int:
-    """Return the bytes of an answer's encoding."""
+    """Return the size of the encoded result in bytes."""
     return len(encode_result(result))
 
 
 def entries_of(result: Result) -> list[KeyValue]:
-    """Return all entries in an answer, in reading order."""
+    """Return all entries in a result, in response order."""
     found: list[KeyValue] = []
 
     def note(entry: KeyValue) -> KeyValue:
@@ -101,7 +101,7 @@ def entries_of(result: Result) -> list[KeyValue]:
 
 
 def without_values(result: Result, positions: Collection[int]) -> Result:
-    """Leave out the values at some positions."""
+    """Return the result without the values of the entries at these positions."""
     numbers = count()
 
     def cut(entry: KeyValue) -> KeyValue:
@@ -114,7 +114,7 @@ def without_values(result: Result, positions: Collection[int]) -> Result:
 
 
 def changed(node: Any, change: Callable[[KeyValue], KeyValue]) -> Any:
-    """Return the same tree with every entry changed, in reading order."""
+    """Return a copy of a result with `change` applied to each entry, in response order."""
     if isinstance(node, KeyValue):
         return change(node)
     if isinstance(node, tuple):

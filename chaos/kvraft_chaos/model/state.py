@@ -1,4 +1,4 @@
-"""What the model knows: all that exists now, and every revision so far."""
+"""The state of the model: the current data, and the history of all revisions."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -16,22 +16,22 @@ from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.values import Documents
 
 EVENT_BYTES = 200
-"""What an event counts for in `history_bytes`, besides its key and values."""
+"""Bytes that each event adds to `history_bytes`, in addition to its key and values."""
 
 
 @dataclass(frozen=True, slots=True)
 class Lease:
-    """A live lease; each renewal makes a new one."""
+    """An active lease. It is immutable, so each renewal replaces the object."""
 
     ttl_ms: int
     deadline_ms: int
     implicit: bool
-    """Whether it was granted by the TTL of a write; it ends with that key."""
+    """Whether the lease was created by a write with a TTL. Such a lease is removed with its key."""
 
 
 @dataclass(slots=True, eq=False)
 class Place:
-    """A holder or waiter of one or several locks."""
+    """A lock request, which holds or waits for one or more locks."""
 
     number: int
     request: Acquire
@@ -40,26 +40,26 @@ class Place:
     attached_until_ms: int
     since_ms: int
     tokens: tuple[int, ...] = ()
-    """One for each lock; empty while it waits."""
+    """One fencing token for each lock. The tuple is empty while the request waits."""
 
     @property
     def names(self) -> tuple[bytes, ...]:
-        """The names of its locks."""
+        """The names of the requested locks."""
         return self.request.names
 
     @property
     def own_lease(self) -> bool:
-        """Whether its lease was granted for it."""
+        """Whether the request's lease was created for this request."""
         return self.request.ttl_ms is not None
 
     @property
     def until_ms(self) -> int:
-        """When it ends by time."""
+        """The time at which the request expires, by its wait limit or its keepalive deadline."""
         return min(self.wait_until_ms, self.attached_until_ms)
 
 
 class Ended(NamedTuple):
-    """A place that has ended, and until when that is remembered."""
+    """The record of a finished lock request, which is kept until `until_ms`."""
 
     until_ms: int
     number: int
@@ -69,18 +69,21 @@ class Ended(NamedTuple):
 
 @dataclass(eq=False)
 class State:
-    """Plain dictionaries and lists; whatever follows from them is looked up by a full scan."""
+    """The model's state in plain dictionaries and lists.
+
+    Lookups scan them instead of using indexes.
+    """
 
     index: int = 0
     revision: int = 1
     now_ms: int = 0
-    """Cluster time."""
+    """The cluster time: the highest timestamp of any applied log entry."""
     cluster_id: int = 0
     cluster_name: str = ""
     members: dict[str, Member] = field(default_factory=dict)
     version: int = FIRST_VERSION
     next_version: int = FIRST_VERSION
-    """From the next entry on."""
+    """The command version that takes effect with the next log entry."""
     limits: ApplyLimits = field(default_factory=ApplyLimits)
     entries: dict[bytes, KeyValue] = field(default_factory=dict)
     invariants: dict[tuple[bytes, bool], SetInvariant] = field(default_factory=dict)
@@ -89,53 +92,53 @@ class State:
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
     places: list[Place] = field(default_factory=list)
-    """By number."""
+    """The active lock requests, sorted by number."""
     next_place: int = 1
     next_token: int = 1
     ended: list[Ended] = field(default_factory=list)
     guards: dict[bytes, GuardPrefix] = field(default_factory=dict)
     grantable: set[bytes] = field(default_factory=set)
-    """Locks that somebody may be granted."""
+    """The names of the locks that may have become available to a waiter."""
 
     history: list[Revision] = field(default_factory=list)
-    """All changes of keys, including those that the store has forgotten."""
+    """All key changes, including those that the store has compacted away."""
     past: list[dict[bytes, KeyValue]] = field(default_factory=list)
-    """The entries after each of them."""
+    """A copy of all entries after each revision in `history`."""
     forgotten: int = 0
-    """How many of them the store has forgotten."""
+    """Number of revisions at the start of `history` that the store has compacted away."""
     compacted: int = 1
     """The oldest revision that can be read."""
     history_bytes: int = 0
 
-    # Of the newest log entry.
+    # The following fields describe the most recently applied log entry.
     revisions: list[int] = field(default_factory=list)
     """The revision after each command."""
     changes: list[Revision] = field(default_factory=list)
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)
-    """The leases whose time was up."""
+    """The IDs of the leases that expired."""
     grants_left: int = 0
     ending_leases: set[int] = field(default_factory=set)
     ending_places: set[Place] = field(default_factory=set)
 
-    # Of the command that is being done.
+    # The following fields describe the command that is being applied.
     events: list[tuple[bytes, Record | None, Record | None]] = field(default_factory=list)
     entries_before: dict[bytes, KeyValue] = field(default_factory=dict)
     fenced: set[bytes] = field(default_factory=set)
-    """The locks that its fences hold exclusively."""
+    """The exclusive locks for which the command carries a valid fencing token."""
     touched: int = 0
     written_bytes: int = 0
     documents: Documents = field(default_factory=lambda: Documents(0))
 
     def change(self, key: bytes, entry: KeyValue | None) -> None:
-        """Set a key's entry at the next revision (None: delete it)."""
+        """Set a key's entry at the next revision, or delete the key if `entry` is None."""
         old = self.entries.pop(key, None)
         if entry is not None:
             self.entries[key] = entry
         self.events.append((key, entry and entry[1:6], old and old[1:6]))
 
     def end_revision(self, cause: Cause) -> None:
-        """Make one revision of all changes of keys since the last one."""
+        """Commit all pending key changes as one new revision."""
         if not self.events:
             return
         self.revision += 1
@@ -148,7 +151,7 @@ class State:
         self.history_bytes += _bytes_of(change)
 
     def forget_history(self) -> None:
-        """Forget what is beyond the limits, hardly more in one entry than it adds."""
+        """Compact the history down to its limits, with bounded work for each log entry."""
         limits = self.limits
         added = sum(len(change.events) for change in self.changes)
         budget = limits.history_removals + added + min(added, limits.history_removals)
@@ -168,7 +171,7 @@ class State:
         return self.history[self._position(revision) :]
 
     def entries_at(self, revision: int) -> dict[bytes, KeyValue]:
-        """Return what existed at a revision."""
+        """Return all entries as they were at a revision."""
         at = self._position(revision)
         return self.past[at - 1] if at else {}
 

@@ -1,6 +1,6 @@
-"""The model of the store: it applies log entries, and answers as the store must.
+"""The model of the store, which applies log entries and computes the expected results.
 
-It shares the types of commands and answers with the real one, and nothing else. Refusals have no
+The model shares only the command and result types with the real state machine. Its refusals have no
 message.
 """
 
@@ -42,10 +42,10 @@ from kvraft_chaos.model.values import Documents, Evaluation, Refusal, number_of,
 
 
 class Model(Locks):
-    """The whole store."""
+    """The complete model of the state machine."""
 
     def apply(self, index: int, entry: c.Entry) -> list[Result]:
-        """Apply a log entry: time passes, then each command is done."""
+        """Apply a log entry: advance the time, process expiries, then execute each command."""
         self.index = index
         self.now_ms = max(self.now_ms, entry.stamp_ms or 0)
         self.changes, self.revisions, self.lock_changes = [], [], []
@@ -63,7 +63,7 @@ class Model(Locks):
         return results
 
     def answer(self, command: c.Command) -> Result:
-        """Do a command, or tell what became of it before."""
+        """Execute a command, or return its stored result if it is a duplicate."""
         match command:
             case c.Request():
                 return self.request(command)
@@ -77,7 +77,7 @@ class Model(Locks):
         return self.attempt(command, None, ())
 
     def request(self, request: c.Request) -> Result:
-        """Do a request; one with an identity is done once."""
+        """Execute a request. A request with a request ID is executed at most once."""
         content = request.mutation, request.condition, request.fences
         identity, known = request.identity, self.identities
         if identity is None:
@@ -93,7 +93,7 @@ class Model(Locks):
     def attempt(
         self, command: c.Command, condition: Condition | None, fences: Collection[c.Fence]
     ) -> Result:
-        """Do a command wholly, or not at all."""
+        """Execute a command atomically, rolling back its changes if it is rejected."""
         before = dict(self.entries), dict(self.leases), self.next_lease_id
         self.entries_before = before[0]
         self.events, self.touched, self.written_bytes = [], 0, 0
@@ -111,7 +111,7 @@ class Model(Locks):
         return trimmed(result, self.limits.reply_bytes)
 
     def do(self, command: c.Command | c.Operation) -> Any:
-        """Do a mutation; its result has the type that belongs to it."""
+        """Dispatch a command to its handler. The type of the result depends on the command."""
         by_type: dict[type, Callable[[Any], Result]] = {
             c.Put: self.put,
             c.CompareAndSet: self.compare_and_set,
@@ -165,7 +165,7 @@ class Model(Locks):
         return CasResult(True, self.write(command, command.value, keep_lease=keep_lease))
 
     def update(self, command: c.Update) -> UpdateResult:
-        """Do actions on a key."""
+        """Apply a list of actions to a key."""
         key, old = command.key, self.entries.get(command.key)
         before = None if old is None else old.value
         value, wrote = updated(before, command.actions, self.limits, self.documents)
@@ -183,7 +183,7 @@ class Model(Locks):
         return UpdateResult(self.write(command, value, keep_lease=command.keeps_lease), old)
 
     def keeps_lease(self, command: c.Put | c.CompareAndSet) -> bool:
-        """Whether a write keeps the key's lease; it may say only one thing about leases."""
+        """Whether a write keeps the key's lease. Rejects a write with several lease options."""
         choices = (command.lease_id is not None, command.ttl_ms is not None, command.keep_lease)
         if sum(choices) > 1:
             raise Refusal(Reason.INVALID)
@@ -208,7 +208,7 @@ class Model(Locks):
     def lease_for(
         self, command: c.Put | c.CompareAndSet | c.Update, held: int, *, keep_lease: bool
     ) -> int:
-        """Return the lease of a key that is written; `held` is the one that it had."""
+        """Return the lease ID for a written key. `held` is the key's current lease ID, or 0."""
         if command.lease_id is not None:
             lease = self.leases.get(command.lease_id)
             if lease is None:
@@ -230,7 +230,7 @@ class Model(Locks):
         return lease_id
 
     def touch(self, count: int) -> None:
-        """Count the entries that a command reads or changes, up to the limit."""
+        """Count entries that a command reads or changes, and reject the command above the limit."""
         self.touched += count
         if self.touched > self.limits.touched_entries:
             raise Refusal(Reason.TOO_MANY_ENTRIES)
@@ -254,7 +254,7 @@ class Model(Locks):
         return DeleteResult(len(keys))
 
     def remove(self, keys: Sequence[bytes]) -> None:
-        """Delete all of these keys, or none."""
+        """Delete all of these keys, or none if any deletion is rejected."""
         self.touch(len(keys))
         for key in keys:
             self.check_guard(key)
@@ -271,7 +271,7 @@ class Model(Locks):
     # -- Conditions and transactions
 
     def unmet(self, condition: Condition) -> Unmet | None:
-        """Return why a condition is false; None if it is true."""
+        """Return the reason why a condition is false, or None if it is true."""
 
         def is_held(fence: c.Fence) -> bool:
             return self.holder(fence) is not None
@@ -279,13 +279,13 @@ class Model(Locks):
         return Evaluation(self.entries, self.documents, is_held).unmet(condition)
 
     def txn(self, txn: c.Txn) -> TxnResult:
-        """Do the operations that the condition chooses; each sees those before it."""
+        """Execute the branch that the condition selects. Each operation sees the earlier writes."""
         unmet = None if txn.condition is None else self.unmet(txn.condition)
         operations = txn.then if unmet is None else txn.orelse
         return TxnResult(unmet, tuple(self.operation(each) for each in operations))
 
     def operation(self, operation: c.Operation) -> OperationResult:
-        """Do one operation of a transaction."""
+        """Execute one operation of a transaction."""
         match operation:
             case c.Get(key):
                 return GetResult(self.entries.get(key))
@@ -294,7 +294,10 @@ class Model(Locks):
         return cast("OperationResult", self.do(operation))
 
     def get_range(self, query: c.GetRange) -> Page:
-        """Read a range; the keys that are passed count, deleted ones included."""
+        """Read a range.
+
+        All scanned keys count as touched, including keys that this command deleted.
+        """
         start, limit = query.start, query.limit
         keys = self.between(start, query.end)
         stop = keys[limit] if len(keys) > limit else query.end
@@ -333,7 +336,7 @@ class Model(Locks):
         ]
 
     def check_deletion(self, key: bytes) -> None:
-        """Refuse to delete what is immutable."""
+        """Reject the deletion of an immutable key."""
         if any(demand.immutable for demand in self.demands_on(key)):
             raise Refusal(Reason.INVARIANT)
 
@@ -353,7 +356,7 @@ class Model(Locks):
     # -- The cluster
 
     def bootstrap(self, command: c.Bootstrap) -> MemberResult:
-        """Begin the cluster, once."""
+        """Bootstrap the cluster. Later bootstrap commands have no effect."""
         if not self.cluster_id:
             self.cluster_id = command.cluster_id
             self.limits = command.limits if self.version < 3 else self.limits
@@ -362,7 +365,7 @@ class Model(Locks):
         return MemberResult(self.cluster_id, "", 0)
 
     def member_disk(self, command: c.MemberDisk) -> MemberResult:
-        """Give a member another disk."""
+        """Record a new disk ID for a member."""
         member = command.member
         if member.name not in self.members:
             raise Refusal(Reason.MEMBER_UNKNOWN)
@@ -370,13 +373,13 @@ class Model(Locks):
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def configure(self, command: c.Configure) -> MemberResult:
-        """Forget who is not listed, and add who is new, without a disk."""
+        """Remove the members that are not listed, and add the new ones without a disk ID."""
         names = [peer.name for peer in command.peers]
         self.members = {name: self.members.get(name, c.Member(name, 0)) for name in names}
         return MemberResult(self.cluster_id, "", 0)
 
     def upgrade(self, command: c.Upgrade) -> UpgradeResult:
-        """Use a newer version from the next entry on, if all members know it and nobody minds."""
+        """Raise the command version from the next entry on, unless a member blocks the upgrade."""
         if command.version > self.next_version:
             for member in self.members.values():
                 is_held = member.command_version >= HELD
@@ -386,7 +389,7 @@ class Model(Locks):
         return UpgradeResult(self.next_version)
 
     def name_cluster(self, command: c.NameCluster) -> NameResult:
-        """Name the cluster, once."""
+        """Set the cluster name, unless the cluster already has one."""
         if not self.cluster_name:
             self.cluster_name = command.name
         return NameResult(self.cluster_name)
@@ -403,12 +406,12 @@ class Model(Locks):
         return LimitsResult(limits)
 
     def marker(self, command: c.HashMarker) -> MarkerResult:
-        """Tell where all nodes hash their state."""
+        """Return the log index at which all nodes compute their state hash."""
         return MarkerResult(self.index, command.nonce)
 
 
 def without_messages(result: Result) -> Result:
-    """Return an answer of the store as the model gives it."""
+    """Remove refusal messages from a result of the real store, for comparison with the model."""
     match result:
         case Refused(reason):
             return refused(reason)

@@ -1,4 +1,4 @@
-"""What conditions mean, and what actions make of a value."""
+"""The model of conditions, and of the actions that update a value."""
 
 import json
 import re
@@ -16,20 +16,20 @@ from kvraft.core.results import KeyValue, Unmet
 INT64 = range(-(1 << 63), 1 << 63)
 INT64_DIGITS = 19
 DEPTH = 64
-"""The deepest JSON value."""
+"""Maximum nesting depth of a JSON value."""
 MISSING: Any = object()
-"""No value, where None is one."""
+"""A sentinel for a missing value. None cannot be used, because it represents JSON null."""
 
 
-class Refusal(Exception):  # noqa: N818 - an answer, not an error
-    """The command is refused, and nothing of it is done."""
+class Refusal(Exception):  # noqa: N818 - a result, not an error
+    """The command is rejected and has no effect."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason)
         self.reason = reason
 
 
-class Mismatch(Exception):  # noqa: N818 - an answer, not an error
+class Mismatch(Exception):  # noqa: N818 - a result, not an error
     """The value cannot be compared."""
 
 
@@ -37,26 +37,26 @@ class Mismatch(Exception):  # noqa: N818 - an answer, not an error
 
 
 def number_of(value: bytes) -> int | None:
-    """Return an int64 in decimal ASCII; None if the value is none."""
+    """Parse a decimal ASCII int64. Return None if the value is not such a number."""
     if not re.fullmatch(rb"-?(0|[1-9][0-9]{0,18})", value):
         return None
     return int(value) if int(value) in INT64 else None
 
 
 class Integer(int):
-    """An integer, and how it was written."""
+    """A JSON integer that remembers its original text."""
 
     text = ""
 
 
 class Floating(float):
-    """A number of another kind, and how it was written."""
+    """A JSON floating-point number that remembers its original text."""
 
     text = ""
 
 
 def json_of(raw: bytes) -> Any:
-    """Parse JSON; ValueError if it is none, or too deep."""
+    """Parse JSON. Raise ValueError if it is malformed or nested too deeply."""
 
     def refuse(word: str) -> Never:
         raise ValueError(word)
@@ -80,14 +80,14 @@ def json_of(raw: bytes) -> Any:
 
 
 def depth_of(value: Any) -> int:
-    """Return how many arrays and objects contain each other."""
+    """Return the nesting depth of arrays and objects in a value."""
     if isinstance(value, dict):
         value = list(value.values())
     return 1 + max(map(depth_of, value), default=0) if isinstance(value, list) else 0
 
 
 def bytes_of(value: Any, *, keeps_numbers: bool) -> bytes:
-    """Write JSON: in UTF-8, or with escapes where a string has half a character."""
+    """Serialize JSON as UTF-8, or with ASCII escapes if a string has a lone surrogate."""
 
     def text_of(part: Any, *, escapes: bool) -> str:
         if isinstance(part, dict):
@@ -109,22 +109,22 @@ def bytes_of(value: Any, *, keeps_numbers: bool) -> bytes:
 
 
 class Documents:
-    """The JSON that one command may still parse and write; conditions parse a value once."""
+    """One command's byte budget for parsing and writing JSON, with a cache of parsed values."""
 
     def __init__(self, budget: int, *, keeps_numbers: bool = False) -> None:
-        """`keeps_numbers`: numbers that no action names stay as they were written."""
+        """With `keeps_numbers`, numbers that no action changes keep their original text."""
         self._budget = budget
         self.keeps_numbers = keeps_numbers
         self._seen: dict[bytes, Any] = {}
 
     def spend(self, size: int, otherwise: Exception) -> None:
-        """Count some bytes, or raise `otherwise`."""
+        """Subtract `size` bytes from the budget, or raise `otherwise` if they exceed it."""
         if size > self._budget:
             raise otherwise
         self._budget -= size
 
     def look(self, raw: bytes, over_budget: Exception, malformed: Exception) -> Any:
-        """Return a value that is only read."""
+        """Parse a value for reading. Each distinct value is charged to the budget once."""
         if raw not in self._seen:
             self.spend(len(raw), over_budget)
             try:
@@ -136,24 +136,27 @@ class Documents:
         return self._seen[raw]
 
     def take(self, raw: bytes, malformed: Reason = Reason.WRONG_TYPE) -> Any:
-        """Return a value to change; to look at the same bytes again costs again."""
+        """Parse a value for modification.
+
+        It leaves the cache, so a later parse is charged again.
+        """
         try:
             return deepcopy(self.look(raw, Refusal(Reason.TOO_LARGE), Refusal(malformed)))
         finally:
             self._seen.pop(raw, None)
 
 
-# -- Places in a JSON value (RFC 6901)
+# -- JSON pointers (RFC 6901)
 
 
 def tokens_of(pointer: str) -> list[str]:
-    """Return the steps of a pointer."""
+    """Split a JSON pointer into its unescaped tokens."""
     parts = pointer.split("/")[1:]
     return [part.replace("~1", "/").replace("~0", "~") for part in parts]
 
 
 def step(value: Any, token: str) -> Any:
-    """Return a member or an element; MISSING if there is none."""
+    """Return an object member or array element, or MISSING if there is none."""
     if isinstance(value, dict):
         return value.get(token, MISSING)
     if isinstance(value, list) and re.fullmatch(r"0|[1-9][0-9]*", token, re.ASCII):
@@ -162,7 +165,7 @@ def step(value: Any, token: str) -> Any:
 
 
 def place(value: Any, tokens: Sequence[str]) -> Any:
-    """Return what is at a place; MISSING if there is nothing."""
+    """Return the part of a JSON value at a path, or MISSING if the path does not exist."""
     for token in tokens:
         value = step(value, token)
     return value
@@ -181,7 +184,7 @@ FIELDS = {
 
 
 class Evaluation:
-    """One condition on one state; every clause is evaluated."""
+    """Evaluates one condition against one state, without short-circuiting."""
 
     def __init__(
         self, entries: Entries, documents: Documents, is_held: Callable[[Fence], bool]
@@ -194,7 +197,7 @@ class Evaluation:
         self._numbers: Iterator[int] = count()
 
     def unmet(self, condition: Condition) -> Unmet | None:
-        """Return why the condition is false; None if it is true."""
+        """Return the reason why the condition is false, or None if it is true."""
         is_true, deciding = self._truth(condition)
         if is_true:
             return None
@@ -209,7 +212,8 @@ class Evaluation:
             is_true, index = self._truth(part.part)
             return not is_true, index
         told = [self._truth(inner) for inner in part.parts]
-        deciding = isinstance(part, AnyOf)  # one True makes an AnyOf true, one False an All false
+        # a true part decides an AnyOf, a false part decides an All
+        deciding = isinstance(part, AnyOf)
         decided = [index for is_true, index in told if is_true == deciding]
         return (deciding, decided[0]) if decided else (not deciding, told[0][1])
 
@@ -237,7 +241,7 @@ class Evaluation:
         return compared(actual, clause.operator, clause.operands)
 
     def _value(self, clause: Clause) -> Any:
-        """Return what a clause compares; MISSING if it is absent."""
+        """Return the value that a clause compares, or MISSING if it is absent."""
         if clause.target == Target.COUNT:
             return sum(key.startswith(clause.key) for key in self._entries)
         entry = self._entries.get(clause.key)
@@ -257,7 +261,7 @@ class Evaluation:
 
 
 def type_of(value: Any) -> type:
-    """Return a type within which values can be compared."""
+    """Return the comparison type of a value. Only values of one type are comparable."""
     if isinstance(value, bool) or value is None:
         return type(value)
     if isinstance(value, int | float):
@@ -279,7 +283,7 @@ def compared(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
     if operator in (Operator.EQ, Operator.NE):
         return bool(actual == operands[0]) == (operator == Operator.EQ)
     if type_of(actual) in (bool, type(None)):
-        raise Mismatch  # they have no order
+        raise Mismatch  # booleans and null have no order
     return in_order(actual, operator, operands)
 
 
@@ -305,7 +309,7 @@ def in_order(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
 
 
 class Draft:
-    """A value between two actions: bytes (None: absent), or JSON that was not written yet."""
+    """A value during an update: bytes (None if absent), or parsed JSON with pending changes."""
 
     def __init__(self, value: bytes | None, documents: Documents) -> None:
         self.value, self.documents = value, documents
@@ -337,13 +341,14 @@ BLIND_KINDS = (ActionKind.SET, ActionKind.DELETE, ActionKind.SET_IF_ABSENT)
 def updated(
     value: bytes | None, actions: Sequence[Action], limits: ApplyLimits, documents: Documents
 ) -> tuple[bytes | None, bool]:
-    """Return the value after the actions (None: absent), and whether any of them wrote."""
+    """Return the value after the actions (None if absent), and whether any action wrote."""
     draft, wrote = Draft(value, documents), False
     for action in actions:
         if action.kind in JSON_KINDS:
             wrote |= reshaped(draft, action)
             continue
-        if action.kind in BLIND_KINDS:  # they need not write out the JSON before them
+        # these actions ignore the old content, so pending JSON is not serialized
+        if action.kind in BLIND_KINDS:
             after = replaced(action, absent=draft.absent())
         else:
             after = acted(draft.raw(), action.kind, action.operand)
@@ -356,7 +361,7 @@ def updated(
 
 
 def replaced(action: Action, *, absent: bool) -> Any:
-    """Return the value after an action that asks at most whether there is one."""
+    """Apply SET, DELETE or SET_IF_ABSENT. Return MISSING if the action writes nothing."""
     if action.kind == ActionKind.SET:
         return action.operand
     if action.kind == ActionKind.DELETE:
@@ -365,7 +370,7 @@ def replaced(action: Action, *, absent: bool) -> Any:
 
 
 def acted(value: bytes | None, kind: ActionKind, operand: Any) -> Any:
-    """Return the value after one action; MISSING if it wrote nothing."""
+    """Return the value after one action, or MISSING if the action writes nothing."""
     if kind == ActionKind.APPEND:
         return (value or b"") + operand
     old = None if value is None else number_of(value)
@@ -385,7 +390,7 @@ def acted(value: bytes | None, kind: ActionKind, operand: Any) -> Any:
 
 
 def reshaped(draft: Draft, action: Action) -> bool:
-    """Do a JSON action; return whether it wrote."""
+    """Apply a JSON action, and return whether it wrote anything."""
     tokens = tokens_of(action.pointer)
     removing, absent = action.kind == ActionKind.JSON_REMOVE, draft.absent()
     if removing and absent:
@@ -395,7 +400,7 @@ def reshaped(draft: Draft, action: Action) -> bool:
         operand = draft.documents.take(operand, Reason.INVALID)
         if depth_of(operand) + len(tokens) > DEPTH:
             raise Refusal(Reason.TOO_LARGE)
-    holder = {"": draft.root()}  # so that the whole document is a place like any other
+    holder = {"": draft.root()}  # wrap the document, so that the root has a parent too
     parent = place(holder, ["", *tokens][:-1])
     token = ["", *tokens][-1]
     there = MISSING if absent and not tokens else step(parent, token)
@@ -412,7 +417,7 @@ def reshaped(draft: Draft, action: Action) -> bool:
 
 
 def summed(there: Any, operand: Any) -> Any:
-    """Add to a JSON number; a missing one is 0."""
+    """Add the operand to a JSON number. A missing number counts as 0."""
     there = 0 if there is MISSING else there
     if isinstance(there, bool) or not isinstance(there, int | float):
         raise Refusal(Reason.WRONG_TYPE)
@@ -423,7 +428,7 @@ def summed(there: Any, operand: Any) -> Any:
 
 
 def put_in(parent: Any, name: str, value: Any) -> None:
-    """Set a member or an element; `-` is the place after the last element."""
+    """Set an object member or array element. The name `-` appends to an array."""
     if isinstance(parent, dict):
         parent[name] = value
     elif isinstance(parent, list) and name == "-":

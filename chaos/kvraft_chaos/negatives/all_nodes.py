@@ -1,6 +1,6 @@
-"""`python -m kvraft_chaos.negatives.all_nodes`: a node that serves only while it hears all others.
+"""A negative control: a node with a deliberate bug that makes a quorum require all voters.
 
-It takes the options of `kvraft serve`. A test double with a bug that checks must find.
+`python -m kvraft_chaos.negatives.all_nodes` takes the options of `kvraft serve`.
 """
 
 import sys
@@ -11,7 +11,7 @@ from kvraft.consensus.quorum import Configuration
 
 
 def all_of_them(self: Configuration) -> int:
-    """Need every node where a majority is enough."""
+    """Return the number of all voters as the quorum size."""
     return len(self.voters)
 
 

@@ -1,4 +1,4 @@
-"""Negative controls: clusters and clients with one known bug, which a run must find."""
+"""Negative controls: clusters and clients with one deliberate bug that a run must detect."""
 
 import asyncio
 import sys
@@ -18,39 +18,37 @@ Connect = Callable[[Access, Sequence[str], int], AsyncClient]
 
 
 def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
-    """Create a normal client: it knows all nodes, and gives every mutation an identity."""
+    """Create a normal client, which knows all nodes and sends a request ID with each mutation."""
     return access.async_client(endpoints)
 
 
 def pinned(access: Access, endpoints: Sequence[str], number: int) -> AsyncClient:
-    """Create a client that knows one node only, so that one client stays with a node that is cut
-    off.
-    """
+    """Create a client for a single node, so that some clients stay with a partitioned node."""
     return access.async_client(endpoints[number % len(endpoints)])
 
 
 def nameless(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
-    """Create a client without identities, so that the store cannot recognise repeated mutations."""
+    """Create a client that sends no request IDs, so the store cannot detect duplicates."""
     return access.async_client(endpoints, exactly_once=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Negative:
-    """One bug, and a fixed plan that makes it show every time."""
+    """One deliberate bug, and a fixed fault plan that exposes the bug reliably."""
 
     name: str
     sentence: str
-    """The bug, for `--list`."""
+    """The description of the bug for `kvraft chaos run --list`."""
     workload: str
     duration_ms: int
     steps: tuple[Step, ...] = ()
     command: tuple[str, ...] = KVRAFT
-    """The command that starts a node, instead of `kvraft serve` and with its options."""
+    """The command that starts a node. It receives the options of `kvraft serve`."""
     connect: Connect = ordinary
     performer: Callable[[AsyncClient], Performer] = Performer
 
 
-# -- Clients with bugs; they accept the same calls as a correct client
+# -- Clients with deliberate bugs
 
 
 class BlindRetries(Performer):
@@ -65,10 +63,10 @@ class BlindRetries(Performer):
 
 
 class CheckThenSet(Performer):
-    """Does a compare-and-set in two steps, as programs do with stores that have none."""
+    """Emulates compare-and-set with a read followed by a write, which is not atomic."""
 
     async def perform(self, call: Call) -> Answer:
-        """Read, compare, write."""
+        """Perform a `cas` as a separate `get` and `put`, and other calls normally."""
         if call.f != "cas":
             return await super().perform(call)
         found = await super().perform(Call("get", call.key))
@@ -86,15 +84,15 @@ class CheckThenSet(Performer):
 
 
 class Impatient(Performer):
-    """Not a bug: a client with short timeouts, so that many calls meet a cut link."""
+    """A correct client with a short timeout, so that many calls are made during a partition."""
 
     def __init__(self, client: AsyncClient, patience_s: float) -> None:
-        """`patience_s` is longer than a call without faults takes."""
+        """`patience_s` is the timeout. It must exceed the duration of a call without faults."""
         super().__init__(client)
         self._patience_s = patience_s
 
     async def perform(self, call: Call) -> Answer:
-        """Give up early; the call may still take effect."""
+        """Perform a call with the short timeout. A write that times out may still take effect."""
         try:
             async with asyncio.timeout(self._patience_s):
                 return await super().perform(call)
@@ -104,11 +102,11 @@ class Impatient(Performer):
 
 
 LOCAL_PATIENCE_S = 0.3
-"""A call takes 0.01 s without faults, and a few times that on a busy machine."""
+"""Client timeout for `local-reads`. Without faults, a call takes about 0.01 s."""
 PLAIN_PATIENCE_S = 0.4
-"""Plain PySyncObj takes 0.2 s for a write, because it sends ten times per second."""
+"""Client timeout for `plain-pysyncobj`, which sends every 0.1 s and needs 0.2 s per write."""
 PAUSE_MS = 1_600
-"""The locks of `fenced-counter` last 1 s, so others can take them in this time."""
+"""Duration of a client pause: longer than the 1 s lock TTL of `fenced-counter`."""
 
 
 def _double(module: str) -> tuple[str, ...]:
@@ -116,7 +114,7 @@ def _double(module: str) -> tuple[str, ...]:
 
 
 def _paused(*clients: int, at_ms: int) -> tuple[Step, ...]:
-    """Pause half of the clients, while the others continue and take over their locks."""
+    """Return steps that pause these clients, so that other clients take over their locks."""
     return tuple(Step(at_ms, PAUSE_MS, "pause-client", {"client": each}) for each in clients)
 
 

@@ -1,6 +1,6 @@
-"""`python -m kvraft_chaos.negatives.local_reads`: a node that reads its own state without a quorum.
+"""A negative control: a node with a deliberate bug that serves reads without a quorum.
 
-It takes the options of `kvraft serve`. A test double with a bug that checks must find.
+`python -m kvraft_chaos.negatives.local_reads` takes the options of `kvraft serve`.
 """
 
 import sys
@@ -12,7 +12,7 @@ from kvraft.replica.replica import Replica
 
 
 def read_at_once(self: Replica, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-    """Treat the local state as the newest."""
+    """Complete the read barrier immediately, as if the local state were up to date."""
     del deadline, reads
     done(self._denied_locally())
 

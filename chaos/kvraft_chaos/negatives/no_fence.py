@@ -1,6 +1,6 @@
-"""`python -m kvraft_chaos.negatives.no_fence`: a node that does not check fences.
+"""A negative control: a node with a deliberate bug that ignores fencing tokens.
 
-It takes the options of `kvraft serve`. A test double with a bug that checks must find.
+`python -m kvraft_chaos.negatives.no_fence` takes the options of `kvraft serve`.
 """
 
 import sys
@@ -14,7 +14,7 @@ from kvraft.core.results import Refused
 
 
 def never(_places: LockRequests, _fences: tuple[Fence, ...]) -> Refused | None:
-    """Accept every fence."""
+    """Accept every fencing token."""
     return None
 
 

@@ -1,6 +1,6 @@
-"""`python -m kvraft_chaos.negatives.plain_pysyncobj`: a node of kvraft on plain PySyncObj.
+"""A negative control: a node that runs on unmodified PySyncObj, whose bugs a run must detect.
 
-It takes the options of `kvraft serve`. A test double with a bug that checks must find.
+`python -m kvraft_chaos.negatives.plain_pysyncobj` takes the options of `kvraft serve`.
 """
 
 import functools
@@ -42,18 +42,18 @@ from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.versions import NEWEST_VERSION
 from kvraft.node.driver import Driver
 
-# -- Plain PySyncObj, with names and addresses for the node around it
+# -- PySyncObj's node, transport and replicated object
 
 
 JOURNAL: Final = "pysyncobj.journal"
 RECONNECT_S: Final = 0.2
-"""The default of 5 s would be most of a run; a shorter pause only helps PySyncObj."""
+"""PySyncObj's reconnect interval. Its default of 5 s would take up most of a run."""
 NEVER: Final = 1 << 60
 MESSAGE: Final = "application"
 
 
 class PlainPeer(TCPNode):  # type: ignore[misc]  # the library carries no types
-    """A node with its own address, and the address of the proxy at which peers connect."""
+    """A PySyncObj node that is identified by its own address, but dialed through a proxy."""
 
     def __init__(self, address: str, dialled: str) -> None:
         super().__init__(address)
@@ -69,7 +69,7 @@ class PlainPeer(TCPNode):  # type: ignore[misc]  # the library carries no types
 
 
 class PlainTransport(TCPTransport):  # type: ignore[misc]  # the library carries no types
-    """PySyncObj's transport, which also carries the node's forwarded messages."""
+    """PySyncObj's transport, extended to carry the requests that kvraft nodes forward."""
 
     on_message: Callable[[str, bytes], None]
     on_lost: Callable[[str], None]
@@ -97,9 +97,9 @@ class PlainMachine(SyncObj):  # type: ignore[misc]  # the library carries no typ
 
 
 def configuration(journal: Path, listen: str) -> SyncObjConf:
-    """The defaults, except for paths, addresses and settings that would only make it slower."""
+    """Return PySyncObj's defaults, with a journal, fast reconnects and no log compaction."""
     return SyncObjConf(
-        autoTick=False,  # the node's own loop calls it
+        autoTick=False,  # the node's event loop calls doTick
         bindAddress=listen,
         journalFile=str(journal),
         connectionRetryTime=RECONNECT_S,
@@ -108,13 +108,13 @@ def configuration(journal: Path, listen: str) -> SyncObjConf:
     )
 
 
-# -- Plain PySyncObj with the interface of kvraft's consensus: its own transport and journal, no
-# guards
+# -- An adapter from plain PySyncObj to kvraft's consensus interface
 #
-# The rest of the node is kvraft's: replica, state machine and service. So a run finds the bugs that
-# `kvraft.consensus` prevents. It gets more than most users give it: the journal is on disk, nothing
-# is compacted (compaction can lose data), followers read through the log, and callers learn when
-# leadership is lost. The leader reads its own state, because PySyncObj has no other way to read.
+# The replica, state machine and service are kvraft's, so a run finds exactly the bugs that
+# `kvraft.consensus` prevents. PySyncObj is configured more safely than is typical: the journal is
+# on disk, log compaction (which can lose data) is off, followers read through the log, and callers
+# are notified when leadership is lost. The leader reads its local state, because PySyncObj offers
+# no other kind of read.
 
 
 PROTOCOL: Final = 1
@@ -126,11 +126,11 @@ NOT_APPLIED: Final = frozenset(
         FAIL_REASON.REQUEST_DENIED,
     }
 )
-"""According to its documentation; all other errors count as unknown."""
+"""The errors that PySyncObj documents as not applied. Other errors have an unknown outcome."""
 
 
 class _NoSnapshot:
-    """Does nothing, because PySyncObj's compaction can lose data."""
+    """A snapshot sink that discards its data, because PySyncObj's compaction can lose data."""
 
     def write(self, block: bytes) -> None:
         """Ignore the block."""
@@ -139,7 +139,7 @@ class _NoSnapshot:
         return 0
 
     def commit(self, done: Callable[[], None]) -> None:
-        """Do nothing; the status shows that there is no snapshot."""
+        """Report completion without storing a snapshot."""
         done()
 
     def abort(self) -> None:
@@ -147,7 +147,7 @@ class _NoSnapshot:
 
 
 class PlainEngine:
-    """What the replica, the driver and the server need of consensus."""
+    """Implements the consensus interface of the replica, driver and server on plain PySyncObj."""
 
     def __init__(
         self, config: ServerConfig, endpoint: str, runtime: Runtime, application: Application
@@ -184,7 +184,7 @@ class PlainEngine:
         return machine
 
     def propose(self, payload: bytes, done: ProposeDone) -> None:
-        """Propose an entry; SyncObj calls back when it has been applied here."""
+        """Propose an entry. PySyncObj calls back when this node has applied the entry."""
 
         def told(result: tuple[int, object] | None, error: int) -> None:
             if self._waiting.pop(told, None) is None:
@@ -200,9 +200,7 @@ class PlainEngine:
         self._machine.entry(payload, callback=told)
 
     def read_barrier(self, done: BarrierDone) -> None:
-        """A leader answers at once; a follower appends an empty entry to the log, and waits for
-        it.
-        """
+        """Complete at once on the leader. On a follower, replicate an empty entry first."""
         if self.role is Role.LEADER:
             done(None)
             return
@@ -218,7 +216,7 @@ class PlainEngine:
         self._machine.entry(b"", callback=seen)
 
     def quorum_reachable(self) -> bool:
-        """As far as SyncObj knows: its leader steps down after 30 s alone."""
+        """Whether PySyncObj knows a leader. An isolated leader steps down only after 30 s."""
         return self._leader is not None
 
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
@@ -260,14 +258,16 @@ class PlainEngine:
         return None if node is None else self._names[node.id]
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """All peers have one disk, because PySyncObj has no handshake."""
+        """Return a fixed disk ID for each peer, because PySyncObj has no
+        handshake to exchange IDs.
+        """
         return {name: self._hello(name) for name in self._nodes}
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
         """Do nothing: the members never change."""
 
     def addresses(self) -> Mapping[str, str]:
-        """Return none, so that none is recorded."""
+        """Return no addresses, so that the replica records none in the log."""
         return {}
 
     def set_members(
@@ -280,10 +280,10 @@ class PlainEngine:
         done(NotHandedOver("plain PySyncObj is not asked to"))
 
     def keep_log(self, limit_bytes: int) -> None:
-        """Do nothing: SyncObj decides what it keeps."""
+        """Do nothing, because PySyncObj manages its own log."""
 
     def lagging_followers(self) -> Mapping[str, int]:
-        """Return nobody: SyncObj does not tell."""
+        """Return no followers, because PySyncObj does not report replica lag."""
         return {}
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
@@ -336,19 +336,19 @@ class PlainEngine:
 
 
 class NoPeerPlane:
-    """Replaces kvraft's connections between nodes, because PySyncObj has its own."""
+    """A no-op replacement for kvraft's peer transport, because PySyncObj uses its own."""
 
     counters: Mapping[str, int] = {}
 
     def __init__(self, address: Address) -> None:
-        """`address` is where PySyncObj listens."""
+        """`address` is the address on which PySyncObj listens."""
         self.address = address
 
     async def start(self, consensus: Consensus) -> None:
         """Do nothing."""
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Do nothing: these nodes exchange no messages of kvraft's."""
+        """Fail, because these nodes must not send messages through kvraft's transport."""
         raise AssertionError(f"{len(message)} bytes for {peer} (bulk: {bulk})")
 
     def flush(self) -> None:
@@ -361,11 +361,11 @@ class NoPeerPlane:
     reset = dial_at = dial_now = forget
 
     def corked(self, work: Callable[[object], None], argument: object) -> None:
-        """Call `work`; nothing is queued here."""
+        """Call `work` directly, because this transport has no messages to batch."""
         work(argument)
 
     def failures(self) -> list[str]:
-        """Return nothing: PySyncObj does not say whom it cannot reach."""
+        """Return no failures, because PySyncObj does not report unreachable peers."""
         return []
 
     async def close(self) -> None:
@@ -373,14 +373,15 @@ class NoPeerPlane:
 
 
 class PlainServer(kvraft.node.server.Server):
-    """kvraft's server with two parts replaced."""
+    """kvraft's server, with its consensus engine and peer transport replaced."""
 
     def _build_engine(
         self, _memory_limit: int, driver: Driver, application: Application
     ) -> RaftEngine:
         config = self._config
         engine = PlainEngine(config, config.advertise, driver, application)
-        return cast("RaftEngine", engine)  # it has every method that is used
+        # PlainEngine implements every method that the server calls
+        return cast("RaftEngine", engine)
 
     def _build_transport(self) -> PeerTransport:
         return cast("PeerTransport", NoPeerPlane(self._config.peers[self._config.name]))

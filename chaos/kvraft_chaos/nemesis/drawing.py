@@ -1,4 +1,9 @@
-"""Draws fault plans from a seed: with a majority that can serve at any time, or as a storm."""
+"""Generates random fault plans from a seed.
+
+By default, faults that disable a node follow one another, so a quorum stays available. Faults that
+always break the quorum, such as `kill-all`, do not overlap with any other fault. In a storm, all
+faults may overlap. The same seed gives the same plan, but not the same timing of client operations.
+"""
 
 from collections.abc import Mapping, Sequence
 from random import Random
@@ -8,11 +13,9 @@ from kvraft_chaos.nemesis.fault import LONGEST_MS, SHORTEST_MS, Cost, Fault
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, PlanError, Step, known_fault
 
 QUIET_MS = 2_000
-"""Time without faults at the beginning, so that there is data to lose, and at the end, so that the
-cluster can recover.
-"""
+"""Fault-free time at the start of a run, for writing data, and at the end, for recovery."""
 EVERY_MS = 1_300
-"""Average time between two faults. They last 1 to 5 s, so two or three of a storm overlap."""
+"""Average interval between faults. Faults last 1 to 5 s, so two or three overlap in a storm."""
 SHORTEST_RUN_MS = 2 * QUIET_MS + 1_000
 
 
@@ -26,9 +29,10 @@ def make_plan(
     storm: bool = False,
     catalogue: Mapping[str, type[Fault]] = FAULTS,
 ) -> Plan:
-    """Return a random plan of these faults, each at least once if there is time.
+    """Return a random plan that uses each of the faults at least once, if time allows.
 
-    `storm`: all faults overlap, so that there is often no majority. `catalogue`: what is possible.
+    With `storm`, faults overlap freely, so there is often no quorum. `catalogue` contains the
+    faults that the target cluster supports.
     """
     for fault in faults:
         known_fault(fault, "--faults")
@@ -44,7 +48,7 @@ def make_plan(
     )
 
 
-# -- Storms. A seed gives the same one in every version, so keep the order of the draws
+# -- Storms. Keep the order of the random draws, so that a seed gives the same plan in all versions
 
 
 def _storm(
@@ -61,11 +65,11 @@ def _storm(
     return steps
 
 
-# -- Plans with a majority: faults that cost nodes follow one another; others may overlap with them
+# -- Plans that keep a quorum: faults that disable nodes do not overlap with each other
 
 
 SETTLE_MS = 1_000
-"""Pause after a fault that costs a node, about the time in which a killed one starts."""
+"""Pause after a fault that disables a node: about the time that a node needs to restart."""
 
 
 def _successive(
@@ -79,12 +83,12 @@ def _successive(
         fault = bag.pop()
         arguments = _leaving_a_majority(fault, chance, names)
         cost = fault.cost(arguments)
-        if cost is Cost.MAJORITY:  # it strikes alone
+        if cost is Cost.MAJORITY:  # a fault that breaks the quorum waits for all earlier faults
             free_ms = max([free_ms, *(step.at_ms + step.for_ms for step in steps)])
         room_ms = end_ms - free_ms
         if room_ms < fault.shortest_ms and steps:
             break
-        if len(steps) < len(faults):  # leave time for those that have not struck yet
+        if len(steps) < len(faults):  # leave time for the faults that are not in the plan yet
             room_ms -= sum(SETTLE_MS + each.shortest_ms for each in bag)
         shortest_ms = min(fault.shortest_ms, window_ms)
         for_ms = chance.randint(shortest_ms, max(shortest_ms, min(room_ms, LONGEST_MS)))
@@ -96,7 +100,7 @@ def _successive(
 def _leaving_a_majority(
     fault: type[Fault], chance: Random, names: tuple[str, ...]
 ) -> Mapping[str, Any]:
-    """Draw arguments with which the fault takes no majority, unless it always does."""
+    """Draw arguments with which the fault leaves a quorum, if such arguments exist."""
     while True:
         arguments = fault.draw(chance, names)
         if fault.costs is Cost.MAJORITY or fault.cost(arguments) is not Cost.MAJORITY:

@@ -1,4 +1,4 @@
-"""Faults: their arguments, what they do to a cluster, and how they undo it."""
+"""The base classes of faults, and the types of their arguments."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
@@ -18,7 +18,7 @@ from kvraft_chaos.topology import around, client_link, peer_link, peer_links
 
 
 ROLES = ("leader", "follower")
-"""Roles that may be given instead of a node's name; resolved when the fault starts."""
+"""Roles that a plan can use instead of a node name. A role is resolved when its fault starts."""
 
 
 class Argument(ABC):
@@ -28,7 +28,7 @@ class Argument(ABC):
 
     @abstractmethod
     def problem(self, value: Any, names: tuple[str, ...]) -> str | None:
-        """Return what is wrong with a value; None: nothing."""
+        """Return a description of why the value is invalid, or None if it is valid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class NodeOrRole(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Number(Argument):
-    """An integer, random within a range; a file may have values up to `most`."""
+    """An integer argument. Random values are `low` to `high`, and valid ones `least` to `most`."""
 
     low: int
     high: int
@@ -67,7 +67,7 @@ class Number(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Choice(Argument):
-    """One of several words."""
+    """An argument that is one of several fixed strings."""
 
     words: tuple[str, ...]
 
@@ -80,7 +80,7 @@ class Choice(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Order(Argument):
-    """All nodes in some order."""
+    """An argument that is a permutation of all node names."""
 
     def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
         return chance.sample(names, len(names))
@@ -93,7 +93,7 @@ class Order(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Minority(Argument):
-    """One side of a partition: at least one node, fewer than half of them."""
+    """An argument that names a minority: at least one node, and fewer than half of the nodes."""
 
     def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
         return sorted(chance.sample(names, chance.randint(1, (len(names) - 1) // 2)))
@@ -106,7 +106,7 @@ class Minority(Argument):
 
 
 def taking(**arguments: Argument) -> Mapping[str, Argument]:
-    """Return the arguments of a fault by name."""
+    """Return a fault's argument types by name."""
     return arguments
 
 
@@ -114,11 +114,11 @@ def _names_only(value: Any) -> bool:
     return isinstance(value, list) and all(isinstance(name, str) for name in value)
 
 
-# -- The fault: it heals what it did, whatever else is broken at that time
+# -- The fault interface. Each fault undoes only its own changes
 
 
 class Cost(Enum):
-    """What a fault takes from the cluster while it lasts."""
+    """The effect of an active fault on the availability of the cluster."""
 
     NOTHING = "every node still serves"
     MINORITY = "the affected nodes may be of no use, and the others are a majority"
@@ -127,12 +127,13 @@ class Cost(Enum):
 
 SHORTEST_MS = 1_000
 LONGEST_MS = 5_000
-"""Longest random duration: about an election, and enough for a lease to expire."""
+"""Maximum duration of a random fault: long enough for an election and for a lease to expire."""
 
 
 class Fault(ABC):
-    """A kind of fault; each object is one occurrence. Faults overlap, also on the same link or
-    node.
+    """The base class of faults. Each subclass is a kind of fault, and each instance one injection.
+
+    Faults may overlap, even on the same link or node.
     """
 
     name: ClassVar[str]
@@ -141,21 +142,24 @@ class Fault(ABC):
     takes: ClassVar[Mapping[str, Argument]] = {}
     costs: ClassVar[Cost] = Cost.NOTHING
     shortest_ms: ClassVar[int] = SHORTEST_MS
-    """Shortest random duration: a shorter fault would have no effect."""
+    """Minimum duration in a random plan. A shorter fault would have no effect."""
     tick_ms: ClassVar[int | None] = None
-    """Milliseconds between calls of `tick` during the fault; None: never called."""
+    """Interval between calls of `tick` while the fault is active, or None for no calls."""
 
     affected: tuple[str, ...] = ()
-    """The nodes affected by this fault; known once it has started."""
+    """The names of the affected nodes. `inject` sets this attribute."""
 
     @staticmethod
     def needs() -> str | None:
-        """Return what this machine lacks for the fault, which is then skipped; None: nothing."""
+        """Name a prerequisite of the fault that this machine lacks, or return None.
+
+        A fault with a missing prerequisite is skipped.
+        """
         return None
 
     @classmethod
     def cost(cls, arguments: Mapping[str, Any]) -> Cost:
-        """Return what the fault costs with these arguments."""
+        """Return the fault's effect on availability with these arguments."""
         del arguments
         return cls.costs
 
@@ -166,33 +170,33 @@ class Fault(ABC):
 
     @abstractmethod
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        """Start the fault; return a short description of what it affects. Blocks for less than a
-        second.
+        """Start the fault, and return a short description of its target.
+
+        The call blocks for less than a second.
         """
 
-    def tick(self, cluster: Target, number: int) -> None:  # noqa: B027 - most have none
-        """Continue a fault that comes and goes. Calls are numbered from 1."""
+    def tick(self, cluster: Target, number: int) -> None:  # noqa: B027 - most faults are not periodic
+        """Advance a periodic fault by one step. `number` counts the calls from 1."""
 
     @abstractmethod
     def heal(self, cluster: Target) -> None:
-        """Undo this fault only. Called once, even if `inject` failed half-way."""
+        """Undo this fault, but no other. It is called once, even if `inject` failed partway."""
 
 
 # -- Faults that undo their actions
-#
-# Each action is registered before it is done, so it is undone in any case. `heal` undoes all
-# actions in reverse order, and continues if one of them fails.
+# Each undo action is registered before the change is made, so a partial change is undone too.
+# `heal` runs the undo actions in reverse order, and continues if one of them fails.
 
 
 Arguments = ParamSpec("Arguments")
 Stream = Literal["upstream", "downstream"]
 
 _NUMBERS = count(1)
-"""Numbers faults; used in the names of toxics, so that two faults on one link never share one."""
+"""Gives each fault a unique number, so that faults on one link use different toxic names."""
 
 
 class ReversibleFault(Fault):
-    """A fault that heals itself by undoing its actions."""
+    """A fault that records an undo action for each change, and heals by running those actions."""
 
     def __init__(self) -> None:
         self._number = next(_NUMBERS)
@@ -201,16 +205,14 @@ class ReversibleFault(Fault):
     def undo(
         self, act: Callable[Arguments, Any], *given: Arguments.args, **named: Arguments.kwargs
     ) -> None:
-        """Register what undoes the next action; it must be harmless if the action did not
-        happen.
-        """
+        """Register the undo action for the next change. It must be safe if the change fails."""
         self._acts.callback(act, *given, **named)
 
     def heal(self, cluster: Target) -> None:
         del cluster
         self._acts.close()
 
-    # Links. Each toxic has its own name, so that faults do not interfere.
+    # Link faults. Each toxic has a unique name, so overlapping faults do not interfere.
 
     def toxic(
         self,
@@ -222,7 +224,7 @@ class ReversibleFault(Fault):
         *,
         label: str = "",
     ) -> None:
-        """Add a toxic to a link; `label` distinguishes several of one fault."""
+        """Add a toxic to a link. `label` distinguishes several toxics of the same fault."""
         proxy, toxic = cluster.link(link), self._toxic(label, stream)
         self.undo(_take_off, cluster.proxies, proxy, toxic)
         cluster.proxies.add_toxic(proxy, kind, stream, attributes, toxic=toxic)
@@ -255,7 +257,8 @@ class ReversibleFault(Fault):
     def take_down(self, cluster: Target, node: str) -> None:
         """Kill a node, and prevent its start until this fault ends."""
         if not cluster.running(node) and not cluster.holds.held(f"down {node}"):
-            raise ClusterError(f"{node} ended by itself")  # a finding that no fault may hide
+            # a fault must not hide an unexpected exit
+            raise ClusterError(f"{node} ended by itself")
         self.keep_down(cluster, node)
         if cluster.running(node):
             cluster.kill(node)
@@ -270,7 +273,7 @@ class ReversibleFault(Fault):
             cluster.start(node)
 
     def suspend(self, cluster: Target, node: str) -> None:
-        """Suspend a node's process, which does not notice."""
+        """Suspend a node's process until this fault is healed."""
         cluster.holds.take(f"paused {node}", self)
         self.undo(self._go_on, cluster, node)
         if cluster.running(node):
@@ -282,9 +285,9 @@ class ReversibleFault(Fault):
 
 
 def resolve(cluster: Target, who: str) -> str:
-    """Return the node that a plan means, by its name or its current role.
+    """Resolve a node name or role from a plan to a node name.
 
-    If nobody leads, or the answer is late, return the first node.
+    If no leader is found, the first node is treated as the leader.
     """
     if who not in ("leader", "follower"):
         return who
@@ -303,7 +306,7 @@ def links_in(cluster: Target, node: str) -> list[str]:
 
 
 def links_of(cluster: Target, node: str, where: str) -> list[str]:
-    """Return a node's links to clients, or to and from its peers; `all` stands for all nodes."""
+    """Return a node's client links or peer links. The node name `all` selects every node."""
     if where == "clients":
         return [client_link(each) for each in cluster.names if node in ("all", each)]
     if node == "all":

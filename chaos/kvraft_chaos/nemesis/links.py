@@ -1,4 +1,4 @@
-"""Network faults: partitions, bad links, and links that come and go."""
+"""Network faults: partitions, degraded links and flapping links."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
@@ -22,7 +22,7 @@ from kvraft_chaos.nemesis.target import Target
 from kvraft_chaos.proxies import STREAMS
 from kvraft_chaos.topology import around, client_link, peer_link, peer_links
 
-# -- Partitions: links between nodes that carry nothing, each direction separately
+# -- Partitions, which drop all data on some peer links
 
 
 class Halves(ReversibleFault):
@@ -91,7 +91,7 @@ class Bridge(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         bridge, *others = arguments["order"]
         left, right = others[: len(others) // 2], others[len(others) // 2 :]
-        self.affected = tuple(right)  # the others are a majority in which all reach each other
+        self.affected = tuple(right)  # the remaining nodes form a fully connected majority
         self.cut(cluster, [link for a in left for b in right for link in _both_ways(a, b)])
         return f"{' '.join(left)} - {bridge} - {' '.join(right)}"
 
@@ -127,7 +127,7 @@ def _both_ways(a: str, b: str) -> list[str]:
     return [peer_link(a, b), peer_link(b, a)]
 
 
-# -- Links that are slow or lossy, of one node or all, to peers or to clients
+# -- Slow or lossy links to peers or clients
 
 
 ANY = NodeOrRole((*ROLES, "all"))
@@ -135,14 +135,14 @@ WHERE = Choice(("peers", "clients"))
 
 
 class _BadLinks(ReversibleFault):
-    """Affects the links of `node`, or of all nodes, to `where`."""
+    """A fault on the client or peer links (argument `where`) of one node or of all nodes."""
 
     costs_of_all: ClassVar[Cost] = Cost.MAJORITY
-    """What it costs if all nodes have such links."""
+    """The effect on availability if the fault affects all nodes."""
 
     @classmethod
     def cost(cls, arguments: Mapping[str, Any]) -> Cost:
-        """Clients leave a node with bad links; its peers cannot."""
+        """Bad client links of one node cost nothing, because clients switch to another node."""
         if arguments["node"] == "all":
             return cls.costs_of_all
         return Cost.NOTHING if arguments["where"] == "clients" else Cost.MINORITY
@@ -164,7 +164,8 @@ class _Toxics(_BadLinks):
 
 class Delay(_Toxics):
     name = "delay"
-    costs_of_all = Cost.MINORITY  # slow, but it serves while nothing else is broken
+    # the cluster is slow, but available unless another fault is active
+    costs_of_all = Cost.MINORITY
     sentence = "messages are delayed, with latency and jitter in each direction"
     takes = taking(
         node=ANY,
@@ -191,7 +192,8 @@ class Bandwidth(_Toxics):
 
 class Slicing(_Toxics):
     name = "slicing"
-    costs_of_all = Cost.MINORITY  # slow, but it serves while nothing else is broken
+    # the cluster is slow, but available unless another fault is active
+    costs_of_all = Cost.MINORITY
     sentence = "data arrives in small pieces, with pauses in between"
     takes = taking(
         node=ANY,
@@ -244,7 +246,7 @@ class Flapping(ReversibleFault):
     takes = taking(node=NodeOrRole())
     costs = Cost.MINORITY
     tick_ms: ClassVar[int | None] = 300
-    """Shorter than an election timeout, so that the cluster never settles."""
+    """The links toggle faster than an election timeout, so the cluster never stabilizes."""
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = resolve(cluster, arguments["node"])
@@ -261,7 +263,7 @@ class Flapping(ReversibleFault):
 
 
 class SwizzleClog(ReversibleFault):
-    """From FoundationDB's simulator: it finds bugs that a plain partition does not."""
+    """A fault from FoundationDB's simulator, where it finds bugs that plain partitions miss."""
 
     name = "swizzle-clog"
     sentence = "nodes lose their links one after another, and regain them in another order"
@@ -269,7 +271,7 @@ class SwizzleClog(ReversibleFault):
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 400
     shortest_ms = 3_000
-    """In this time, all nodes are cut off and reconnected."""
+    """Long enough to disconnect and reconnect every node."""
 
     def __init__(self) -> None:
         super().__init__()

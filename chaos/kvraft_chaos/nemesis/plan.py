@@ -1,4 +1,4 @@
-"""Fault plans: stored in `plan.json`, and executed on time."""
+"""Fault plans: their format in `plan.json`, and their execution."""
 
 import json
 import time
@@ -52,7 +52,7 @@ FAULTS: dict[str, type[Fault]] = {
 
 
 def unsupported(names: Collection[str]) -> dict[str, str]:
-    """Return the faults that are impossible on this machine, and what it lacks."""
+    """Map each of these faults that this machine cannot inject to the missing prerequisite."""
     words = {name: FAULTS[name].needs() for name in names}
     return {name: word for name, word in words.items() if word is not None}
 
@@ -68,21 +68,23 @@ def instrumentation_for(names: Collection[str]) -> Instrumentation:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One fault in a plan. Nodes are given by name or role (`leader`, `follower`), which is
-    resolved when the fault starts.
+    """One fault in a plan.
+
+    Its arguments identify nodes by name or by role (`leader`, `follower`). A role is resolved when
+    the fault starts.
     """
 
     at_ms: int
-    """Milliseconds after the clients have started."""
+    """The start of the fault, in milliseconds after the clients have started."""
     for_ms: int
-    """Duration until it is healed."""
+    """The duration of the fault in milliseconds."""
     fault: str
     arguments: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Everything that determines a run except chance."""
+    """The workload, seed, nodes and faults of a run. Timing still varies between runs of a plan."""
 
     workload: str
     seed: int
@@ -90,21 +92,21 @@ class Plan:
     nodes: tuple[str, ...]
     steps: tuple[Step, ...]
     negative: str | None = None
-    """The name of a negative control: the run must be found invalid."""
+    """The name of a negative control, if any. The verdict of such a run must be invalid."""
     http: bool = False
     """Whether clients reach the nodes by HTTP instead of gRPC."""
 
 
-# -- Writing and reading plans; errors name the wrong part
+# -- Writing, reading and validating plans
 
 
 LONGEST_RUN_MS = 24 * 3_600_000
 SIZES = (3, 5)
-"""Numbers of nodes for which there are plans."""
+"""The supported cluster sizes."""
 
 
 class PlanError(Exception):
-    """The plan cannot be run here; the message has one line."""
+    """The plan is malformed or cannot be run on this cluster. The message is one line."""
 
 
 def write_plan(plan: Plan, path: Path) -> None:
@@ -112,7 +114,7 @@ def write_plan(plan: Plan, path: Path) -> None:
 
 
 def read_plan(path: Path, nodes: Sequence[str] | None = None) -> Plan:
-    """Read the plan in a file, for a cluster of these nodes."""
+    """Read a plan file. If `nodes` is given, the plan must be for exactly these nodes."""
     try:
         given = json.loads(text_of(path))
     except OSError as error:
@@ -179,7 +181,7 @@ def _step(given: Any, where: str, names: tuple[str, ...], duration_ms: int) -> S
 
 
 def known_fault(fault: Any, where: str) -> str:
-    """Return the name of a fault; PlanError: there is none of that name."""
+    """Return the name if it names a fault, and raise PlanError otherwise."""
     if isinstance(fault, str) and fault in FAULTS:
         return fault
     raise PlanError(f"{where}: unknown fault {_short(fault)}; known are {', '.join(FAULTS)}")
@@ -222,24 +224,24 @@ def _short(value: Any) -> str:
     return text if len(text) <= 60 else text[:57] + "..."
 
 
-# -- Executing a plan; at the end everything is healed in any case
+# -- Executing a plan. All faults are healed at the end, even after an error
 
 
 SKIPPED = "skipped: "
-"""The detail of a strike that was not possible begins like this, followed by the reason."""
+"""Prefix of the `detail` field in `faults.jsonl` for a skipped fault. The reason follows it."""
 MS = 1_000_000
 """Nanoseconds in a millisecond."""
 
 
 class Stop(Protocol):
-    """Lets time pass; a `threading.Event`."""
+    """The part of `threading.Event` that plan execution uses to wait and to detect a stop."""
 
     def wait(self, timeout: float) -> bool:
         """Wait, and return whether the run was stopped meanwhile."""
 
 
 class HealError(Exception):
-    """The cluster could not be healed, so the rest of the run would say nothing about it."""
+    """The faults could not be removed, so the rest of the run would be meaningless."""
 
 
 def execute_plan(
@@ -302,12 +304,12 @@ class _Execution:
             self._mark("strike", occurrence, f"{SKIPPED}this machine lacks {missing}")
             return
         self._active[occurrence.number] = occurrence
-        begun_ns = self.now_ns()  # it can have its effect long before it is complete
+        begun_ns = self.now_ns()  # the fault can take effect long before `inject` returns
         try:
             detail = occurrence.fault.inject(self.cluster, occurrence.step.arguments)
         except Unsupported as reason:
             detail = f"{SKIPPED}{reason}"
-        except Exception as error:  # noqa: BLE001 - other faults overlap, and must go on
+        except Exception as error:  # noqa: BLE001 - the other faults must continue
             detail = f"failed: {_line(error)}"
         self._mark("strike", occurrence, detail, begun_ns)
         self._schedule_tick(occurrence)
@@ -324,7 +326,7 @@ class _Execution:
             occurrence.fault.tick(self.cluster, occurrence.ticks)
         except Exception as error:  # noqa: BLE001 - as above
             self._mark("strike", occurrence, f"failed: {_line(error)}")
-            return  # it has not been healed yet
+            return  # stop ticking; the fault stays active until it is healed
         self._schedule_tick(occurrence)
 
     def _heal(self, occurrence: _Occurrence) -> None:
@@ -332,7 +334,7 @@ class _Execution:
             return
         try:
             occurrence.fault.heal(self.cluster)
-        except Exception as error:  # noqa: BLE001 - mended at the end; the others must be healed
+        except Exception as error:  # noqa: BLE001 - `repair` retries at the end
             self._mark("heal", occurrence, f"failed: {_line(error)}")
         else:
             self._mark("heal", occurrence, "")

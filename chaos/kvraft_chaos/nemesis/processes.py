@@ -1,4 +1,4 @@
-"""Faults of processes: nodes, clients, disks, wall clocks, and operators' actions."""
+"""Faults of node processes, clients, disks and wall clocks, and operator actions."""
 
 import asyncio
 import resource
@@ -15,7 +15,7 @@ from kvraft_chaos.nemesis.target import NodeDisk, Pausable, Target
 
 
 PAUSE_MS = 2_500
-"""Longer than an election (at most 1 s) and than the leases in workloads (2 s)."""
+"""Minimum duration of a pause: longer than an election (1 s) and the workloads' leases (2 s)."""
 
 
 class Kill(ReversibleFault):
@@ -63,7 +63,9 @@ class RestartStorm(ReversibleFault):
     sentence = "kill -9 of one node after another, each restarted at once"
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 700
-    """About the time of a start, so some nodes are killed before they serve."""
+    """Interval between kills.
+    It is about a node's startup time, so some nodes die while starting.
+    """
     shortest_ms = 2_500
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -81,20 +83,20 @@ class RestartStorm(ReversibleFault):
         self.bring_up(cluster, node)
 
 
-# -- Clients that are paused, and later continue as if nothing had happened
-#
-# The code that runs the clients adds them to `cluster.clients`.
+# -- Pausing clients
+# The runner registers the clients that can be paused in `cluster.clients`.
 
 
 LONGEST_PAUSE_SECONDS = 60.0
-"""A paused loop continues after this time, so that a failing run can end."""
+"""A paused event loop resumes after this time at the latest, so that a failed run can exit."""
 
 
 class LoopClient:
-    """A client on the event loop of its own thread, paused by blocking the loop.
+    """Pauses a client by blocking the event loop in the client's own thread.
 
-    For the client this is like SIGSTOP: no keepalives, timers or answers, and time has passed when
-    it continues. Not for the loop that records the history or runs the faults.
+    The effect resembles SIGSTOP: the client sends no keepalives and handles no timers or responses,
+    while time keeps passing. Do not use this on the loop that records the history or runs the
+    faults.
     """
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
@@ -146,7 +148,7 @@ class ClockJump(ReversibleFault):
         by_s=Number(-3_600, 3_600, least=-365 * DAY_SECONDS, most=365 * DAY_SECONDS),
     )
     shortest_ms = 2_500
-    """libfaketime reads its file once per second."""
+    """Long enough for libfaketime, which rereads its control file once per second."""
 
     @staticmethod
     def needs() -> str | None:
@@ -175,8 +177,9 @@ class SlowDisk(ReversibleFault):
     takes = taking(node=NodeOrRole(), sync_ms=Number(50, 1_500, most=60_000))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        """Set the delay of the newest of the overlapping faults on a node, until the last one
-        ends.
+        """Set the node's fsync delay.
+
+        If such faults overlap, the latest delay lasts until all heal.
         """
         node, sync_ms = resolve(cluster, arguments["node"]), arguments["sync_ms"]
         self.affected = (node,)
@@ -211,8 +214,8 @@ class FullDisk(ReversibleFault):
         return f"{node}: {disk.fill()}"
 
     def _make_room(self, cluster: Target, node: str, disk: NodeDisk) -> None:
-        """Also stop a node that has not written anything yet, so that it restarts without the
-        limit.
+        """Free the disk, and kill the node if it is still running, so it
+        restarts without the limit.
         """
         if cluster.holds.let_go(f"full {node}", self):
             disk.free()
@@ -248,7 +251,7 @@ class Snapshot(ReversibleFault):
 
 
 class Rejoin(ReversibleFault):
-    """Only one at a time: if two nodes lose their disks, a majority has lost acknowledged data."""
+    """Wipes one node at a time, because wiping two disks could lose acknowledged writes."""
 
     name = "rejoin"
     sentence = "a node is killed and loses its disk; it returns with --rejoin when this heals"

@@ -1,16 +1,17 @@
-"""The interface of a cluster for faults."""
+"""The interface through which faults act on a cluster."""
 
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Literal, Protocol
 
-# -- Overlapping faults: what two of them keep down stays down until both have ended
+# -- Reference counting for overlapping faults
 
 
 class Holds:
-    """Records which faults keep something in a bad state (`down n1`, `off n1-to-n2`).
-    Thread-safe.
+    """A thread-safe record of the faults that maintain each condition, such as `down n1`.
+
+    A condition is undone only after the last of its faults has been healed.
     """
 
     def __init__(self) -> None:
@@ -18,13 +19,14 @@ class Holds:
         self._holders: dict[str, set[object]] = {}
 
     def take(self, thing: str, holder: object) -> None:
-        """Add a holder; adding it twice has no further effect."""
+        """Record that a fault maintains a condition. Repeating the call has no effect."""
         with self._lock:
             self._holders.setdefault(thing, set()).add(holder)
 
     def let_go(self, thing: str, holder: object) -> bool:
-        """Remove a holder; return whether it was the last one, so that the caller must undo the
-        state.
+        """Remove a fault from a condition.
+
+        Return True if the caller must now undo the condition.
         """
         with self._lock:
             holders = self._holders.get(thing, set())
@@ -41,18 +43,18 @@ class Holds:
             return thing in self._holders
 
     def things(self) -> list[str]:
-        """Return everything that is held."""
+        """Return all conditions that some fault maintains."""
         with self._lock:
             return sorted(self._holders)
 
     def forget(self) -> None:
-        """Remove all holders, because everything will be repaired."""
+        """Clear all records, before the whole cluster is repaired."""
         with self._lock:
             self._holders.clear()
 
 
 class Pausable(Protocol):
-    """A client that can be paused at any point without noticing."""
+    """A client that a fault can pause at any point."""
 
     @property
     def name(self) -> str: ...
@@ -60,11 +62,11 @@ class Pausable(Protocol):
     def pause(self) -> None: ...
 
     def resume(self) -> None:
-        """Continue the client; harmless if it is not paused or has ended."""
+        """Resume the client. This has no effect if the client is not paused or has exited."""
 
 
-class Unsupported(Exception):  # noqa: N818 - no error: this cluster cannot have the fault
-    """The fault is not possible here and is skipped; the message says why."""
+class Unsupported(Exception):  # noqa: N818 - the fault is skipped, which is not an error
+    """The cluster does not support the fault, which is skipped. The message gives the reason."""
 
 
 class Links(Protocol):
@@ -91,22 +93,22 @@ class NodeDisk(Protocol):
     """The disk of one node."""
 
     def slow(self, sync_ms: int) -> None:
-        """Let every fsync take longer; 0: as usual."""
+        """Delay every fsync by `sync_ms` milliseconds. 0 removes the delay."""
 
     def fill(self) -> str:
-        """Leave no space; return what is full."""
+        """Make the disk full, and return a description of the method used."""
 
     def free(self) -> None:
-        """Give the space back."""
+        """Undo `fill`."""
 
     def lose(self) -> None:
-        """Delete everything, while the node is down; it will rejoin."""
+        """Delete all data of the stopped node, which must then rejoin the cluster."""
 
 
 class Target(ABC):
-    """A cluster that faults can strike: real processes, somebody else's nodes, or simulated ones.
+    """A cluster into which faults can be injected: local, external or simulated.
 
-    What a cluster does not override, it does not have.
+    The optional methods raise `Unsupported` unless a subclass overrides them.
     """
 
     proxies: Links
@@ -115,19 +117,19 @@ class Target(ABC):
         self.names = tuple(names)
         self.holds = Holds()
         self.clients: list[Pausable] = []
-        """The clients that faults can pause, added by the code that runs them."""
+        """The clients that faults can pause. The code that runs the clients registers them here."""
 
     def link(self, name: str) -> str:
-        """Return the proxy of a link of `topology`."""
+        """Return the Toxiproxy proxy name for a link name from `topology`."""
         return name
 
     @abstractmethod
     def leader(self) -> str | None:
-        """Return the node that leads in the newest term."""
+        """Return the name of the leader with the highest term, or None if there is no leader."""
 
     @abstractmethod
     def running(self, name: str) -> bool:
-        """Whether the node has been started and has not ended; it may be paused."""
+        """Whether the node was started and has not exited. A paused node counts as running."""
 
     @abstractmethod
     def start(self, name: str) -> None: ...
@@ -143,21 +145,21 @@ class Target(ABC):
 
     @abstractmethod
     def repair(self) -> None:
-        """Repair everything that a fault may have affected, whatever the faults have recorded.
+        """Undo every possible fault, regardless of the undo actions that faults have recorded.
 
-        A node that ended by itself stays down, because that is a finding.
+        A node that exited unexpectedly stays down, so that the run reports it.
         """
 
     @abstractmethod
     def transfer_leader(self, to: str) -> Callable[[], None]:
-        """Ask for a transfer of leadership; return a function that waits for the answer."""
+        """Start a leadership transfer, and return a function that waits for the response."""
 
     @abstractmethod
     def snapshot(self, name: str) -> Callable[[], None]:
-        """Ask a node for a snapshot; return a function that waits for the answer."""
+        """Request a snapshot from a node, and return a function that waits for the response."""
 
     def set_clock(self, name: str, seconds: int) -> None:
-        """Set a node's wall clock this much ahead."""
+        """Offset a node's wall clock by this number of seconds."""
         del seconds
         raise Unsupported(f"the clock of {name} is out of reach")
 
@@ -166,5 +168,5 @@ class Target(ABC):
         raise Unsupported(f"the disk of {name} is out of reach")
 
     def without_disk(self) -> list[str]:
-        """Return the nodes that lost their disk and are not members again yet."""
+        """Return the nodes whose data was deleted and that have not finished rejoining."""
         return []

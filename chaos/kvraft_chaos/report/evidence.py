@@ -18,13 +18,11 @@ class Family:
     light: str
     dark: str
     words: tuple[str, ...] = ()
-    """Faults whose names contain one of these words belong to the family; the first match
-    counts.
-    """
+    """A fault belongs to the first family that has one of these words in the fault's name."""
 
 
-# Hues that people with any common colour blindness can distinguish, with different lightness, and
-# different from the colours of outcomes. Faults are always labelled too.
+# The hues differ in lightness and remain distinguishable with common kinds of colour blindness.
+# They also differ from the colours of outcomes. Every fault has a text label as well.
 FAMILIES = (
     Family("disk", "#7d7a12", "#c9c35a", ("disk", "fsync")),
     Family("clock", "#b04f90", "#e39ac9", ("clock", "time")),
@@ -49,7 +47,7 @@ def family_of(fault: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class FaultPeriod:
-    """A fault from start to end. `end_ns` None: its end was not recorded."""
+    """The period in which a fault was active. `end_ns` is None if no heal was recorded."""
 
     name: str
     family: str
@@ -61,7 +59,7 @@ class FaultPeriod:
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """A node's time as leader, until it did not answer, another one led, or the run ended."""
+    """A node's period as leader, until it stopped responding, was replaced, or the run finished."""
 
     node: str
     term: int | None
@@ -71,9 +69,7 @@ class Leadership:
 
 @dataclass(frozen=True)
 class Evidence:
-    """The files of a run. Marks and verdict are missing if the run was not checked, or is not
-    ours.
-    """
+    """The contents of a run directory. The fault records and the verdict may be missing."""
 
     events: Sequence[Event]
     marks: Sequence[Mark] = ()
@@ -126,7 +122,7 @@ class Evidence:
 
 
 def read(directory: RunDirectory) -> Evidence:
-    """Read a run directory; marks and verdict may be missing. HistoryError: a file is damaged."""
+    """Read a run directory. Raise HistoryError if a file is malformed."""
     marks = load_marks(directory.faults) if directory.faults.exists() else []
     return Evidence(
         load(directory.history), sorted(marks, key=lambda mark: mark.time_ns), _verdict(directory)

@@ -1,4 +1,4 @@
-"""latency.svg and rate.svg: the duration and the number of operations, with the faults marked."""
+"""Draws latency.svg and rate.svg, which plot latency and throughput with the faults marked."""
 
 import math
 from collections.abc import Sequence
@@ -10,16 +10,15 @@ from kvraft_chaos.report.timeline import TYPES, Pair, paired
 from kvraft_chaos.run.directory import RunDirectory
 
 # -- SVG pictures for light and dark pages
-#
-# A picture has its own background and two sets of colours, so that it remains readable if the page
-# and the reader's preference disagree, as they can on GitHub.
+# Each picture has its own background and both a light and a dark palette. It therefore stays
+# readable if the page's theme differs from the browser's, as it can on GitHub.
 
 
 WIDTH, HEIGHT = 880, 330
 FONT = "system-ui, -apple-system, 'Segoe UI', Roboto, Helvetica, Arial, sans-serif"
 COLOURS = {
     "edge": ("#dfdfdb", "#2b2f34"),
-    "ground": ("#ffffff", "#17191c"),  # after `edge`, which has no fill of its own
+    "ground": ("#ffffff", "#17191c"),  # must follow `edge`, whose CSS rule sets no fill
     "ink": ("#1b1d20", "#e9eaeb"),
     "soft": ("#5d636b", "#a4abb3"),
     "line": ("#e9e9e6", "#282c31"),
@@ -63,7 +62,7 @@ class Drawing:
         self.text(20, 27, title, kind="ink title")
 
     def grow(self, more: int) -> None:
-        """Increase the height."""
+        """Set the height of the picture to the default plus `more` pixels."""
         height = HEIGHT + more
         self.root.set("viewBox", f"0 0 {WIDTH} {height}")
         self.root.set("height", str(height))
@@ -94,7 +93,7 @@ class Drawing:
 
 
 def points(places: list[tuple[float, float]]) -> str:
-    """Return path data of dots: lines without length, whose round caps make them visible."""
+    """Return SVG path data for dots, drawn as zero-length lines with round caps."""
     return "".join(f"M{_short(x)} {_short(y)}h0" for x, y in places)
 
 
@@ -107,7 +106,7 @@ def _short(number: float) -> str:
 
 
 def _legal(text: str) -> str:
-    """Remove characters that XML does not allow (control characters, lone surrogates)."""
+    """Replace the characters that XML forbids: control characters and lone surrogates."""
     return "".join(
         each if each >= " " and not "\ud800" <= each <= "\udfff" and each < "\ufffe" else "\ufffd"
         for each in text
@@ -121,10 +120,10 @@ LEFT, RIGHT, BOTTOM = 62, WIDTH - 20, HEIGHT - 34
 BAND_ROW = 15
 BANDS_TOP = 44
 BAND_ROWS = 4
-"""Rows of bands that fit; with more overlapping faults, the picture grows."""
+"""Number of rows of fault bands that fit into the default height. More rows enlarge the picture."""
 LABEL_MIN = 26.0
 LETTER = 6.1
-"""Pixels: approximate width of an 11 px letter, for labels that must fit."""
+"""Approximate width in pixels of a letter in an 11 px font, used to fit labels."""
 TERM_ROOM = 44.0
 
 
@@ -146,7 +145,7 @@ class Frame:
 
 
 def framed(drawing: Drawing, evidence: Evidence) -> Frame:
-    """Draw the bands and the axis; return the frame of the plot below them."""
+    """Draw the fault bands and the time axis, and return the frame of the plot area."""
     rows = stacked(evidence.fault_periods(), evidence.end_ns)
     top = (
         BANDS_TOP
@@ -156,7 +155,8 @@ def framed(drawing: Drawing, evidence: Evidence) -> Frame:
     grown = max(0, len(rows) - BAND_ROWS) * BAND_ROW
     drawing.grow(grown)
     frame = Frame(evidence, top, BOTTOM + grown)
-    tint = min(0.1, 0.4 / max(1, len(rows)))  # so that the plot on top stays readable
+    # faint enough to keep the plot readable where bands overlap
+    tint = min(0.1, 0.4 / max(1, len(rows)))
     for number, row in enumerate(rows):
         for fault in row:
             _band(drawing, frame, fault, BANDS_TOP + number * BAND_ROW, tint)
@@ -165,7 +165,7 @@ def framed(drawing: Drawing, evidence: Evidence) -> Frame:
 
 
 def stacked(faults: Sequence[FaultPeriod], end_ns: int) -> list[list[FaultPeriod]]:
-    """Arrange periods in rows, so that overlapping ones are above each other."""
+    """Arrange fault periods in rows, so that the periods within a row do not overlap."""
     rows: list[list[FaultPeriod]] = []
     for fault in faults:
         free = (row for row in rows if (row[-1].end_ns or end_ns) <= fault.start_ns)
@@ -213,7 +213,9 @@ def _axis(drawing: Drawing, frame: Frame) -> None:
 
 
 def nice_step(span: float, most: int) -> float:
-    """Return 1, 2 or 5 times a power of ten, so that at most this many steps fill the span."""
+    """Return a step of 1, 2 or 5 times a power of ten that divides `span`
+    into at most `most` steps.
+    """
     rough = span / most
     power = 10.0 ** math.floor(math.log10(rough))
     return next(each * power for each in (1, 2, 5, 10) if each * power >= rough * (1 - 1e-9))
@@ -236,26 +238,26 @@ def legend(drawing: Drawing, entries: Sequence[tuple[str, str]]) -> None:
 
 OUTCOMES = (("ok", "ok"), ("fail", "failed"), ("info", "unknown"))
 GRAIN = 1.5
-"""Pixels: only one dot is drawn in each square of this size, which limits the file's size."""
+"""At most one dot is drawn in each square of this many pixels, which limits the file size."""
 MANY_DOTS = 500
-"""With fewer dots, they are drawn larger."""
+"""Successful operations are drawn with smaller dots if there are more dots than this."""
 WINDOWS = 80
 """Percentiles are computed for this many time windows."""
 WINDOW_MIN = 12
-"""With fewer answers, a window has no percentiles."""
+"""Minimum number of responses in a time window for its percentiles to be drawn."""
 BINS_MAX = 200
 LATENCY_MIN_MS, LATENCY_MAX_MS = 0.1, 100_000.0
 
 
 def write_plots(directory: RunDirectory) -> None:
-    """Write latency.svg and rate.svg. HistoryError: a file of the run is damaged."""
+    """Write latency.svg and rate.svg. Raise HistoryError if a file of the run is malformed."""
     evidence = read(directory)
     directory.latency.write_text(latency(evidence), encoding="utf-8")
     directory.rate.write_text(rate(evidence), encoding="utf-8")
 
 
 def latency(evidence: Evidence) -> str:
-    """Draw a dot for each operation by outcome on a logarithmic scale, and two percentiles."""
+    """Plot each operation's latency on a logarithmic scale, with the median and 99th percentile."""
     drawing = Drawing("Time from request to answer", _described(evidence))
     frame = framed(drawing, evidence)
     ended = [pair for pair in paired(evidence.events) if pair.completion is not None]
@@ -290,7 +292,7 @@ def latency(evidence: Evidence) -> str:
 
 
 def rate(evidence: Evidence) -> str:
-    """Draw how many operations ended per second, stacked by outcome."""
+    """Plot the completed operations per second, stacked by outcome."""
     drawing = Drawing("Operations a second", _described(evidence))
     frame = framed(drawing, evidence)
     step = max(nice_step(frame.seconds, BINS_MAX), 0.1)
@@ -318,7 +320,7 @@ def rate(evidence: Evidence) -> str:
 def _steps(
     frame: Frame, step: float, below: Sequence[float], above: Sequence[float], scale: float
 ) -> str:
-    """Draw the area between two step functions."""
+    """Return SVG path data for the area between two step functions."""
     width = step / frame.seconds * (RIGHT - LEFT)
 
     def stairs(levels: Sequence[float]) -> list[tuple[float, float]]:
@@ -334,7 +336,7 @@ def _steps(
 def _percentiles(
     frame: Frame, pairs: Sequence[Pair], share: float
 ) -> list[list[tuple[float, float]]]:
-    """Return lines of (x, milliseconds), interrupted by windows with few answers."""
+    """Return a percentile as polylines of (x, milliseconds), with gaps where data is sparse."""
     windows: dict[int, list[float]] = {}
     for pair in pairs:
         at = int((frame.x(_end(pair)) - LEFT) / (RIGHT - LEFT) * WINDOWS)
@@ -351,7 +353,7 @@ def _percentiles(
 
 
 def _decades(millis: Sequence[float]) -> tuple[float, float]:
-    """Return the whole decades that contain all values, at least two."""
+    """Return the powers of ten that enclose all values, at least two decades apart."""
     low = max(min(millis, default=1.0), LATENCY_MIN_MS)
     high = min(max(millis, default=100.0), LATENCY_MAX_MS)
     first = math.floor(math.log10(low))

@@ -14,25 +14,20 @@ from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, read
 from kvraft_chaos.run.directory import RunDirectory
 
 # -- The page's data, in columns, because 50,000 objects would be large and slow to parse
-#
-# Times are microseconds since the start of the run; indexes refer to lines of history.jsonl.
+# Times are in microseconds since the start of the run. Indexes refer to lines of history.jsonl.
 
 
 OPERATIONS_MAX = 200_000
-"""Operations that a browser still draws smoothly (about 30 MB); of longer runs, only a part is
-shown.
-"""
+"""Maximum number of operations on the page (about 30 MB), which a browser still draws smoothly."""
 VALUE_CHARS_MAX = 600
-"""Length of arguments and results: enough to understand them, while a final log of every key stays
-small.
-"""
+"""Maximum length of an argument or result on the page. Longer values are truncated."""
 TYPES = ("ok", "fail", "info")
 NOT_THERE = -1
 
 
 @dataclass(slots=True)
 class Table:
-    """Replaces repeated texts by numbers."""
+    """A string table that replaces repeated strings with indexes."""
 
     texts: dict[str, int] = field(default_factory=dict)
 
@@ -106,9 +101,7 @@ def paired(events: Iterable[Event]) -> list[Pair]:
 
 
 def stretch(pairs: list[Pair], named: set[int]) -> list[Pair]:
-    """Return as many operations as a page can show, around the first contradiction if there is
-    one.
-    """
+    """Return at most `OPERATIONS_MAX` operations, centred on the first contradiction if any."""
     if len(pairs) <= OPERATIONS_MAX:
         return pairs
     last = next((at for at, pair in enumerate(pairs) if _is_named(pair, named)), 0)
@@ -167,7 +160,7 @@ def _row(pair: Pair, tables: dict[str, Table], zero: int) -> dict[str, Any]:
 
 
 def _bounded(value: Any) -> Any:
-    """Return the value, or Python's text for one that is too long or not strict JSON (NaN)."""
+    """Return the value, or its JSON text if it is too long or contains NaN or Infinity."""
     text = json.dumps(value, ensure_ascii=False)
     if len(text) <= VALUE_CHARS_MAX:
         return text if "NaN" in text or "Infinity" in text else value
@@ -182,18 +175,18 @@ SCRIPTS = (
     *("run", "lanes", "order", "words", "view", "paint", "marks", "overview"),
     *("panel", "tip", "gestures", "head", "main"),
 )
-"""Files of `page/` in the order in which they are included; they share one scope."""
+"""The scripts in `page/`, in order of inclusion. They share one JavaScript scope."""
 PAGE = files("kvraft_chaos.report").joinpath("page")
 
 
 def write_timeline(directory: RunDirectory) -> Path:
-    """Write timeline.html. HistoryError: a file of the run is damaged."""
+    """Write timeline.html. Raise HistoryError if a file of the run is malformed."""
     directory.timeline.write_text(timeline(read(directory)), encoding="utf-8")
     return directory.timeline
 
 
 def timeline(evidence: Evidence) -> str:
-    """Return the page."""
+    """Return the HTML of the timeline page."""
     parts = {
         "title": html.escape(title(evidence)),
         "style": _text("timeline.css"),

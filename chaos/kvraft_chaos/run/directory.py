@@ -1,4 +1,4 @@
-"""The files of a run, from which it can be checked, viewed and repeated."""
+"""The files of a run directory, from which a run can be checked, viewed and repeated."""
 
 import json
 import threading
@@ -14,7 +14,10 @@ from kvraft_chaos.history import HistoryError, decode_lines
 
 
 class RunError(Exception):
-    """A run could not be done or checked; the message has one line, and then the nodes' logs."""
+    """A run could not be executed or checked.
+
+    The message is one line, followed by any node logs.
+    """
 
     def __init__(self, text: str, logs: str = "") -> None:
         super().__init__("\n".join(map(printable, (text, *logs.splitlines()))))
@@ -22,8 +25,8 @@ class RunError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """One line of `faults.jsonl`: an observation of the nemesis or the observer, with the history's
-    clock.
+    """One line of `faults.jsonl`: a fault, a phase or an observation, timed
+    by the history's clock.
     """
 
     time_ns: int
@@ -31,20 +34,23 @@ class Mark:
     name: str
     """The name of the fault, node or phase (`setup`, `faults`, `healed`, `finals`)."""
     stroke: int | None = None
-    """The number of the fault in the plan, the same for its start and its end."""
+    """The index of the fault in the plan, which links its `strike` and `heal` records."""
     detail: str = ""
     nodes: tuple[str, ...] = ()
-    """The nodes affected."""
+    """The names of the affected nodes."""
     value: Any = None
-    """Leader: the term. Recovered: {"leader_ms", "operations_ms", "processor_percent"}. Busy: the
-    milliseconds for which the average node waited for a processor. Phase setup: the addresses of
-    nodes that the run did not start.
+    """A value that depends on the type of the record:
+
+    - `leader`: the term.
+    - `recovered`: an object with `leader_ms`, `operations_ms` and `processor_percent`.
+    - `busy`: the milliseconds for which the average node waited for a CPU.
+    - `phase`, for `setup`: the addresses of the nodes if the cluster is external.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class RunDirectory:
-    """Returns the run's files by name."""
+    """The paths of the files in a run directory."""
 
     path: Path
 
@@ -66,7 +72,7 @@ class RunDirectory:
 
     @property
     def logs(self) -> Path:
-        """Return the log of each node, `NAME.log`."""
+        """The directory with the log file of each node, named `NAME.log`."""
         return self.path / "logs"
 
     @property
@@ -82,18 +88,20 @@ class RunDirectory:
         return self.path / "rate.svg"
 
 
-# -- `faults.jsonl`, written line by line, so that a killed run leaves its marks
+# -- `faults.jsonl`, written line by line, so that its records survive if the run is killed
 
 
 MarkType = Literal["strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase"]
-"""A node is `lost` when it stops answering as a member, and `back` when it does so again."""
+"""The record types.
+`lost` and `back` mean that a node stopped or resumed responding as a member.
+"""
 MARK_TYPES = get_args(MarkType)
 VALUES = {"leader": "a term", "busy": "milliseconds"}
-"""Marks whose value is a number."""
+"""The record types whose value is a number, with its description for error messages."""
 
 
 class Marks:
-    """Appends marks to a file and calls a listener. Thread-safe."""
+    """Appends records to `faults.jsonl` and passes each one to a callback. Thread-safe."""
 
     def __init__(
         self,
@@ -116,7 +124,7 @@ class Marks:
         nodes: tuple[str, ...] = (),
         value: Any = None,
     ) -> Mark:
-        """Add a mark with the current time."""
+        """Append a record with the current time."""
         mark = Mark(self._now_ns(), mark_type, name, stroke, detail, nodes, value)
         self.write(mark)
         return mark
@@ -135,7 +143,7 @@ class Marks:
 
 
 def load_marks(path: Path) -> list[Mark]:
-    """Read a file of marks. HistoryError names a malformed line."""
+    """Read `faults.jsonl`. Raise HistoryError with the line number if a line is malformed."""
     with opened(path) as lines:
         return [_mark(given, where) for where, given in decode_lines(lines, str(path))]
 
@@ -158,7 +166,7 @@ def _mark(given: Any, where: str) -> Mark:
 
 
 def _problem(mark: Mark) -> str | None:
-    """Return what is wrong with the optional parts of a mark."""
+    """Describe the first invalid optional field of a record, or return None."""
     if not isinstance(mark.stroke, int | None):
         return f"stroke: a number is needed, not {mark.stroke!r}"
     if not isinstance(mark.detail, str):

@@ -1,4 +1,8 @@
-"""Checks a run from its directory alone, and describes the verdict."""
+"""Computes and prints the verdict of a run, using only the files in its directory.
+
+A run that was killed leaves no node logs. Its verdict is invalid if the other files show a
+violation, and otherwise unknown.
+"""
 
 import json
 import re
@@ -29,25 +33,25 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 
 UNKNOWN_SHARE_MAX = 0.1
-"""Share of unknown operations above which a verdict means little: they may take effect at any time,
-so a checker would accept almost any history.
+"""Maximum share of operations with an unknown outcome. Such operations may take effect at any time,
+so with more of them a checker would accept almost any history.
 """
 STATE_HASH = "state_hash"
-"""`f` of the events with the nodes' final state hashes."""
+"""The operation name of the history events that hold the nodes' final state hashes."""
 SURPRISED = re.compile(r"Traceback \(most recent call last\)")
 STOPPED = re.compile(r" CRITICAL ")
-"""Found in the log of a node that stopped itself; a killed node logs nothing."""
+"""Matches the log line of a node that exits on a fatal error. A killed node logs nothing."""
 STOPS_A_NODE = frozenset({"full-disk"})
-"""Faults at which a node must stop itself."""
+"""The faults that are expected to make a node exit."""
 SHOWN = 3
-"""Lines of logs shown in one finding."""
+"""Maximum number of log lines in one finding."""
 
 Logs = Mapping[str, Sequence[str]]
-"""By node."""
+"""The lines of each node's log file, by node name."""
 
 
 def leaders(logs: Logs, marks: Iterable[Mark]) -> Finding:
-    """Check that there is at most one leader per term, by the nodes' logs and the observer."""
+    """Check that each term had at most one leader, using the node logs and the status polls."""
     facts = [fact for name, lines in logs.items() for fact in facts_in_log(name, lines)]
     seen = [mark for mark in marks if mark.type == "leader"]
     facts += [LeaderFact(mark.name, mark.value, "its own status") for mark in seen]
@@ -56,7 +60,7 @@ def leaders(logs: Logs, marks: Iterable[Mark]) -> Finding:
 
 
 def crashes(logs: Logs, marks: Sequence[Mark], nodes: Iterable[str] = ()) -> Finding:
-    """Check that no node stopped by itself, or logged an unexpected error."""
+    """Check that no node exited unexpectedly or logged a traceback."""
     may_stop = {
         node
         for mark in marks
@@ -81,7 +85,7 @@ def crashes(logs: Logs, marks: Sequence[Mark], nodes: Iterable[str] = ()) -> Fin
 
 
 def operated_at(marks: Iterable[Mark]) -> str | None:
-    """Return the addresses of the nodes, if the run did not start them itself."""
+    """Return the addresses of an external cluster, or None if the run started its own cluster."""
     setup = next((mark for mark in marks if (mark.type, mark.name) == ("phase", "setup")), None)
     return None if setup is None else setup.value
 
@@ -110,7 +114,7 @@ def states(events: Iterable[Event], nodes: Sequence[str]) -> Finding:
 
 
 def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
-    """Whether the run reached its last phase, and at least one of the planned faults struck."""
+    """Check that the run reached its last phase, and injected at least one planned fault."""
     phases = [mark.name for mark in marks if mark.type == "phase"]
     if "end" not in phases:
         last = phases[-1] if phases else "nothing"
@@ -127,7 +131,7 @@ def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
 
 
 def share(operations: int, unknown: int) -> Finding:
-    """Whether enough outcomes are known for a meaningful verdict."""
+    """Check that enough outcomes are known for the verdict to be meaningful."""
     sentence = f"{unknown} of {operations} operations are unknown"
     if not operations:
         return Finding("unknown-share", Verdict.UNKNOWN, "nothing was asked")
@@ -136,23 +140,25 @@ def share(operations: int, unknown: int) -> Finding:
     return Finding("unknown-share", Verdict.VALID, sentence)
 
 
-# -- Recovery: whether the healed cluster served in time, by measurements and by clients' answers
+# -- Recovery after the last heal, according to the probes and the clients' history
 
 
 LEADER_MS = 2 * Timing().election_max_ms
-"""Two election timeouts: one until a node campaigns, and one for a split vote."""
+"""Time allowed for electing a leader: one election timeout, plus another for a split vote."""
 OPERATIONS_MS = 5_000
-"""After this time every new operation must succeed."""
+"""Time allowed after the last heal until every new operation succeeds."""
 UNSERVED = re.compile(r"(Unavailable|NoQuorum|Unreachable|DeadlineExceeded|OutcomeUnknown|Timeout)")
 """Errors that mean that no node handled the request begin like this."""
 
 Recovery = Mapping[str, int | None]
-"""`leader_ms` and `operations_ms`; None: not observed."""
+"""The recovery times `leader_ms` and `operations_ms`. None means that recovery was not observed."""
 
 
 def recovery(events: Iterable[Event], marks: Sequence[Mark]) -> Recovery:
-    """Return the times from the last heal until there was a leader, and until the last failure of
-    an operation that began after the heal.
+    """Return the times from the last heal until a leader existed and until operations succeeded.
+
+    The second time extends to the last unavailability error of an operation that started after the
+    heal.
     """
     measured = next((mark.value for mark in marks if mark.type == "recovered"), None)
     healed_ns = phase_ns(marks, "healed")
@@ -170,7 +176,7 @@ def phase_ns(marks: Iterable[Mark], name: str) -> int | None:
 
 
 def recovered(found: Recovery, marks: Iterable[Mark]) -> Finding:
-    """Return a finding: recovered in time, or what was late."""
+    """Check that the cluster recovered within the allowed times."""
     mark = next((each for each in marks if each.type == "recovered"), None)
     if mark is None:
         return Finding("recovery", Verdict.UNKNOWN, "the run broke off before it was measured")
@@ -185,7 +191,7 @@ def recovered(found: Recovery, marks: Iterable[Mark]) -> Finding:
 
 
 def _late(words: str, mark: Mark) -> Finding:
-    """Return a finding for a late recovery; unknown if the machine was too busy."""
+    """Return an INVALID finding for a late recovery, or UNKNOWN if the nodes lacked CPU time."""
     percent = mark.value.get("processor_percent")
     if percent is None or percent >= STARVED_PERCENT:
         return Finding("recovery", Verdict.INVALID, words)
@@ -200,7 +206,7 @@ def _compared(took_ms: int | None, limit_ms: int, what: str) -> tuple[str, bool]
 
 
 def _last_unserved(events: Iterable[Event], healed_ns: int, end_ns: int | None) -> Event | None:
-    """Return the end of the last operation in that time that no node handled."""
+    """Return the completion of the last operation in this period that found no available node."""
     asked: set[int] = set()
     last: Event | None = None
     for event in events:
@@ -214,7 +220,7 @@ def _last_unserved(events: Iterable[Event], healed_ns: int, end_ns: int | None) 
     return last
 
 
-# -- The verdict, which can be repeated later and on another machine
+# -- The overall verdict, which can be recomputed later or on another machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +234,9 @@ class Judgement:
     unknown: int
     recovery: Recovery
     silent_ms: int | None
-    """The longest time without a success while there was a majority; None: not measured."""
+    """The longest period without a successful operation despite a quorum, or
+    None if not measured.
+    """
     findings: Sequence[Finding]
 
     @property
@@ -258,7 +266,7 @@ class Judgement:
 
 
 def judge(directory: RunDirectory) -> Judgement:
-    """Check a run and write `verdict.json`. HistoryError or RunError: it is not a complete run."""
+    """Check a run and write `verdict.json`. Raise HistoryError or RunError for bad input."""
     plan, events, marks, logs = _read(directory)
     asked = sum(each.type == "invoke" and each.f != STATE_HASH for each in events)
     unknown = sum(each.completed is None and each.f != STATE_HASH for each in operations(events))
@@ -288,7 +296,7 @@ def judge(directory: RunDirectory) -> Judgement:
 
 def _command(plan: Plan, directory: RunDirectory, endpoints: str | None) -> str:
     words = ["kvraft", "chaos", "run", "--plan", str(directory.plan)]
-    if endpoints is not None:  # and with the same --on, which may hold secrets
+    if endpoints is not None:  # the --on options are not stored, because they may contain secrets
         words += ["--endpoints", endpoints]
     elif len(plan.nodes) != DEFAULT_NODES:
         words += ["--nodes", str(len(plan.nodes))]
@@ -317,7 +325,7 @@ def _read(
     except PlanError as error:
         raise RunError(str(error)) from error
     logs = {name: directory.logs / f"{name}.log" for name in plan.nodes}
-    lines = {  # a killed run leaves none
+    lines = {  # a run that was killed has no log files
         name: path.read_text(errors="replace").splitlines()
         for name, path in logs.items()
         if path.is_file()
@@ -328,7 +336,7 @@ def _read(
     return plan, load(directory.history), marks, lines
 
 
-# -- The verdict as text: what was found, where to look, and how to repeat it
+# -- The printed summary
 
 
 COLOURS = {
@@ -340,9 +348,7 @@ COLOURS = {
 
 
 def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> Iterator[Text]:
-    """Return lines of text: findings that are not valid in full, others by name unless
-    `verbose`.
-    """
+    """Yield the lines of the summary. Valid findings are only named, unless `verbose` is set."""
     plan = judgement.plan
     title = f"  {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s"
     if plan.negative:
@@ -376,7 +382,7 @@ def _names(findings: list[Finding]) -> str:
 
 
 def concluded(directory: RunDirectory) -> Judgement:
-    """Check a run, then write its reports, which show the verdict."""
+    """Check a run, then write its timeline and plots, which include the verdict."""
     judgement = judge(directory)
     write_timeline(directory)
     write_plots(directory)

@@ -1,4 +1,4 @@
-"""The options of a run, and the plan made of them; errors name the wrong option."""
+"""Validates the options of `kvraft chaos run`, and turns them into a fault plan."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,17 +23,19 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 DEFAULT_SECONDS = 20.0
 DEFAULT_FAULTS = ("isolate-leader", "one-way", "halves", "kill", "pause", "delay", "resets")
-"""One typical fault of each family."""
+"""The faults from which a run chooses if `--faults` is not given."""
 DEFAULT_COUNT = 4
-"""How many of them a seed chooses, so that each can last for some seconds. A storm has all."""
+"""Number of default faults that a run uses, so that each can last a few seconds.
+A storm uses all.
+"""
 DEFAULT_NODES = 3
 SEED_MAX = 1 << 31
-"""Largest seed chosen automatically, short enough to type."""
+"""Upper bound of automatically chosen seeds, which keeps them short enough to type."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """The options of `kvraft chaos run`. None: not given."""
+    """The options of `kvraft chaos run`. None means that an option was not given."""
 
     workload: str | None = None
     faults: Sequence[str] | None = None
@@ -45,11 +47,11 @@ class Request:
     storm: bool = False
     http: bool = False
     names: tuple[str, ...] | None = None
-    """The names of nodes that are there already."""
+    """The node names of an external cluster, or None for a local cluster."""
     possible: Mapping[str, type[Fault]] = field(default_factory=lambda: FAULTS)
 
     def plan_asked(self) -> Plan:
-        """Draw or read the plan. RunError names an impossible option."""
+        """Generate or read the plan. Raise RunError if an option is invalid."""
         plan = self._plan()
         if plan.http and self.names is not None:
             raise RunError("--http is for a private cluster: not with --endpoints")
@@ -93,7 +95,7 @@ class Request:
         return known(replace(plan, http=self.http))
 
     def _checked(self, plan: Plan) -> Plan:
-        """Return the plan if all its faults are possible here."""
+        """Return the plan, or raise RunError if the cluster does not support one of its faults."""
         self._check_possible([step.fault for step in plan.steps])
         for number, step in enumerate(plan.steps):
             for name, argument in self.possible[step.fault].takes.items():
@@ -109,7 +111,7 @@ class Request:
                 raise RunError(f"{fault} is not possible here; with these --on there are {there}")
 
     def _negative(self, name: str, names: tuple[str, ...]) -> Plan:
-        """Return the plan of a negative control, in which its bug shows."""
+        """Return the fixed plan of a negative control."""
         negative = NEGATIVES.get(name)
         if negative is None:
             raise RunError(f"unknown negative {name!r}: one of {', '.join(NEGATIVES)}")
@@ -140,7 +142,7 @@ class Request:
 
 
 def known(plan: Plan) -> Plan:
-    """Return the plan if everything in it is known here."""
+    """Return the plan, or raise RunError if its workload or negative control is unknown."""
     if plan.workload not in WORKLOADS:
         raise RunError(f"unknown workload {plan.workload!r}: one of {', '.join(WORKLOADS)}")
     if plan.negative is not None and plan.negative not in NEGATIVES:
@@ -149,7 +151,7 @@ def known(plan: Plan) -> Plan:
 
 
 def catalogue() -> dict[str, list[dict[str, str | None]]]:
-    """Return all workloads, faults and controls with their descriptions."""
+    """Return all workloads, faults and negative controls with their descriptions."""
     missing = unsupported(FAULTS)
     return {
         "workloads": [

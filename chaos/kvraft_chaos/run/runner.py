@@ -1,4 +1,10 @@
-"""Runs a plan on a cluster: clients, faults, healing, measurements and final reads."""
+"""Executes a fault plan on a cluster, in four phases.
+
+1. `setup`: one client prepares the workload's data.
+2. `faults`: the clients run the workload while faults are injected.
+3. `healed`: all faults are removed, and the recovery time is measured.
+4. `finals`: one client reads the final data, and every node reports its state hash.
+"""
 
 import asyncio
 import contextlib
@@ -36,10 +42,9 @@ STOP_SECONDS = 5.0
 
 
 class Loops:
-    """One loop for all clients, or one for each, because only a client on its own loop can be
-    paused.
+    """Provides one event loop for all clients, or one per client if clients must be pausable.
 
-    Separate loops cost more: gRPC wakes all loops of a process for every message.
+    Separate loops cost more CPU time, because gRPC wakes every loop of a process for each message.
     """
 
     def __init__(self, *, own: bool) -> None:
@@ -57,9 +62,7 @@ class Loops:
         return self._running[-1][0]
 
     def close(self) -> None:
-        """Close all loops at once, after all have stopped, because gRPC shares one queue between
-        them.
-        """
+        """Stop all loops before closing any, because they share gRPC's completion queue."""
         for loop, _ in self._running:
             asyncio.run_coroutine_threadsafe(_end(loop), loop)
         for _, thread in self._running:
@@ -88,7 +91,7 @@ async def _end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log a loop's errors, except those of gRPC's reader when another loop was faster."""
+    """Log a loop's errors, except the BlockingIOError from loops racing to read gRPC's socket."""
     if not isinstance(context.get("exception"), BlockingIOError):
         loop.default_exception_handler(context)
 
@@ -97,16 +100,18 @@ def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
 
 
 PAUSE_SECONDS = 0.005
-"""Pause between two calls, because cluster, proxies and clients share the cores."""
+"""Pause between a client's calls, which leaves CPU time for the nodes and proxies."""
 END_SECONDS = 6.0
-"""Time to finish the current call: longer than a call with a request for its outcome may take."""
+"""Time that a client gets to finish its current call, including resolving an unknown outcome."""
 DROP_SECONDS = 5.0
-"""Time to release locks and close; after that the client is abandoned."""
+"""Time that a client gets to release its locks and close its watches."""
 
 
 class Process:
-    """A client's process in the history. After an unknown outcome it gets a new number, because the
-    old operation may still take effect.
+    """Records the calls of one client under a process number.
+
+    After an unknown outcome the client gets a new number, because that operation may still take
+    effect.
     """
 
     def __init__(self, performer: Performs, recorder: Recorder) -> None:
@@ -119,7 +124,7 @@ class Process:
         answer = Answer("info", error="it never came back")
         try:
             answer = await self._performer.perform(call)
-        finally:  # also if the call was cancelled at the end of the run: its outcome is unknown
+        finally:  # a call that is cancelled at the end of the run is recorded as unknown
             self._recorder.record(
                 self._number,
                 answer.type,
@@ -138,7 +143,7 @@ class Process:
         ended: Callable[[], bool],
         pause_s: Callable[[], float] = lambda: PAUSE_SECONDS,
     ) -> None:
-        """Perform a script until it or the run has ended; `ended` is checked between calls."""
+        """Perform the calls of a script until it finishes or `ended` returns true."""
         answer: Answer | None = None
         while not ended():
             try:
@@ -150,7 +155,7 @@ class Process:
 
 
 class Client:
-    """A process with its own client, running on an event loop."""
+    """Runs one workload script with its own kvraft client on an event loop."""
 
     def __init__(
         self,
@@ -171,19 +176,18 @@ class Client:
 
     @property
     def failed(self) -> bool:
-        """Whether an error ended it; `join` raises that error."""
+        """Whether the client stopped with an error. `join` raises that error."""
         work = self._work
         return work is not None and work.done() and work.exception() is not None
 
     def end(self) -> None:
-        """Ask it to end after the current call, without waiting."""
+        """Ask the client to stop after its current call, without waiting for it."""
         self._ended.set()
 
     def join(self, within_s: float) -> bool:
-        """Wait for its end, and cancel the current call if that takes too long; return whether it
-        ended by itself.
+        """Wait for the client to stop. After `within_s`, cancel its call and return False.
 
-        RunError: an error ended it, so its history is incomplete.
+        Raises RunError if the client failed, because the history is then incomplete.
         """
         assert self._work is not None, "the client has not begun"
         done, _ = wait([self._work], within_s)
@@ -204,7 +208,7 @@ class Client:
 
     @staticmethod
     async def _drop(performer: Performs) -> None:
-        # Anything not released ends with its lease.
+        # Locks that cannot be released here expire with their leases.
         with contextlib.suppress(KvraftError, TimeoutError):
             async with asyncio.timeout(DROP_SECONDS):
                 await performer.drop()
@@ -214,27 +218,29 @@ class Client:
 
 
 START_SECONDS = 20.0
-"""Time until every node answers. A restarted node needs about a second of a free core, which
-depends on the machine, so the measurement starts when all nodes are running.
+"""Timeout for all nodes to respond after the last heal. Recovery is measured only from then on,
+because a node's startup time (about a second of CPU) depends on the machine.
 """
 PATIENCE_SECONDS = 15.0
-"""Longer than the allowed time, so that a late recovery is reported with its duration."""
+"""Timeout of the recovery measurement. It exceeds the allowed time, to measure late recoveries."""
 STATUS_SECONDS = 0.5
 PROBE_SECONDS = 1.0
 PROBE_KEY = "~recovery/{}"
-"""Outside of all workloads' keys; these operations are not in the history."""
+"""The key that recovery probes write. No workload uses it, and probes are not in the history."""
 
 
 class Recovery:
-    """Asks the nodes directly for the leader, and uses the clients' links for operations."""
+    """Measures recovery: polls nodes directly for the leader, and probes
+    through the client links.
+    """
 
     def __init__(self, cluster: ObservedCluster, prefix: str = "") -> None:
-        """`prefix`: of the keys that are written."""
+        """`prefix` is prepended to the probe keys."""
         self._cluster, self._prefix = cluster, prefix
         self._share = ProcessorShare(cluster.pids())
 
     def silent(self) -> list[str]:
-        """Wait until every node answers; return those that do not."""
+        """Wait until every node responds, and return the nodes that did not respond in time."""
         with ThreadPoolExecutor(len(self._cluster.names)) as pool:
             answers = pool.map(self._answers, self._cluster.names)
             return [
@@ -244,8 +250,10 @@ class Recovery:
             ]
 
     def measure(self) -> dict[str, int | None]:
-        """Return the milliseconds until a majority follows one leader, and until every node serves
-        a write and a read (None: not within PATIENCE_SECONDS), and the share of processor time.
+        """Measure the recovery times and the nodes' share of CPU time.
+
+        `leader_ms` is the time until a majority follows one leader. `operations_ms` is the time
+        until every node serves a write and a read. Either is None after `PATIENCE_SECONDS`.
         """
         begun = time.monotonic()
         with ThreadPoolExecutor(len(self._cluster.names) + 1) as pool:
@@ -309,7 +317,7 @@ def _status(client: NodeClient) -> NodeStatus | None:
 
 
 def _took(wait: Callable[[], None], begun: float) -> int | None:
-    """Return the milliseconds since `begun` once the condition is true."""
+    """Call `wait`, and return the milliseconds since `begun`, or None if it timed out."""
     try:
         wait()
     except TimeoutError:
@@ -321,12 +329,12 @@ def _took(wait: Callable[[], None], begun: float) -> int | None:
 
 
 REPORT_SECONDS = 10.0
-"""Time until every node has applied the whole log; a node that restarted late loads a snapshot."""
+"""Timeout for collecting the state hashes. A restarted node may first have to load a snapshot."""
 CALL_SECONDS = 2.0
 
 
 def record_states(cluster: ObservedCluster, recorder: Recorder) -> None:
-    """Ask until all nodes report at one log index, or time is up."""
+    """Record each node's state hash in the history, retrying until all respond or time is up."""
     deadline = time.monotonic() + REPORT_SECONDS
     digests: dict[str, str] = {}
     missing = list(cluster.names)
@@ -346,18 +354,16 @@ def record_states(cluster: ObservedCluster, recorder: Recorder) -> None:
 
 
 LOOK_SECONDS = 0.05
-"""How often to check whether the nemesis, a client or the user has ended the run."""
+"""Interval between checks for finished faults, a failed client or a stop request."""
 SETUP_SECONDS = 20.0
-"""Time for the workload's setup, on a healthy cluster."""
+"""Timeout of the workload's setup phase."""
 FINALS_SECONDS = 60.0
-"""Time for the final reads, mostly for the store's history."""
+"""Timeout of the final reads, most of which is for reading the store's change log."""
 HEALED_SECONDS = 1.0
-"""Seconds for which clients continue after the recovery; an operation that fails then is a
-finding.
-"""
+"""Minimum time for which clients keep running after recovery, to detect late failures."""
 NEMESIS_SECONDS = 300.0
-"""Time to heal everything. Our own nodes restart within a few seconds; the commands of an operator,
-who must not be left with a broken cluster, may take longer.
+"""Timeout for healing all faults. It is generous, because an operator's commands can be slow and an
+external cluster must not be left broken.
 """
 
 
@@ -371,12 +377,12 @@ class Runner:
     marks: Marks
     loops: Loops
     stop: threading.Event
-    """When set, faults are healed, and the run ends properly."""
+    """Setting this event heals the faults and finishes the run early, with a verdict."""
     scope: Scope | None = None
-    """The part of the store that is used; None: all of it."""
+    """The key prefix to which the run is confined, or None for the whole store."""
 
     def run(self) -> None:
-        """Run the plan. RunError: the run itself failed, so there is no verdict."""
+        """Run the plan. Raise RunError if the run itself fails, so that there is no verdict."""
         workload = WORKLOADS[self.plan.workload]()
         self.marks.add("phase", "setup", value=self.cluster.operated_at)
         with self._observed():
@@ -401,7 +407,7 @@ class Runner:
 
     @contextmanager
     def _observed(self) -> Iterator[None]:
-        """Record who leads and who answers, by asking the nodes on connections without faults."""
+        """Record leader changes and unresponsive nodes, by polling over direct connections."""
 
         def on_leader(fact: LeaderFact) -> None:
             self.marks.add("leader", fact.node, nodes=(fact.node,), value=fact.term)
@@ -431,7 +437,7 @@ class Runner:
 
     @contextmanager
     def _clients(self, scripts: list[Script]) -> Iterator[list[Client]]:
-        """Run the clients until the end of the block, and let faults pause them."""
+        """Run the clients until the block exits, and register them with the pause-client fault."""
         clients = [
             self._client(str(number), number, script) for number, script in enumerate(scripts)
         ]
@@ -451,7 +457,7 @@ class Runner:
                 client.join(max(deadline - time.monotonic(), 0.0))
 
     def _inject(self, clients: list[Client]) -> None:
-        """Run the faults until everything is healed; end early if there is a reason."""
+        """Execute the fault plan, and heal all faults. Stop early if `_ends` returns true."""
         heal = threading.Event()
         errors: list[BaseException] = []
         faults = partial(execute_plan, self.plan, self.cluster, self.marks.write, heal)
@@ -468,7 +474,7 @@ class Runner:
             raise RunError(f"the nemesis broke: {errors[0]}") from errors[0]
 
     def _recover(self) -> None:
-        """Measure the recovery from the last heal on, when all nodes are running again."""
+        """Wait until all nodes respond after the last heal, then measure the recovery."""
         recovery = Recovery(self.cluster, self.scope.prefix if self.scope else "")
         silent = recovery.silent()
         self._phase("healed")
@@ -479,7 +485,9 @@ class Runner:
             pass
 
     def _ends(self, clients: list[Client]) -> bool:
-        """After a short wait, return whether there is a reason to end."""
+        """Wait briefly, then report whether the run was stopped, the history
+        is full or a client failed.
+        """
         stopped = self.stop.wait(LOOK_SECONDS) or self.recorder.is_nearly_full
         return stopped or any(client.failed for client in clients)
 
@@ -496,8 +504,8 @@ def _scoped(
 
 
 def _kept(run: Callable[[], object], errors: list[BaseException]) -> None:
-    """Run a function, and keep its exception for the thread that waits."""
+    """Run a function, and append its exception to `errors` for another thread to raise."""
     try:
         run()
-    except BaseException as error:  # noqa: BLE001 - raised by whoever waits
+    except BaseException as error:  # noqa: BLE001 - the waiting thread raises it
         errors.append(error)

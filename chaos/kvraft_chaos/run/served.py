@@ -1,6 +1,4 @@
-"""Whether the cluster served while it could: how long no client at all had a call succeed although
-one majority was up and connected all that time.
-"""
+"""Checks availability: while a quorum is up and connected, some operation must succeed in time."""
 
 from bisect import bisect_left
 from collections import defaultdict
@@ -19,28 +17,28 @@ from kvraft_chaos.run.processors import STARVED_PERCENT
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 
 SILENT_MS = 2 * Timing().election_max_ms + round(1_000 * CALL_SECONDS)
-"""Two election timeouts, one until a node campaigns and one for a split vote, and then a call that
-was sent to the old leader runs out of time.
+"""The longest allowed period without a successful operation. It covers two election timeouts (one
+more for a split vote) and the timeout of a call that was sent to the old leader.
 """
 NOTICED_NS = 600_000_000
-"""How long after a fault the observer may notice that a node does not answer."""
+"""Maximum delay between a fault and the status poll that finds the node unresponsive."""
 
 MS = 1_000_000
 
 Span = tuple[int, int]
-"""From one time to another, in nanoseconds."""
+"""The start and end of a period, in nanoseconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Silence:
-    """The longest time without a success while there was a majority."""
+    """The longest period in which no operation succeeded although a quorum was available."""
 
     begun_ns: int
     ended_ns: int
     around: tuple[int, ...]
-    """Indexes of the successes before and after it."""
+    """The indexes of the successful events just before and after the period."""
     waited_ms: int
-    """How much of it the nodes spent waiting for a processor."""
+    """The time within the period that the nodes spent waiting for a CPU."""
 
     @property
     def ms(self) -> int:
@@ -48,15 +46,17 @@ class Silence:
 
     @property
     def is_of_the_machine(self) -> bool:
-        """Whether it would have been in time with processors, or there were hardly any: then
-        elections fail again and again, and each takes its timeouts.
+        """Whether CPU starvation explains the period.
+
+        It does if the period without the CPU waits is within the limit. It also does if the nodes
+        waited for most of the period, because elections then time out repeatedly.
         """
         served_percent = 100 * (self.ms - self.waited_ms) / self.ms
         return self.ms - self.waited_ms <= SILENT_MS or served_percent < STARVED_PERCENT
 
 
 def served(silence: Silence | None, marks: Iterable[Mark]) -> list[Finding]:
-    """Return a finding; none for a run that was recorded before this was measured."""
+    """Return the availability finding, or no finding if the run has no data on node presence."""
     if not _is_measured(marks):
         return []
     if silence is None:
@@ -72,8 +72,10 @@ def served(silence: Silence | None, marks: Iterable[Mark]) -> list[Finding]:
 
 
 def longest_silence(plan: Plan, events: Iterable[Event], marks: Sequence[Mark]) -> Silence | None:
-    """Return the longest silence from the first fault to the last heal; None: there never was a
-    majority, or it was not measured.
+    """Return the longest period without a success while a quorum was available.
+
+    Only the fault phase is considered. Returns None if there was never a quorum, or if the run has
+    no data on node presence.
     """
     if not _is_measured(marks):
         return None
@@ -97,7 +99,7 @@ def _is_measured(marks: Iterable[Mark]) -> bool:
 
 
 def _successes(events: Iterable[Event]) -> Iterator[Event]:
-    """Yield the successes that show that the cluster serves."""
+    """Yield the successful completions of operations that require a quorum."""
     arguments: dict[int, Any] = {}
     for event in events:
         if event.type == "invoke":
@@ -108,7 +110,7 @@ def _successes(events: Iterable[Event]) -> Iterator[Event]:
 
 def _needs_majority(event: Event, argument: Any) -> bool:
     match event.f:
-        case "list":  # any node answers a read at a revision by itself
+        case "list":  # a read at a past revision needs no quorum
             return not (argument or {}).get("revision")
         case "pause" | "hold":
             return False
@@ -119,16 +121,14 @@ def _needs_majority(event: Event, argument: Any) -> bool:
     return True
 
 
-# -- When there was a majority, by the faults and by what the observer saw
-#
-# A node is of no use while a fault costs it, and then until it answers again. If it does not answer
-# and no fault is the reason, that is no excuse.
+# -- Periods with a quorum, according to the faults and the status polls
+# A node counts as unavailable while a fault affects it, and afterwards until it responds again. A
+# node that stops responding without a fault still counts as available, so that the check reports
+# the outage.
 
 
 def _majorities(plan: Plan, marks: Sequence[Mark]) -> Iterator[Span]:
-    """Yield the times in which one and the same majority was up, connected, and within reach of
-    clients.
-    """
+    """Yield the periods in which one fixed majority was up, connected and reachable by clients."""
     phases = {mark.name: mark.time_ns for mark in marks if mark.type == "phase"}
     if "faults" not in phases:
         return
@@ -145,7 +145,7 @@ def _majorities(plan: Plan, marks: Sequence[Mark]) -> Iterator[Span]:
 
 
 def _away(plan: Plan, marks: Sequence[Mark], end: int) -> dict[str, list[Span]]:
-    """Return when each node was of no use because of a fault."""
+    """Return the periods in which each node was unavailable because of a fault."""
     healed = {mark.stroke: mark.time_ns for mark in marks if mark.type == "heal"}
     away: dict[str, list[Span]] = defaultdict(list)
     for mark in marks:

@@ -1,4 +1,4 @@
-"""Runs a plan from start to end, and leaves a run directory."""
+"""Sets up the cluster and proxies for a plan, runs the plan, and writes the run directory."""
 
 import os
 import shutil
@@ -24,7 +24,7 @@ from kvraft_chaos.workloads.scope import Scope
 LATEST = "latest"
 
 View = Callable[[Scoreboard], AbstractContextManager[Callable[[Mark], None]]]
-"""Shows a run in progress, and gets each mark."""
+"""A progress display. Its context manager yields a callback for each `faults.jsonl` record."""
 
 
 @contextmanager
@@ -35,7 +35,7 @@ def found_proxies() -> Iterator[Proxies]:
 
 
 def make_directory(path: Path) -> RunDirectory:
-    """Create the directory, and let `latest` next to it point there."""
+    """Create the run directory, and point the symbolic link `latest` in its parent to it."""
     if path.exists() and (not path.is_dir() or any(path.iterdir())):
         raise RunError(f"{path} is there already, and not empty")
     path.mkdir(parents=True, exist_ok=True)
@@ -43,7 +43,7 @@ def make_directory(path: Path) -> RunDirectory:
     if latest.is_symlink() or not latest.exists():
         new = path.parent / f".{LATEST}-{os.getpid()}"
         new.symlink_to(path.name)
-        new.replace(latest)  # atomic, because runs of a campaign do this at the same time
+        new.replace(latest)  # atomic, because the runs of a campaign update the link concurrently
     return RunDirectory(path)
 
 
@@ -55,7 +55,7 @@ def run(
     *,
     proxies: Callable[[], AbstractContextManager[Proxies]] = found_proxies,
 ) -> RunDirectory:
-    """Run a plan on its own cluster. RunError: it could not be run."""
+    """Run a plan on a new local cluster. Raise RunError if the run cannot be executed."""
     with told_as_run_error(), proxies() as server:
         directory = make_directory(path)
         _play(plan, directory, stop, view, _cluster(plan, server, directory))
@@ -66,7 +66,7 @@ def run(
 def opened(
     endpoints: Sequence[str], commands: Commands, access: Access
 ) -> Iterator[OperatedCluster]:
-    """Open links to a cluster that is there already. RunError: it is not well."""
+    """Create proxies for an external cluster. Raise RunError if the cluster is unhealthy."""
     with (
         told_as_run_error(),
         found_proxies() as server,
@@ -78,7 +78,7 @@ def opened(
 def run_on(
     cluster: OperatedCluster, plan: Plan, path: Path, stop: threading.Event, view: View
 ) -> RunDirectory:
-    """Run a plan on a cluster that is there already. RunError: it could not be run."""
+    """Run a plan on an external cluster. Raise RunError if the run cannot be executed."""
     directory = make_directory(path)
     with told_as_run_error(), cluster.scope() as scope:
         _play(plan, directory, stop, view, nullcontext(cluster), scope=scope)
@@ -87,7 +87,7 @@ def run_on(
 
 @contextmanager
 def told_as_run_error() -> Iterator[None]:
-    """Convert the errors of clusters and proxies."""
+    """Convert cluster, proxy and healing errors to RunError."""
     try:
         yield
     except (ClusterError, ToxiproxyError, HealError) as error:
@@ -125,7 +125,7 @@ def _cluster(plan: Plan, server: Proxies, directory: RunDirectory) -> Iterator[C
             server,
             names=plan.nodes,
             command=negative.command if negative else KVRAFT,
-            prefix=f"{Path(folder).name}-",  # a server at a URL may be shared
+            prefix=f"{Path(folder).name}-",  # other runs may share the Toxiproxy server
             instrumentation=instrumentation_for([step.fault for step in plan.steps]),
             temporary=Path(folder),
             http=plan.http,
@@ -133,7 +133,7 @@ def _cluster(plan: Plan, server: Proxies, directory: RunDirectory) -> Iterator[C
         try:
             with cluster:
                 yield cluster
-                # A clean shutdown is pointless, because the data is deleted.
+                # Kill the nodes, because their data is deleted and a clean shutdown is slower.
                 for node in cluster.nodes.values():
                     if node.running:
                         cluster.kill(node.name)

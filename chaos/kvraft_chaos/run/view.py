@@ -1,4 +1,4 @@
-"""Shows a run in progress, from its history and its marks."""
+"""Displays the progress of a run, from its history and its `faults.jsonl` records."""
 
 import threading
 import time
@@ -31,17 +31,17 @@ class Score:
     leader: str
     term: int | None
     active: tuple[str, ...]
-    """Current faults, and the nodes affected."""
+    """A description of each active fault and its target."""
     ok: int
     fail: int
     info: int
     per_second: float
     last: tuple[str, ...]
-    """The last marks as text."""
+    """The most recent `faults.jsonl` records, formatted as text."""
 
 
 class Scoreboard:
-    """Collects all marks, and counts the recorder's events when asked. Thread-safe."""
+    """Tracks the phase, leader, active faults and operation counts of a run. Thread-safe."""
 
     def __init__(
         self, recorder: Recorder, *, now_ns: Callable[[], int] = time.monotonic_ns
@@ -55,10 +55,10 @@ class Scoreboard:
         self._counted = 0
         self._counts: Counter[str] = Counter()
         self._recent: deque[int] = deque()
-        """Times of the answers in the last RATE_SECONDS."""
+        """The times of the completions in the last `RATE_SECONDS`."""
 
     def saw(self, mark: Mark) -> None:
-        """Add a mark."""
+        """Update the state from a `faults.jsonl` record."""
         with self._lock:
             self._last.append(f"{self._seconds(mark.time_ns):6.1f} s  {words(mark)}")
             match mark.type:
@@ -104,7 +104,7 @@ class Scoreboard:
 
 
 def words(mark: Mark) -> str:
-    """Return a mark as a line of text."""
+    """Format a `faults.jsonl` record as one line."""
     match mark.type:
         case "phase":
             return f"phase {mark.name}" + (f": {mark.detail}" if mark.detail else "")
@@ -129,7 +129,7 @@ class Watching:
     """The view for `session.run`: `with watching(scoreboard) as on_mark`."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
-        """`lines`: print lines even on a terminal."""
+        """With `lines`, print one line per record even on a terminal, instead of a live panel."""
         self._console, self._lines = console, lines or not console.is_terminal
         self._title = f" {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s "
 
@@ -153,13 +153,13 @@ class Watching:
 
 
 def line(mark: Mark, score: Score) -> str:
-    """Return a line with a mark and the progress of the clients."""
+    """Format a `faults.jsonl` record together with the current operation counts."""
     counts = f"{score.ok} ok, {score.fail} fail, {score.info} unknown"
     return f"{score.seconds:6.1f} s  {words(mark)}  [{counts}]"
 
 
 def panel(title: str, score: Score) -> Panel:
-    """Return a panel with the whole state."""
+    """Render the state of the run as a panel."""
     head = Table.grid(padding=(0, 3))
     leader = f"{score.leader} (term {score.term})" if score.leader else "nobody yet"
     head.add_row(

@@ -21,11 +21,11 @@ from kvraft_chaos.toxiproxy.toxics import (
 
 
 HELD_BYTES = 4 << 20
-"""How much data the stages of one direction may hold before reading stops."""
+"""Maximum bytes buffered in one direction. Above this limit, the proxy stops reading."""
 
 
 class _Socket:
-    """The end of the chain: writes to the destination, and closes it at the end of the stream."""
+    """The last stage of a pipe, which writes to the destination and closes it at end of stream."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self.transport = transport
@@ -75,7 +75,9 @@ class Pipe:
         self._stages.append(stage)
 
     def update(self, toxic: Toxic) -> None:
-        """Draw the toxicity again, and pass held data through the changed stage."""
+        """Rebuild a changed toxic's stage with a new toxicity draw, and feed
+        it the buffered data.
+        """
         place = self._place(toxic)
         old = self._stages[place]
         if old.closed:
@@ -94,10 +96,10 @@ class Pipe:
                 stage.feed(data, arrived)
 
     def remove(self, toxic: Toxic) -> None:
-        """Remove a stage, and pass on the data that it held.
+        """Remove a toxic's stage, and forward the data that it had buffered.
 
-        If it has dropped data, the connection is closed, as by the real server: otherwise the
-        stream would continue with a gap.
+        Removing a `timeout` toxic closes the connection, as the real server does, because the
+        stream would otherwise continue with a gap.
         """
         place = self._place(toxic)
         stage = self._stages.pop(place)
@@ -148,17 +150,17 @@ LINGER_RESET = struct.pack("ii", 1, 0)
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Split host:port like Go: an empty host means every interface, and IPv6 addresses are in
-    brackets.
+    """Split host:port like Go: an empty host means every interface, and IPv6
+    addresses are in brackets.
     """
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65_535:
         raise ApiError(f"address {address}: missing or malformed port in address", 500)
-    return host.removeprefix("[").removesuffix("]") or "0.0.0.0", int(port)  # noqa: S104  (asked for)
+    return host.removeprefix("[").removesuffix("]") or "0.0.0.0", int(port)  # noqa: S104  (requested)
 
 
 class _Side(asyncio.Protocol):
-    """One of the two sockets; what it reads goes into its own pipe."""
+    """One socket of a proxied connection. The data that it receives is fed into its pipe."""
 
     def __init__(self, connection: "Connection") -> None:
         self.connection = connection
@@ -214,7 +216,7 @@ class _Side(asyncio.Protocol):
 
 
 class Connection:
-    """A client and its upstream. The client is accepted before the upstream is connected."""
+    """A client connection and its upstream connection, which is opened after the accept."""
 
     def __init__(self, proxy: "Proxy") -> None:
         self.proxy = proxy
@@ -225,7 +227,8 @@ class Connection:
 
     def made(self, side: _Side) -> None:
         if side is self.client:
-            if not self.proxy.enabled:  # it was stopped after accepting this one
+            # the proxy was disabled just after accepting this connection
+            if not self.proxy.enabled:
                 self.abort()
                 return
             self.proxy.connections.add(self)
@@ -293,13 +296,13 @@ class Proxy:
         self._accepting: set[asyncio.Task[Any]] = set()
 
     def start(self) -> None:
-        """Open the listener; a port chosen for 0 is kept from then on."""
+        """Open the listener. If the port is 0, the assigned port is kept for later restarts."""
         if self.enabled:
             return
         address = split_address(self.listen)
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         try:
-            # Not asyncio's own server, which forgets a connection accepted while it closes.
+            # asyncio's server is not used, because it leaks a connection accepted while it closes.
             self._listener = socket.create_server(address, family=family)
         except OSError as error:
             reason = str(error.strerror).lower()
@@ -313,7 +316,7 @@ class Proxy:
     def _accept(self, listener: socket.socket) -> None:
         try:
             accepted, _ = listener.accept()
-        except OSError:  # the client has gone
+        except OSError:  # the client has already disconnected
             return
         loop = asyncio.get_running_loop()
         made = loop.connect_accepted_socket(lambda: Connection(self).client, accepted)

@@ -28,7 +28,7 @@ from kvraft_chaos.toxiproxy.toxics import (
 
 HEAD_BYTES = 64 << 10
 BODY_BYTES = 1 << 20
-"""Largest request body; real ones have a few hundred bytes."""
+"""Maximum size of a request body. Typical bodies have a few hundred bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,14 +41,14 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """`body` is sent as JSON; None: no content."""
+    """An HTTP response. `body` is sent as JSON, and None means an empty body."""
 
     status: int
     body: Any = None
 
 
 class MalformedRequestError(Exception):
-    """The request is malformed or not supported; has the status to answer with."""
+    """The request is malformed or unsupported. `status` is the HTTP status to respond with."""
 
     def __init__(self, status: int) -> None:
         super().__init__(HTTPStatus(status).phrase)
@@ -59,7 +59,7 @@ Answer = Callable[[Request], Awaitable[Response]]
 
 
 async def read_request(reader: asyncio.StreamReader) -> Request | None:
-    """Return the next request of the connection; None: the client has finished."""
+    """Read the next request, or return None if the client has closed the connection."""
     try:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     except asyncio.IncompleteReadError:
@@ -106,13 +106,13 @@ async def converse(
         body = {"error": str(error), "status": error.status}
         writer.write(encode_response(Response(error.status, body)))
     except (ConnectionError, asyncio.IncompleteReadError):
-        pass  # the client left during a request
+        pass  # the client disconnected in the middle of a request
     finally:
         writer.close()
 
 
 VERSION = "2.12.0+kvraft.embedded"
-"""The version whose behaviour this follows; the suffix shows that it is not the real server."""
+"""The emulated Toxiproxy version, with a suffix that identifies the embedded server."""
 
 Route = Callable[[Request, list[str]], Awaitable[Response]]
 
@@ -145,7 +145,8 @@ class Api:
 
     async def answer(self, request: Request) -> Response:
         if request.headers.get("user-agent", "").startswith("Mozilla/"):
-            # Otherwise a web page could cut a developer's network through the browser.
+            # Reject browsers, so that a web page cannot control the proxies on a developer's
+            # machine.
             return Response(403, {"error": "User agent not allowed", "status": 403})
         segments = [unquote(part) for part in request.path.strip("/").split("/")]
         shape = tuple(part if at % 2 == 0 else "*" for at, part in enumerate(segments))
@@ -300,10 +301,10 @@ def _json(proxies: list[Proxy]) -> list[dict[str, Any]]:
 
 
 START_SECONDS = 10.0
-"""Time to bind one local port; a machine that needs longer could not run a test."""
+"""Timeout for starting or stopping the server thread."""
 
 TURNS_TO_CLOSE = 5
-"""Turns of the loop after which a connection that is accepted during the stop is closed too."""
+"""Event loop iterations needed to close a connection that is accepted during shutdown."""
 
 
 async def serve(
@@ -348,7 +349,7 @@ class EmbeddedToxiproxy:
         self._thread = threading.Thread(target=self._run, name="embedded-toxiproxy", daemon=True)
 
     def start(self) -> None:
-        """Start the server; return once the API answers. OSError: the port is in use."""
+        """Start the server and wait until it listens. Raise OSError if the port is in use."""
         self._thread.start()
         if not self._up.wait(START_SECONDS):
             raise TimeoutError(f"the embedded Toxiproxy did not start in {START_SECONDS:g} s")

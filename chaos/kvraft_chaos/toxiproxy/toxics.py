@@ -23,7 +23,9 @@ ATTRIBUTES: dict[str, tuple[str, ...]] = {
     "slicer": ("average_size", "size_variation", "delay"),
     "limit_data": ("bytes",),
 }
-"""In milliseconds, except: rate in KB/s, sizes in bytes, and the slicer's delay in microseconds."""
+"""The attributes of each toxic type. Times are in ms, except the slicer's delay in microseconds.
+Rates are in KB/s, and sizes in bytes.
+"""
 
 INT64_MAX = (1 << 63) - 1
 
@@ -39,7 +41,7 @@ class ApiError(Exception):
 
 @dataclass(slots=True)
 class Toxic:
-    """A toxic of a proxy, shared by all its connections, so that changes affect them."""
+    """A toxic of a proxy. All connections share the object, so changes apply to all of them."""
 
     name: str
     type: str
@@ -95,7 +97,7 @@ def number(body: dict[str, Any], name: str, default: float) -> float:
 
 
 def merged_attributes(toxic_type: str, body: dict[str, Any], old: dict[str, int]) -> dict[str, int]:
-    """Return the type's attributes, each an int64; others are ignored, as by the real server."""
+    """Merge a request's int64 attributes into `old`. Like Toxiproxy, ignore unknown names."""
     given = json_object(body.get("attributes") or {})
     merged = {name: old.get(name, 0) for name in ATTRIBUTES[toxic_type]}
     for name in merged:
@@ -123,9 +125,8 @@ def parse_toxic(body: Any) -> Toxic:
 
 
 # -- Toxics as stages of a pipe: each receives chunks and passes some on
-#
-# Stages run in callbacks of the loop and never block. A chunk has its time of arrival, so latencies
-# do not add up: a hundred chunks that arrive together are delayed once, not a hundred times.
+# Stages run in event loop callbacks and never block. Each chunk carries its arrival time, so
+# latencies do not accumulate: chunks that arrive together are also released together.
 
 
 class Sink(Protocol):
@@ -136,17 +137,17 @@ class Sink(Protocol):
 
 
 Item = tuple[bytes | None, float]
-"""A chunk and its time of arrival; None: the end of the stream."""
+"""A chunk and its arrival time. A chunk of None marks the end of the stream."""
 
 
 class Flow(Protocol):
-    """The interface of the pipe for its stages."""
+    """The part of a pipe's interface that its stages use."""
 
     loop: asyncio.AbstractEventLoop
     random: Random
 
     def held(self, change: int) -> None:
-        """Report that a stage holds this many more bytes (negative: fewer)."""
+        """Report a change in the number of bytes that a stage has buffered."""
         ...
 
     def reset(self) -> None:
@@ -155,7 +156,7 @@ class Flow(Protocol):
 
 
 class Stage:
-    """Passes everything on; also used for connections that a toxic's toxicity spares."""
+    """A stage that forwards all data. It is also used where a toxic's toxicity draw fails."""
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         self.toxic = toxic
@@ -173,7 +174,7 @@ class Stage:
             self.output.end()
 
     def drain(self) -> list[Item]:
-        """Stop, and return the data that was not passed on."""
+        """Cancel the stage's timers, and return the data that it has not forwarded."""
         return []
 
     def attribute(self, name: str) -> int:
@@ -181,7 +182,7 @@ class Stage:
 
 
 class Paced(Stage, ABC):
-    """Holds items in order until their time, which subclasses determine."""
+    """A stage that queues chunks in order, and releases each at the time that `due` returns."""
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         super().__init__(toxic, flow, output)
@@ -191,7 +192,7 @@ class Paced(Stage, ABC):
 
     @abstractmethod
     def due(self, data: bytes | None, arrived: float, now: float) -> float:
-        """Return when the first item may be passed on; called once for each item."""
+        """Return the release time of the first queued chunk. It is called once for each chunk."""
 
     def feed(self, data: bytes, arrived: float, /) -> None:
         if not self.closed:
@@ -254,7 +255,7 @@ class Latency(Paced):
 
 
 class Bandwidth(Paced):
-    """A rate of 0 lets nothing through and drops nothing, as in the real server."""
+    """Limits the data rate. As in Toxiproxy, a rate of 0 blocks data without dropping it."""
 
     SLICE_MS = 100
 
@@ -319,7 +320,7 @@ class Timed(Stage):
 
 
 class Timeout(Timed):
-    """Drops all data, but passes on the end of the stream; 0 keeps the connection open."""
+    """Drops all data, and closes the connection after the timeout. A timeout of 0 never closes."""
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         super().__init__(toxic, flow, output)
@@ -331,12 +332,12 @@ class Timeout(Timed):
 
     def feed(self, _data: bytes, _arrived: float, /) -> None:
         if not self.closed:
-            self.rearm()  # the real server counts from the last chunk that it dropped
+            self.rearm()  # like Toxiproxy, restart the timeout at each dropped chunk
 
 
 class ResetPeer(Timed):
-    """Resets the connection after the timeout, which starts at the first byte or the end of the
-    stream.
+    """Resets the connection after the timeout, which starts at the first byte
+    or the end of the stream.
     """
 
     armed = False
@@ -380,6 +381,6 @@ STAGES: dict[str, type[Stage]] = {
 
 
 def make_stage(toxic: Toxic, flow: Flow, output: Sink) -> Stage:
-    """Return the toxic's stage, or one without effect if its toxicity spares this connection."""
+    """Return the toxic's stage with probability `toxicity`, and otherwise a pass-through stage."""
     kind = STAGES[toxic.type] if flow.random.random() < toxic.toxicity else Stage
     return kind(toxic, flow, output)

@@ -24,15 +24,15 @@ from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 
 
 REGISTERS = 4
-"""Registers used at a time: few enough that clients compete for each."""
+"""Number of registers in use at a time. It is small, so that clients contend for each register."""
 CALLS_AN_EPOCH = 2_000
-"""After this many calls the clients use new keys, so that each register's history can be
-checked.
-"""
+"""Number of calls after which clients switch to new keys, which keeps each key's history short."""
 
 
 class Register(Workload):
-    """Clients compare with the value they saw last, so some writes succeed and some conflict."""
+    """Each `cas` expects the revision that its client saw last, so some
+    succeed and some conflict.
+    """
 
     name = "register"
     sentence = "get, put and compare-and-set by revision; every key is linearizable"
@@ -42,11 +42,11 @@ class Register(Workload):
         self._epoch = 0
 
     def keys(self) -> list[str]:
-        """Every register used so far."""
+        """Return the keys of all registers used so far."""
         return [key for epoch in range(self._epoch + 1) for key in _keys(epoch)]
 
     def script(self, number: int, chance: Random) -> Script:
-        del number  # all clients do the same
+        del number  # all clients run the same script
         seen: dict[str, Mapping[str, Any]] = {}
         for call_number in self._calls:
             self._epoch = call_number // CALLS_AN_EPOCH
@@ -97,9 +97,9 @@ def _learn(call: Call, answer: Answer, seen: dict[str, Mapping[str, Any]]) -> No
 
 MIX = "mix/"
 MIX_KEYS = 6
-"""Keys used at a time: few enough that calls conflict and lists are cheap."""
+"""Number of keys in use at a time. It is small, so that calls conflict and lists are cheap."""
 MIX_CHOICES = {"get": 5, "put": 4, "delete": 2, "cas": 2, "list": 3, "past": 1}
-"""Weights of the calls; `past` is a list at a revision seen before."""
+"""The relative frequency of each call. `past` is a `list` at a previously seen revision."""
 
 
 class Mix(Workload):
@@ -113,13 +113,13 @@ class Mix(Workload):
         self._revision = 0
 
     def script(self, number: int, chance: Random) -> Script:
-        del number  # all clients do the same
+        del number  # all clients run the same script
         for call_number in self._calls:
             prefix = f"{MIX}{call_number // CALLS_AN_EPOCH}/"
             self._learn((yield self._choose(chance, prefix, f"v{call_number}")))
 
     def finals(self) -> Script:
-        """Read what is left, and the log."""
+        """Read the remaining keys and the change log."""
         yield Call("list", MIX)
         yield Call("log", MIX)
 
@@ -142,29 +142,31 @@ class Mix(Workload):
         return calls[f]
 
     def _learn(self, answer: Answer) -> None:
-        """Remember a revision for a later read of the past."""
+        """Remember the highest revision seen, for later reads at a past revision."""
         if answer.ok:
             seen = answer.result.get("mod_revision") or answer.result.get("revision") or 0
             self._revision = max(self._revision, seen)
 
 
-# -- Updates of a few lists and a sum: a repeated word, or a step of two, was applied twice
+# -- Appends to a few lists and additions to a sum, which reveal updates applied twice
 
 
 APPENDS = "append/"
 SUM = "sum"
 LISTS = 3
-"""Lists used at a time."""
+"""Number of lists in use at a time."""
 APPENDS_AN_EPOCH = 400
-"""After this many calls the clients use new lists. Each stays below a kilobyte, so that the store
-can keep all versions of a long run, and complete stored answers.
+"""Number of calls after which clients switch to new lists. Each list stays below a kilobyte, so
+that the store can keep every version and untruncated stored responses.
 """
 APPEND_CHOICES = {"append": 5, "add": 2, "get": 3}
-"""Weights of the calls."""
+"""The relative frequency of each call."""
 
 
 class Append(Workload):
-    """The client repeats an update whose answer was lost, with the same identity."""
+    """Tests that an update takes effect once when the client retries it with
+    the same request ID.
+    """
 
     name = "append"
     sentence = "appends and additions, retried until they are answered; each takes effect once"
@@ -173,7 +175,7 @@ class Append(Workload):
         self._calls = count()
 
     def script(self, number: int, chance: Random) -> Script:
-        del number  # all clients do the same
+        del number  # all clients run the same script
         for call_number in self._calls:
             epoch = f"{APPENDS}{call_number // APPENDS_AN_EPOCH}/"
             key = f"{epoch}{chance.randrange(LISTS)}"
@@ -186,7 +188,7 @@ class Append(Workload):
                     yield Call("update", key, {"append": f"{call_number};"})
 
     def finals(self) -> Script:
-        """Read all lists, and the log."""
+        """Read all lists and the change log."""
         yield Call("list", APPENDS)
         yield Call("log", APPENDS)
 
@@ -199,9 +201,7 @@ class Append(Workload):
 
 SET = "set/"
 CALLS_A_BUCKET = 60
-"""After this many calls the clients add to the next part of the set, so that listing a part stays
-cheap.
-"""
+"""Number of calls after which clients switch to a new key prefix, which keeps listing cheap."""
 SET_READS = 0.15
 """Share of the calls that are reads."""
 
@@ -216,7 +216,7 @@ class UniqueSet(Workload):
         self._calls = count()
 
     def script(self, number: int, chance: Random) -> Script:
-        del number  # all clients do the same
+        del number  # all clients run the same script
         for call_number in self._calls:
             bucket = f"{SET}{call_number // CALLS_A_BUCKET}/"
             if chance.random() < SET_READS:
@@ -226,7 +226,7 @@ class UniqueSet(Workload):
                 yield Call("cas", f"{bucket}{call_number}", argument)
 
     def finals(self) -> Script:
-        """Read the whole set, and the log."""
+        """Read the whole set and the change log."""
         yield Call("list", SET)
         yield Call("log", SET)
 
@@ -238,14 +238,14 @@ class UniqueSet(Workload):
 
 
 ACCOUNTS = 8
-"""Few, so that transfers conflict."""
+"""Number of accounts. It is small, so that transfers conflict."""
 OPENING = 100
 """Opening balance of every account."""
 MOST = 60
-"""Largest amount of a transfer: often more than an account has."""
+"""Maximum amount of a transfer. It often exceeds the payer's balance."""
 BANK_CHOICES = {"transfer": 6, "list": 2, "txn": 1, "past": 1}
-"""Weights of the calls: `list` and `txn` read all accounts now, `past` at a revision seen
-before.
+"""The relative frequency of each call. `list` and `txn` read all current balances, and `past` reads
+them at a previously seen revision.
 """
 
 
@@ -260,21 +260,21 @@ class Bank(Workload):
         self._revision = 0
 
     def setup(self) -> Script:
-        """Open all accounts in one revision, and repeat until it is done."""
+        """Open all accounts in one transaction, retrying until it succeeds."""
         puts = [["put", account(place), str(OPENING)] for place in range(ACCOUNTS)]
         opening = {"when": [["absent", account(0)]], "then": puts}
         while not (yield Call("txn", BANK, opening)).ok:
             pass
 
     def script(self, number: int, chance: Random) -> Script:
-        del number  # all clients do the same
+        del number  # all clients run the same script
         while True:
             answer = yield self._choose(chance)
             if answer.ok:
                 self._revision = max(self._revision, answer.result.get("revision", 0))
 
     def finals(self) -> Script:
-        """Read the balances and the log."""
+        """Read the balances and the change log."""
         yield Call("list", ACCOUNT)
         yield Call("log", BANK)
 
@@ -301,9 +301,7 @@ def account(place: int) -> str:
 
 
 def transfer(name: str, payer: int, payee: int, money: int) -> dict[str, Any]:
-    """Return a transaction that also writes the key `name`, which would be written twice if it was
-    applied twice.
-    """
+    """Return a transfer transaction. It also writes the key `name`, which reveals duplicates."""
     return {
         "when": [["number", account(payer), ">=", money]],
         "then": [
@@ -320,22 +318,22 @@ def transfer(name: str, payer: int, payee: int, money: int) -> dict[str, Any]:
 WATCHED = "watch/"
 WATCHED_KEYS = 6
 PUTS = 3
-"""Most puts in one transaction, whose events have the same revision."""
+"""Maximum number of puts in one transaction. Their watch events share a revision."""
 WATCHERS = 2
-"""The first clients watch."""
+"""Number of clients that watch. The other clients write."""
 TAKE = 20
-"""Most events that a watcher waits for."""
+"""Maximum number of events that a watcher waits for in one call."""
 TAKE_MS = 500
 """How long a watcher waits for events."""
 ANEW_SHARE = 0.1
-"""How often a new watch continues from the previous one's position, on any node."""
+"""Probability that a watcher opens a new watch to continue from its current revision."""
 CAUGHT_UP_MS = 10_000
-"""Time for a watch to read the whole history after all faults."""
+"""Timeout for the final watch, which reads the whole history after all faults are healed."""
 
 
 class Watch(Workload):
-    """A watcher continues from its position, in the same watch or a new one; no event may be
-    missing.
+    """Watchers resume from their last revision, on the same or a new watch,
+    and must miss no event.
     """
 
     name = "watch"
@@ -356,7 +354,7 @@ class Watch(Workload):
 
 
 def _follow(chance: Random) -> Script:
-    """Watch from now on; in the middle, start once more from the beginning or from now."""
+    """Follow the watched keys, occasionally restarting at the first or the current revision."""
     begins: int | None = None
     while True:
         anew = chance.random() < ANEW_SHARE

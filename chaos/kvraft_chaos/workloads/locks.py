@@ -16,22 +16,22 @@ from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 
 LEASES = "lease/"
 HEALED = f"{LEASES}healed/"
-"""Keys written after all faults, whose leases must not end late."""
+"""The prefix of the keys written after all faults are healed. Their leases must expire on time."""
 TTLS_MS = (1_000, 1_300, 1_800)
 KEYS = 2
-"""Keys of one lease, which are deleted together."""
+"""Number of keys attached to each lease. They must be deleted in one revision."""
 RENEWALS = 3
 RENEW_MS = (50, 500)
 REVOKED_SHARE = 0.2
 LOOK_MS = 50
-"""Time between two reads of a key that should disappear; the precision of its observed end."""
+"""Interval between polls of an expiring key, and thus the precision of the observed expiry."""
 LOOKS = 120
-"""After this many reads the final log shows whether it disappeared."""
+"""Maximum number of polls of an expiring key. After that, only the final change log is checked."""
 HEALED_LEASES = 3
 
 
 class Lease(Workload):
-    """Clients read the keys of a lease until they are gone; nobody renews it meanwhile."""
+    """Clients renew a lease a few times, then stop and poll its keys until they are deleted."""
 
     name = "lease"
     sentence = "keys on leases: expire never early, barely late, and all in one revision"
@@ -65,7 +65,7 @@ def _life(prefix: str, chance: Random) -> Script:
 
 
 def _left(prefix: str, ttl_ms: int) -> Script:
-    """Use a lease that is never renewed."""
+    """Grant a lease, never renew it, and poll its keys until they are deleted."""
     lease_id = yield from _granted(prefix, ttl_ms)
     if lease_id is not None:
         yield from _looked_at(prefix)
@@ -95,17 +95,17 @@ def _looked_at(prefix: str) -> Script:
 
 NAMES = ("lock/a", "lock/b", "lock/c")
 GUARDED = "guarded/"
-"""Keys here are written with the fence of the lock of the same name."""
+"""Each key under this prefix is written with the fencing token of the lock with the same name."""
 TTL_MS = 1_000
-"""The shortest TTL, so that faults last longer."""
+"""The minimum TTL that the store allows, so that locks expire during faults."""
 WAIT_MS = (0, 500, 2_000)
-"""Some clients do not wait."""
+"""The possible wait limits of an acquire call. With 0, the client does not wait."""
 HOLD_MS = 20
 USES = 4
-"""Most operations of one holder."""
+"""Maximum number of operations that a client performs while it holds a lock."""
 LAPSED_SHARE = 0.04
 LAPSE_MS = (1_050, 1_400)
-"""Longer than the TTL."""
+"""The range of times for which a client keeps a lock without renewal. It exceeds the TTL."""
 
 
 class Lock(Workload):
@@ -131,7 +131,7 @@ class Lock(Workload):
                 yield Call("hold", name, {"token": token, "ms": chance.randint(*LAPSE_MS)})
                 yield _written(name, token, next(values))
             yield Call("release", name, {"token": token})
-            # Like a client that does not know that it has released the lock.
+            # Occasionally write with the released token, which the store must reject.
             if chance.random() < LAPSED_SHARE:
                 yield _written(name, token, next(values))
 
@@ -145,8 +145,9 @@ class Lock(Workload):
 def acquired(
     name: str, wait_ms: int, ttl_ms: int, *, renewed: bool
 ) -> Generator[Call, Answer, int | None]:
-    """Acquire a lock; return its token, or None. Without renewal, it uses a lease granted by the
-    script.
+    """Acquire a lock, and return its token or None.
+
+    If `renewed` is false, the lock uses an explicitly granted lease that the client never renews.
     """
     argument = {"wait_ms": wait_ms, "ttl_ms": ttl_ms}
     if not renewed:
@@ -175,20 +176,21 @@ def _written(name: str, token: int, value: str) -> Call:
 
 
 COUNTERS = 3
-"""Half as many as clients, so that a client is waiting when a holder is paused."""
+"""Number of counters: half the number of clients, so that a paused holder usually has a waiter."""
 COUNTER = "counter/"
 COUNTER_TTL_MS = 1_000
-"""The shortest TTL, so that faults last longer."""
+"""The minimum TTL that the store allows, so that locks expire during faults."""
 COUNTER_WAIT_MS = 1_500
 MOST_OF_A_HOLD = 12
 STALLED_SHARE = 0.05
 STALL_MS = (1_100, 1_600)
-"""Longer than the TTL, so that another client holds the lock when this one writes."""
+"""The range of stall times. It exceeds the TTL, so the lock expires before the client writes."""
 
 
 class FencedCounter(Workload):
-    """Increments like those of programs that trust their lock; the store must refuse late
-    writes.
+    """Clients increment counters without rechecking their lock.
+
+    The store must reject late writes.
     """
 
     name = "fenced-counter"
@@ -198,7 +200,7 @@ class FencedCounter(Workload):
         names = (f"{number}-{each}" for each in count())
         while True:
             counter = f"{COUNTER}{chance.randrange(COUNTERS)}"
-            # A paused holder must not renew, so its lock uses a lease granted by the script.
+            # A stalling holder must not renew its lock, so it uses an explicitly granted lease.
             stalls = chance.random() < STALLED_SHARE
             token = yield from acquired(
                 counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls

@@ -1,8 +1,9 @@
-"""Performs the calls of a script with the official client, and returns their outcomes.
+"""Executes the calls of a workload script with `kvraft_client`, and returns their outcomes.
 
-The client repeats a mutation with its identity until it is answered or time is up. If the outcome
-is still unknown, it is asked for once (`Resolve`). Usually that gives the answer, or makes sure
-that the call never takes effect; otherwise the outcome stays open.
+The client retries a mutation with the same request ID until it gets a response or times out. If the
+outcome is then unknown, this module asks the store for it once, with `Resolve`. That usually
+returns the stored response or guarantees that the mutation will never be applied. Otherwise the
+outcome is recorded as unknown.
 """
 
 import asyncio
@@ -49,8 +50,8 @@ from kvraft_client.recipes import AsyncQuota, AsyncSeats, AsyncWorkQueue
 
 
 CALL_SECONDS = 2.0
-"""Time limit of a call, including retries: longer than a node without a quorum needs to report that
-(1.1 s), and short enough that many calls run during a fault.
+"""Timeout of a call, including retries. It exceeds the 1.1 s that a node needs to report a lost
+quorum, and is short enough that many calls run during a fault.
 """
 
 
@@ -62,40 +63,42 @@ class CallHandler:
     tell: Callable[[Any], Any]
     """Converts the result to JSON."""
     retold: bool = False
-    """Whether the call is a single mutation whose unknown outcome can be resolved; then `tell` also
-    accepts the store's stored answer.
+    """Whether the call is a single mutation whose unknown outcome can be resolved. If so, `tell`
+    must also accept the stored response.
     """
     reads: bool = False
-    """Whether the call changes nothing, so that its outcome is never unknown."""
+    """Whether the call is read-only. A failed read is recorded as `fail`, never as unknown."""
 
 
-# -- What a client process keeps between its calls: locks and watches
+# -- The locks and watches that a client keeps between calls
 
 
 Seen = list[int | str | None]
-"""An event of a watch: revision, key, and value (None: deleted)."""
+"""A watch event as [revision, key, value]. The value is None for a deletion."""
 
 
 class OpenWatch:
-    """A watch that is read in the background, so that no call of it has to be cancelled."""
+    """A watch that a background task reads, so that a timeout never cancels a
+    read of the stream.
+    """
 
     def __init__(self, watch: AsyncWatch) -> None:
         self.begins: int | None = None
-        """Its first revision; None: not started yet."""
+        """The first revision that the watch covers, or None until the watch is established."""
         self.next_revision: int | None = None
-        """The first revision that was not returned yet."""
+        """The first revision that `take` has not returned yet."""
         self._watch = watch
         self._events: list[Seen] = []
         self._news = asyncio.Event()
         self._reading = asyncio.create_task(self._read())
 
     def check(self) -> None:
-        """Raise the error that ended the watch."""
+        """If the watch has failed, raise its error."""
         if self._reading.done():
             self._reading.result()
 
     async def wait(self, events: int, until: int | None, limit_s: float) -> None:
-        """Wait for this many events, and for all up to revision `until`; stop at the time limit."""
+        """Wait up to `limit_s` for `events` events, and for the watch to reach revision `until`."""
 
         def enough() -> bool:
             through = self._watch.revision
@@ -142,13 +145,15 @@ class OpenResources:
 
     client: AsyncClient
     locks: dict[tuple[str, int], AsyncLock] = field(default_factory=dict)
-    """By name and token."""
+    """The held locks, by name and fencing token."""
     watches: dict[str, OpenWatch] = field(default_factory=dict)
-    """By prefix."""
+    """The open watches, by key prefix."""
 
     async def drop(self) -> None:
-        """Close all watches and release the locks, except those on a lease granted by the script.
-        Their release would not be recorded, so they last until that lease ends.
+        """Close all watches, and release the locks whose lease the client manages.
+
+        Locks on an explicitly granted lease are left to expire, because the checker assumes that
+        they are held until the history shows a release.
         """
         locks, self.locks = self.locks, {}
         watches, self.watches = self.watches, {}
@@ -159,17 +164,17 @@ class OpenResources:
                 await lock.release()
 
 
-# -- Calls on keys: get, list, put, cas, delete and update, as they stand in a history
+# -- Key operations, and their format in a history
 #
 #     get                                   -> {"value": text | null, "mod_revision": r}
 #     list   {"revision": r} or nothing     -> {"entries": [[key, value, mod_revision], ...]}
 #     put    {"value": text}                -> {"mod_revision": r}
 #     cas    {"value": text, "expect": ...} -> {"succeeded": true, "mod_revision": r}
-#                                           or {"succeeded": false, "current": as of a get}
+#                                           or {"succeeded": false, "current": result of a get}
 #     delete                                -> {"deleted": true | false, "revision": r}
 #     update {"append": text} | {"add": n}  -> {"mod_revision": r, "value": text}
 #
-# Values are left out where the store left them out, never made up.
+# A value that the store omitted from its response is also omitted from the history.
 
 
 def key_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
@@ -211,7 +216,7 @@ class _Keys:
         )
 
     async def delete(self, call: Call) -> TxnResult:
-        # In a transaction, because its answer has the revision of the delete.
+        # Delete in a transaction, because a transaction's result includes the revision.
         deleting = operations.delete(key_of(call))
         return await self._client.txn(then=[deleting], timeout=CALL_SECONDS)
 
@@ -224,26 +229,26 @@ ACTIONS: Mapping[str, Any] = {"append": actions.append, "add": actions.add}
 
 
 def key_of(call: Call) -> str:
-    """Return the key, which every call on keys has."""
+    """Return the call's key. Raise ValueError if the call has none."""
     if call.key is None:
         raise ValueError(f"a {call.f} needs a key")
     return call.key
 
 
 def entry_json(entry: Entry | None) -> dict[str, Any]:
-    """Return an entry in the format of a get."""
+    """Format an entry as the result of a `get`."""
     if entry is None:
         return {"value": None}
     return {"value": entry.value.decode(), "mod_revision": entry.mod_revision}
 
 
 def row_json(entry: Entry) -> list[Any]:
-    """Return an entry in the format of a list."""
+    """Format an entry as one row of the result of a `list`."""
     return [entry.key.decode(), entry.value.decode(), entry.mod_revision]
 
 
 def update_json(result: UpdateResult) -> dict[str, Any]:
-    """Return the entry after the update; empty if it deleted the key."""
+    """Format the result of an `update`. The result is empty if the update deleted the key."""
     entry = result.entry
     if entry is None:
         return {}
@@ -277,7 +282,7 @@ def _deleted_json(result: TxnResult) -> dict[str, Any]:
     return {"deleted": done.deleted > 0, "revision": result.revision}
 
 
-# -- Transactions, as they stand in a history
+# -- Transactions, and their format in a history
 #
 #     txn {"when": [clause, ...], "then": [step, ...], "orelse": [step, ...]}
 #       -> {"succeeded": true | false, "revision": r, "results": [...]}
@@ -285,13 +290,13 @@ def _deleted_json(result: TxnResult) -> dict[str, Any]:
 # A clause is ["absent", key], ["exists", key], or ["number" | "value" | "mod_revision", key,
 # "==" | "!=" | "<" | "<=" | ">" | ">=", operand]; all of them must hold. A step and its result:
 #
-#     ["get", key]          as of a get          ["put", key, text]     {}
-#     ["list", prefix]      as of a list         ["delete", key]        {"deleted": true | false}
+#     ["get", key]          like a get           ["put", key, text]     {}
+#     ["list", prefix]      like a list          ["delete", key]        {"deleted": true | false}
 #                                                ["append", key, text]  {"value": text}
 #                                                ["add", key, n]        {"value": text}
 #
-# `revision` is where it was decided: that of its writes where it wrote. `results` is left out
-# where the store left it out.
+# `revision` is the revision of the transaction's writes, or the revision that it read if it wrote
+# nothing. `results` is omitted if the store omitted it.
 
 
 COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
@@ -330,7 +335,7 @@ def txn_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
 
 
 def condition(clauses: Sequence[Sequence[Any]]) -> Condition | None:
-    """Return the condition that all clauses hold; None: there are no clauses."""
+    """Return the conjunction of the clauses, or None if there are no clauses."""
     if not clauses:
         return None
     return reduce(operator.and_, map(_clause, clauses))
@@ -353,7 +358,7 @@ def _steps(steps: Sequence[Sequence[Any]]) -> list[Operation]:
 
 
 def txn_json(result: TxnResult) -> dict[str, Any]:
-    """Return the result of a transaction, which may be a stored answer."""
+    """Format the result of a transaction, which may come from a stored response."""
     said: dict[str, Any] = {"succeeded": result.succeeded, "revision": result.revision}
     if not result.results_omitted and not any(map(_lacks_values, result.results)):
         said["results"] = [_result_json(each) for each in result.results]
@@ -361,7 +366,7 @@ def txn_json(result: TxnResult) -> dict[str, Any]:
 
 
 def _lacks_values(result: OperationResult) -> bool:
-    """Whether it is a stored answer whose values were too large to keep."""
+    """Whether the result comes from a stored response that omitted large values."""
     entries = result.entries if isinstance(result, ListResult) else (result,)
     return any(isinstance(each, Entry) and each.value_omitted for each in entries)
 
@@ -381,18 +386,20 @@ def _result_json(result: OperationResult) -> dict[str, Any]:
     raise ValueError(f"no step of a script answers {result!r}")
 
 
-# -- The store's own history of a prefix, which settles what every call came to
+# -- The store's change log for a prefix, which shows the outcome of every write
 #
-#     log (key: the prefix) -> [[revision, key, value | null], ...]: every change since the store
-#                              began, or since revision `since` and `within` a prefix, if given
+#     log (key: the prefix) -> [[revision, key, value | null], ...]
+#
+# The result has every change under the prefix. In a shared store, the arguments `since` and
+# `within` give the first revision and the key prefix of the run.
 
 
 FIRST_REVISION = 2
 """The revision of the first change; an empty store has revision 1."""
 LOG_SECONDS = 60.0
-"""Time to read a whole history: 100,000 changes take some seconds."""
+"""Timeout for reading the whole change log. Reading 100,000 changes takes a few seconds."""
 END = "chaos-log-end"
-"""This key is written first; reading up to it covers everything acknowledged before the call."""
+"""The key that `log` writes as an end marker. All earlier acknowledged writes precede it."""
 
 Row = tuple[int, str, str | None]
 
@@ -420,14 +427,14 @@ def log_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
     return {"log": CallHandler(ask, lambda rows: [list(row) for row in rows], reads=True)}
 
 
-# -- Watches, taken a piece at a time, as they stand in a history
+# -- Watches, which a history records as a series of batches
 #
 #     watch (key: the prefix) {"from": r | null, "events": n, "ms": n, "until": r, "anew": bool}
 #       -> {"from": r, "events": [[revision, key, value | null], ...], "through": r}
 #
-# It is answered when so many events came (and all up to `until`, where given), or when `ms` are
-# over, with whatever came. `through` promises that nothing up to it is missing. A call that asks
-# for what comes next goes on with the same watch; another one, or one `anew`, begins a new watch.
+# The call returns when `events` events have arrived and the watch has reached `until`, or after
+# `ms` milliseconds. The result must contain every event up to revision `through`. A call reuses the
+# open watch if `from` is that watch's next revision and `anew` is false.
 
 
 def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
@@ -455,27 +462,27 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
     return {"watch": CallHandler(ask, lambda said: said, reads=True)}
 
 
-# -- Calls on leases, locks and what they protect, as they stand in a history
+# -- Lease and lock operations, and their format in a history
 #
-#     grant       {"ttl_ms": n}                          -> {"lease_id": n}: nobody renews it
+#     grant       {"ttl_ms": n}                          -> {"lease_id": n}, not auto-renewed
 #     keep_alive  {"lease_id": n}                        -> {"alive": true | false}
 #     revoke      {"lease_id": n}                        -> {"deleted": keys}
 #     put_leased  {"value": text, "lease_id": n}         -> {"mod_revision": r}
-#     acquire     {"wait_ms": n, "ttl_ms": n}            -> {"token": n}: the client renews it
-#                 {"wait_ms": n, "lease_id": n}          -> {"token": n}: it ends with that lease
+#     acquire     {"wait_ms": n, "ttl_ms": n}            -> {"token": n}, renewed by the client
+#                 {"wait_ms": n, "lease_id": n}          -> {"token": n}, expires with that lease
 #     hold        {"token": n, "ms": n}                  -> {"held": true | false | null}
 #     release     {"token": n}                           -> {"held": ..., "released": ... | null}
 #     check_fence {"token": n}                           -> {"held": true | false}
 #     fenced_put  {"value": text, "lock": name, "token": n} -> {"mod_revision": r}
 #     pause       {"ms": n}                              -> {}
 #
-# `held` of `hold` (at its end) and of `release` (at its beginning) is what the client's own clock
-# says, without a call; null: it has none, for the lease is the script's. `released` null: nobody
-# answered in time, and the client goes on in the background.
+# `held` is the client's local view of the lock, at the end of `hold` or at the start of `release`.
+# It is null if the script granted the lease, because the client then does not track the expiry.
+# `released` is null if no response arrived in time; the client then retries in the background.
 
 
 RELEASE_SECONDS = 1.0
-"""Time limit for the answer to a release; others can see the release anyway."""
+"""Timeout of a release call. Other clients can observe the release even if the call times out."""
 
 
 def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
@@ -526,14 +533,14 @@ class _Locks:
         lock = self._client.lock(
             name,
             wait=argument["wait_ms"] / 1_000,
-            ttl=argument.get("ttl_ms", 1_000) / 1_000,  # not used with a given lease
+            ttl=argument.get("ttl_ms", 1_000) / 1_000,  # ignored if the call names a lease
             lease=argument.get("lease_id"),
             timeout=CALL_SECONDS,
         )
         await lock.acquire()
         try:
             token = lock.token
-        except LockLost:  # it was granted too late to be useful
+        except LockLost:  # the lock expired before the grant arrived
             await lock.release()
             raise
         self._held[name, token] = lock
@@ -576,7 +583,7 @@ def _counted_on(lock: AsyncLock | None) -> bool | None:
     return lock.held if isinstance(lock.lease, AsyncLease) else None
 
 
-# -- Calls of recipes, on the keys below `key`, as they stand in a history
+# -- Recipe operations on the prefix `key`, and their format in a history
 #
 #     seats_open      {"seats": n}                             -> {"opened": true | false}
 #     seats_take      {"guest": name}                          -> {"seated": true | false}
@@ -587,20 +594,20 @@ def _counted_on(lock: AsyncLock | None) -> bool | None:
 #     queue_add       {"of": name, "item": name}               -> {}
 #     queue_work      {"worker": name}                         -> {"done": n}
 #
-# What nobody answered is settled with the store, and asked again in the same words, as a program
-# does that uses a recipe; only what cannot be settled is unknown.
+# If a request gets no response, the handler resolves its outcome and repeats it, as a program that
+# uses the recipe would. The call is recorded as unknown only if that fails.
 
 
 Result = TypeVar("Result")
 
 CHUNK = 20
-"""How much a region draws from the pool at a time: enough for several spends."""
+"""Amount of quota that a region takes from the pool at a time: enough for several spends."""
 WORK_TTL_SECONDS = 1.0
-"""TTL of a worker's lock on a key: the shortest, so that faults last longer."""
+"""TTL of a queue worker's lock: the minimum allowed, so that locks expire during faults."""
 
 
 def done_key(prefix: str, item: str) -> str:
-    """Return the key with the effect of an item, which is outside the queue's own keys."""
+    """Return the key that records a processed item. It is outside the queue's prefix."""
     return f"{prefix}-done/{item}"
 
 
@@ -646,7 +653,9 @@ class _Recipes:
         await self._asked_again(lambda: self._queue(call).add(of, item.encode(), item))
 
     async def queue_work(self, call: Call) -> int:
-        """Process items; the effect of each is a key written in the step that removes the item."""
+        """Process items, writing each item's result key in the transaction
+        that removes the item.
+        """
         prefix, worker = key_of(call), call.argument["worker"]
 
         async def handle(_key: str, body: bytes) -> list[Operation]:
@@ -658,7 +667,7 @@ class _Recipes:
             raise _open(unknown) from unknown
 
     async def _asked_again(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a request that gives the same answer each time."""
+        """Make an idempotent request. After an unknown outcome, resolve it and retry once."""
         try:
             return await ask()
         except OutcomeUnknown as unknown:
@@ -668,7 +677,7 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             raise _open(unknown) from unknown
         except KvraftError as error:
-            if was_done:  # only the answer is missing
+            if was_done:  # the first attempt was applied, so the call must not count as failed
                 raise OutcomeUnknown(str(error), reason=error.reason) from error
             raise
 
@@ -702,14 +711,12 @@ class _Recipes:
 
 
 def _open(unknown: OutcomeUnknown) -> OutcomeUnknown:
-    """Remove the identity, which belongs to one step and says nothing about the whole call."""
+    """Copy the error without its request ID, which identifies only one step of a recipe call."""
     return OutcomeUnknown(str(unknown), reason=unknown.reason, endpoint=unknown.endpoint)
 
 
 SETTLE_SECONDS = CALL_SECONDS
-"""Time limit for resolving an outcome. Not longer, because the process does nothing else
-meanwhile.
-"""
+"""Timeout for resolving an unknown outcome. It is short, because the client is idle meanwhile."""
 
 
 class Performer:
@@ -732,9 +739,7 @@ class Performer:
         await self._resources.drop()
 
     async def perform(self, call: Call) -> Answer:
-        """Perform a call. A read without an answer has failed, because it has no effect in any
-        case.
-        """
+        """Perform a call. A read without a response counts as failed, because it has no effect."""
         handler = self._handlers.get(call.f)
         if handler is None:
             raise ValueError(
@@ -765,7 +770,7 @@ def _answer(handler: CallHandler, fate: Applied | Refused | NeverApplied) -> Ans
     match fate:
         case Applied():
             return Answer("ok", handler.tell(fate.result))
-        case Refused(reason="CONFLICT"):  # for a cas this is an ordinary answer
+        case Refused(reason="CONFLICT"):  # a conflict is a normal result of a cas
             return Answer("ok", handler.tell(CasResult(False, fate.current)))
         case Refused():
             return Answer("fail", error=f"{fate.reason}: {fate.message}")

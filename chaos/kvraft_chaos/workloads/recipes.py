@@ -1,4 +1,4 @@
-"""Workloads on recipes (seats, quota, work queue), checked against the store's log."""
+"""A workload for the seats, quota and work queue recipes."""
 
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -11,29 +11,25 @@ from kvraft_chaos.workloads.script import Call, Script, Workload
 
 SEATS_PREFIX, QUOTA, QUEUE = "seats", "quota", "queue"
 SEATS = 2
-"""Fewer than clients, so that some guests get none."""
+"""Number of seats per show. There are more clients than seats, so some guests are rejected."""
 GUESTS = 10
-"""Guests of each client at one show; then the next show begins, because some seats stay taken."""
+"""Number of guests that each client sends to a show. Faults leak seats, so shows must change."""
 REGIONS = ("eu", "us", "ap")
 TOTAL = 2_000
 MOST = 7
 """Largest amount of one spend."""
 SPENDS = 2
-"""Spends for each guest."""
+"""Number of quota spends that a client makes after each guest."""
 ERRANDS_SHARE = 0.3
-"""Share of the more expensive operations: processing a queue takes ten times as long as other
-calls.
-"""
+"""Probability of using the work queue in a round. It takes ten times as long as other calls."""
 QUEUE_KEYS = ("red", "green")
 ENDINGS = 40
-"""Most rounds of work at the end, when no items are added: the last worker's lock may have to
-expire first.
-"""
+"""Maximum number of final attempts to drain the queue. A worker's lock may have to expire first."""
 ENDING_MS = 100
 
 
 class Recipe(Workload):
-    """Uses the recipes of the client unchanged."""
+    """Exercises the recipes of `kvraft_client` without modification."""
 
     name = "recipe"
     sentence = "seats, quota and work queue: sums never change, every effect happens once"
@@ -72,8 +68,8 @@ class Recipe(Workload):
 
 
 def _visit(show: str, guest: str, chance: Random) -> Script:
-    """Let every guest ask once; one with an unknown outcome is left alone."""
-    for _ in range(chance.randint(1, 2)):  # a repeated request gets the same answer
+    """Take a seat for a guest and give it back. Stop if a call does not succeed."""
+    for _ in range(chance.randint(1, 2)):  # a repeated request must get the same result
         answer = yield Call("seats_take", show, {"guest": guest})
         if not answer.ok:
             return
@@ -83,7 +79,7 @@ def _visit(show: str, guest: str, chance: Random) -> Script:
 
 def _spend(request: str, chance: Random) -> Call:
     region = chance.choice(REGIONS)
-    if chance.random() < 0.1:  # rarely, or no region would have a share
+    if chance.random() < 0.1:  # give back rarely, so that regions keep a share
         return Call("quota_give_back", QUOTA, {"region": region, "amount": 1})
     amount = chance.randint(1, MOST)
     return Call("quota_spend", QUOTA, {"region": region, "amount": amount, "request": request})

@@ -1,6 +1,6 @@
-"""Keeps the keys and lock names of a run apart from all others in a store that is in use.
+"""Confines a run's keys and lock names to one prefix, so that it can share a store with others.
 
-Scripts, histories and checkers know nothing of the prefix.
+The prefix is invisible to scripts, histories and checkers.
 """
 
 from collections.abc import Sequence
@@ -22,33 +22,31 @@ class Performs(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """A part of the store."""
+    """The part of a shared store that one run uses."""
 
     prefix: str
-    """Begins all its keys and lock names."""
+    """The prefix of all keys and lock names of the run."""
     since: int
-    """The revision at which the run began; earlier history is somebody else's."""
+    """The revision at which the run started. Earlier changes are not read."""
 
 
 class Scoped:
-    """Adds the prefix to every key that is sent, and takes it off every key that comes back."""
+    """Adds the prefix to the keys in requests, and removes it from the keys in responses."""
 
     def __init__(self, performer: Performs, scope: Scope) -> None:
         self._performer, self._scope, self._prefix = performer, scope, scope.prefix
 
     async def drop(self) -> None:
-        """See `Performs`."""
         await self._performer.drop()
 
     async def perform(self, call: Call) -> Answer:
-        """See `Performs`."""
         key = None if call.key is None else self._prefix + call.key
         answer = await self._performer.perform(Call(call.f, key, self._sent(call)))
         return replace(answer, result=self._got(call.f, answer.result)) if answer.ok else answer
 
     def _sent(self, call: Call) -> Any:
         argument = call.argument
-        if call.f == "txn":  # a clause or step is [word, key, ...]
+        if call.f == "txn":  # each clause or step has the form [kind, key, ...]
             return {part: [self._step(step) for step in steps] for part, steps in argument.items()}
         if call.f == "log":
             return {"within": self._prefix, "since": self._scope.since}
@@ -70,14 +68,14 @@ class Scoped:
         return self._entries(result)
 
     def _entries(self, result: Any) -> Any:
-        """Handle the answer of a list: rows of key, value and revision."""
+        """Remove the prefix from the keys in the result of a `list`."""
         if not isinstance(result, dict) or "entries" not in result:
             return result
         short = [[self._short(key), *rest] for key, *rest in result["entries"]]
         return {**result, "entries": short}
 
     def _row(self, row: Sequence[Any]) -> list[Any]:
-        """Handle a change: revision, key and value."""
+        """Remove the prefix from the key in a [revision, key, value] row."""
         revision, key, value = row
         return [revision, self._short(key), value]
 

@@ -1,7 +1,7 @@
-"""Workloads describe clients' calls as data, independent of the cluster that performs them.
+"""The base types of workloads, which describe client calls as data.
 
-A client is a generator that yields a `Call` and is sent its `Answer`; it never sees a connection, a
-clock or a thread. The real cluster and the simulator differ only in who performs the calls.
+A client script is a generator that yields a `Call` and receives its `Answer`. It uses no
+connection, clock or thread, so the same script runs on a real cluster and in the simulator.
 """
 
 from abc import ABC, abstractmethod
@@ -16,7 +16,7 @@ from kvraft_chaos.history import Event
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One operation as recorded in the history: `argument` is JSON."""
+    """One operation, as the history records it. `argument` must be JSON-compatible."""
 
     f: str
     key: str | None = None
@@ -25,9 +25,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The outcome of a call: `ok` with a result, `fail` (certainly no effect), or `info`
-    (unknown).
-    """
+    """The outcome of a call: `ok` with a result, `fail` (no effect) or `info` (unknown)."""
 
     type: Literal["ok", "fail", "info"]
     result: Any = None
@@ -42,13 +40,14 @@ Script = Generator[Call, Answer, None]
 
 
 class Workload(ABC):
-    """Base class of workloads; each object is one run. What it learns from answers only affects its
-    choices.
+    """The base class of workloads. Each instance is used for one run.
+
+    State that a workload learns from responses affects only its choice of calls, never its checks.
     """
 
     name: ClassVar[str]
     sentence: ClassVar[str]
-    """What it does and what must hold, for `--list`."""
+    """The description of the workload and its invariant, for `kvraft chaos run --list`."""
     clients: ClassVar[int] = 6
 
     def setup(self) -> Script:
@@ -57,10 +56,15 @@ class Workload(ABC):
 
     @abstractmethod
     def script(self, number: int, chance: Random) -> Script:
-        """Yield the calls of client `number` without end; the run stops it between two calls."""
+        """Yield an endless sequence of calls for client `number`.
+
+        The run stops it between calls.
+        """
 
     def finals(self) -> Script:
-        """Yield the calls that one client makes after all faults and all other clients."""
+        """Yield the calls that one client makes after all faults are healed
+        and all clients stopped.
+        """
         yield from ()
 
     @abstractmethod

@@ -1,7 +1,7 @@
-// Pointer, wheel, keys: what the reader does with the picture.
+// Pointer, wheel and keyboard input for the timeline.
 const scroller = document.getElementById("scroller");
-const CLICK = 5; // pixels: a pointer that moved less has clicked
-const NEAR = 6; // pixels beside a bar that still hit it
+const CLICK = 5; // pointer movement, in pixels, below which a drag counts as a click
+const NEAR = 6; // distance, in pixels, within which a click still selects a bar
 
 function rowAt(x, y) {
   const lane = layout.lanes.find((each) => y >= each.y && y < each.y + layout.laneHeight);
@@ -77,7 +77,7 @@ function canvasGestures() {
   scroller.addEventListener("scroll", changed);
 }
 
-// Over the names the wheel scrolls lanes, as it does anywhere else; over the picture it zooms.
+// The wheel scrolls when the pointer is over the lane names, and zooms when it is over the timeline.
 function turn(event) {
   const [x] = placeOf(event);
   if (x < view.gutter && !event.ctrlKey) return;
@@ -112,7 +112,7 @@ function keys(event) {
   doing();
 }
 
-// The operation before or after the chosen one, of the same process; without one, the first in sight.
+// The previous or next operation of the selected process, or the first visible one if none is selected.
 function neighbour(direction) {
   if (state.selected < 0) {
     const inView = layout.lanes.flatMap((lane) => lane.rows.slice(firstEnding(lane.rows, view.from)).slice(0, 1));

@@ -1,4 +1,4 @@
-// The head of the page: the verdict in words, the figures, filters, the legend.
+// The page header: verdict, statistics, filters and legend.
 function fillHead() {
   const given = run.run, verdict = given.verdict ?? null;
   const badge = document.getElementById("verdict");
@@ -13,7 +13,7 @@ function fillHead() {
 function figures() {
   const counts = [0, 0, 0];
   for (let row = 0; row < run.count; row++) counts[run.type[row]]++;
-  // What the verdict counts: the hashes that nodes tell at the end are drawn, and no operations of clients.
+  // Prefer the verdict's counts, which exclude the final state hashes that the timeline also draws.
   const { operations = run.count, unknown = counts[INFO] } = run.count < run.total ? {} : run.run;
   const share = operations ? ` (${((100 * unknown) / operations).toFixed(1)} %)` : "";
   const list = [counted(operations, "operation", "operations"), `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];

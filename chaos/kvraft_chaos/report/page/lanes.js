@@ -1,9 +1,9 @@
-// Where everything stands from top to bottom: faults, nodes, processes.
+// The vertical layout: faults, then nodes, then processes.
 const AXIS = 30, FAULT_ROW = 20, NODE_ROW = 22, GAP = 12;
 const LANE_MIN = 20, LANE_MAX = 38;
 
-// A process that heard an unknown outcome retires and its client goes on as a new one. Packed, the
-// successors share a lane; so a client is a lane, whatever happened to it.
+// After an unknown outcome, a client continues under a new process number. In the packed layout,
+// these successive processes share a lane, so each lane shows one client.
 function processLanes(packed) {
   const processes = new Map();
   for (let row = 0; row < run.count; row++) {
@@ -34,7 +34,7 @@ function processLanes(packed) {
   return lanes;
 }
 
-// Strokes of faults that overlap stand on rows of their own.
+// Overlapping faults are drawn in separate rows.
 function faultRows() {
   const rows = [];
   for (const fault of run.faults) {
@@ -58,7 +58,7 @@ function nodeRows() {
   }));
 }
 
-// Of one fault behind the operations; where many overlap, what stands on them stays readable.
+// The opacity of a fault's background band: low enough to keep operations readable where bands overlap.
 const tint = Math.min(0.1, 0.4 / faultRows().length);
 const layout = { faults: faultRows(), nodes: nodeRows(), lanes: [], laneOf: new Map(), height: 0 };
 

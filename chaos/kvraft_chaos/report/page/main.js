@@ -1,6 +1,6 @@
-// Puts it together. `document.body.dataset` says what is drawn, for tests.
+// The page's entry point. `document.body.dataset` exposes the drawing state to tests.
 const state = { hover: -1, selected: -1, pointer: null, waiting: false };
-const AROUND = 40; // operations of the same key that are seen around a contradiction
+const AROUND = 40; // number of operations on the same key that are shown around a contradiction
 
 function changed() {
   if (state.waiting) return;
@@ -86,7 +86,7 @@ function bringIntoView(row) {
   }
 }
 
-// The contradiction and the last steps of the order before it; other keys step back.
+// Show the contradiction and the last steps of the valid order before it, and dim other keys.
 function showFinding(number) {
   focusOn(number);
   filter.key = run.findings[number].key ?? "";

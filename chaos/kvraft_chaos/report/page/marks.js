@@ -1,9 +1,9 @@
-// What lies over the picture: the legal order, the contradiction, names and the axis.
+// Overlays on the timeline: the valid order, the contradiction, lane names and the axis.
 const DOT = 3.4;
 const TAGS_MAX = 3;
-const DENSE = 0.12, NUMBERED = 0.035; // points a pixel: more would hide the bars
+const DENSE = 0.12, NUMBERED = 0.035; // maximum points per pixel; more would hide the bars
 
-// A dot stands in the middle of its lane, a number at the top, so that the bar stays readable.
+// Dots are centred in their lane. Numbers are drawn at the top, so that the bar stays readable.
 function pointOf(row, numbered) {
   return layout.laneOf.get(run.process[row]).y + (numbered ? 4 : layout.laneHeight / 2);
 }
@@ -18,7 +18,7 @@ function outline(row, colour, width, grow = 2) {
   pen.lineWidth = 1;
 }
 
-// A line from point to point, and each point with its place where there is room for it.
+// Connect the points of the valid order, and number each point if there is room.
 function paintOrder() {
   const { order, points } = focus;
   if (!order.length) return;
@@ -60,7 +60,7 @@ function paintPoint(row, x, place, numbered) {
   pen.textAlign = "left";
 }
 
-// No legal order goes past the answer of the first operation that fits nowhere.
+// No valid order extends past the response of the first contradicting operation.
 function paintGuilty() {
   if (!focus.contradicting.length) return;
   const at = Math.min(...focus.contradicting.map((row) => run.end[row]));
@@ -84,7 +84,7 @@ function paintGuilty() {
   }
 }
 
-// What it said, beside it: to the right of the line, or to the left where there is no room.
+// Label the contradicting operation to the right of the line, or to the left if there is no room.
 function tag(row, right, left, y) {
   const font = `600 11px ${MONO}`, said = summary(row);
   const wide = said.length * letterWidth(font) + 14;

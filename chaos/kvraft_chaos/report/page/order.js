@@ -1,5 +1,5 @@
-// The longest legal order of a finding, as points in time: where each operation may have taken
-// effect, in that order, each between its request and its answer, and before the limit if it can.
+// Converts the longest valid order of a finding to increasing linearization points. Each point lies
+// between its operation's request and response, and before the time limit if possible.
 function pointsOf(rows, limit) {
   const earliest = [], latest = [];
   let bound = 0;
@@ -14,7 +14,7 @@ function pointsOf(rows, limit) {
   }
   const points = [];
   for (let at = 0, before = 0, first = 0, last = 0; at < rows.length; at++) {
-    // several with the same limits share the stretch between them
+    // spread operations with the same bounds evenly between those bounds
     if (!at || !same(earliest, latest, at - 1, at)) [first, last] = [at, at];
     while (last + 1 < rows.length && same(earliest, latest, last + 1, at)) last++;
     const share = (at - first + 1) / (last - first + 2);
@@ -28,7 +28,7 @@ function same(earliest, latest, a, b) {
   return earliest[a] === earliest[b] && latest[a] === latest[b];
 }
 
-// What is lit up: one finding at a time.
+// The highlighted finding. Only one finding is highlighted at a time.
 const focus = { finding: -1, contradicting: [], isContradicting: new Set(), order: [], points: [], place: new Map() };
 
 function focusOn(number) {

@@ -1,4 +1,4 @@
-// The whole run in small: how many operations ended when, faults above, the stretch in sight framed.
+// The overview of the whole run: throughput, faults, and a frame around the visible range.
 const small = document.getElementById("overview");
 const thin = small.getContext("2d");
 const STRIP = 3, EDGE = 7;
@@ -68,7 +68,7 @@ function paintFrame(height) {
   }
 }
 
-// Edges of the frame stretch it, its inside moves it, elsewhere it jumps.
+// Dragging an edge resizes the frame, dragging its inside moves it, and a click elsewhere jumps there.
 function overviewGestures() {
   let held = null;
   const place = (event) => event.clientX - small.getBoundingClientRect().left;

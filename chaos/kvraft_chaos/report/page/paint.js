@@ -1,9 +1,9 @@
-// The picture. Only what is in sight is drawn, and of what falls on one pixel only one.
+// Draws the timeline. Only visible operations are drawn, and at most one per pixel.
 const canvas = document.getElementById("timeline");
 const pen = canvas.getContext("2d");
 const FONT = 'system-ui, -apple-system, "Segoe UI", Roboto, sans-serif';
 const MONO = 'ui-monospace, "SF Mono", Menlo, Consolas, "DejaVu Sans Mono", monospace';
-const LABEL_MIN = 34; // pixels: a bar shorter than this bears no words
+const LABEL_MIN = 34; // minimum width, in pixels, of a bar with a label
 const TAIL = 110; // pixels over which an unknown outcome fades
 const ink = {};
 const family = {};
@@ -69,7 +69,7 @@ function words(text, x, y, room, colour, font = `11px ${FONT}`) {
 
 const letters = new Map();
 
-// The mean width of a letter: to measure each label would cost more than to draw it.
+// The average letter width. Measuring each label would take longer than drawing it.
 function letterWidth(font) {
   if (!letters.has(font)) {
     pen.font = font;
@@ -108,11 +108,11 @@ function paintGround() {
   pen.setLineDash([]);
 }
 
-// The bars of one lane: shadows of what is filtered out, tails, then each outcome on top.
+// Draw one lane: first the filtered-out bars, then the tails of unknown operations, then the bars.
 function paintLane(lane) {
   const y = lane.y + 4, height = layout.laneHeight - 8, rows = lane.rows;
   const seen = [[], [], []], shadows = [];
-  const last = [-1, -1, -1, -1], step = 0.7; // of each outcome, and of the shadows
+  const last = [-1, -1, -1, -1], step = 0.7; // the last x drawn for each outcome, and for filtered-out bars
   for (let at = firstEnding(rows, view.from); at < rows.length; at++) {
     const row = rows[at];
     if (run.start[row] > view.to) break;
@@ -153,7 +153,7 @@ function hollow(list, y, height) {
   pen.lineWidth = 1.2;
   for (let at = 0; at < list.length; at += 3) {
     const x = list[at + 1], width = list[at + 2];
-    if (width < 5) { // too slender to be hollow: half as high
+    if (width < 5) { // too narrow for an outline, so draw it at half height
       pen.fillRect(x, y + height * 0.3, width, height * 0.4);
       continue;
     }
@@ -171,7 +171,7 @@ function captions(list, y, height, colour) {
   }
 }
 
-// An unknown operation may take effect at any later time: it fades, and a thin line goes on.
+// An unknown operation may take effect at any later time, so its bar fades into a thin line.
 function paintTails(lane, y, height) {
   const fade = pen.createLinearGradient(0, 0, TAIL, 0);
   fade.addColorStop(0, ink.info);

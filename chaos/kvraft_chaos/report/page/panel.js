@@ -1,5 +1,5 @@
-// The side panel: the chosen operation, what each checker found, the run.
-const LISTED = 12; // of a legal order: the end of it is what matters, the rest on demand
+// The side panel: the selected operation, the findings, and details of the run.
+const LISTED = 12; // only the last steps of a valid order are listed until the user asks for more
 
 function step(row, place, key) {
   return make(

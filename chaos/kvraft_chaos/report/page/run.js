@@ -1,4 +1,4 @@
-// What the run left, decoded once. Operations are rows of columns; times are microseconds.
+// The run's data, decoded once. Operations are stored in columns, and times are in microseconds.
 const OK = 0, FAIL = 1, INFO = 2;
 const OUTCOMES = ["ok", "fail", "info"];
 const OUTCOME_WORDS = ["ok", "failed", "unknown"];
@@ -33,14 +33,14 @@ const keyOf = (row) => text("key", run.key[row]);
 const nodeOf = (row) => text("node", run.node[row]);
 const errorOf = (row) => text("error", run.error[row]);
 
-// Rows of a list of events, each once, those that the page does not hold left out.
+// The distinct operation rows of these events, except for events that are not on the page.
 function rowsOf(events) {
   const rows = new Set();
   for (const index of events) if (run.rowOfEvent.has(index)) rows.add(run.rowOfEvent.get(index));
   return [...rows];
 }
 
-// What the reader chose to see. Whatever does not match stays as a faint shadow.
+// The user's filters. Operations that do not match are drawn faintly.
 const filter = { outcomes: [true, true, true], key: "", f: -1, process: -1 };
 let matching = new Uint8Array(run.count).fill(1);
 

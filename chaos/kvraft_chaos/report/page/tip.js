@@ -1,4 +1,4 @@
-// What lies under the pointer, in a few words beside it.
+// The tooltip for the item under the pointer.
 const tip = document.getElementById("tip");
 
 function operationTip(row) {

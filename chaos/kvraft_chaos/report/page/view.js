@@ -1,6 +1,6 @@
-// Which stretch of time is seen, and how large the picture is. It stands in the address too, so that
-// a place can be passed on: #t=1.20-1.35&key=k3&finding=0
-const SPAN_MIN = 50; // µs: below it, microseconds are the grain of the data
+// The visible time range and the canvas size. The range is also stored in the URL fragment, so that
+// a view can be shared: #t=1.20-1.35&key=k3&finding=0
+const SPAN_MIN = 50; // the narrowest range in µs, because the data has a resolution of 1 µs
 const MARGIN = 0.015;
 
 const view = { from: 0, to: run.span, width: 0, height: 0, gutter: 112, scroll: 0 };
@@ -34,7 +34,7 @@ function pan(pixels) {
   show(view.from + time, view.to + time);
 }
 
-// Around these operations, with air.
+// Zoom to these operations, with a margin.
 function showRows(rows, air = 1.2) {
   if (!rows.length) return;
   const from = Math.min(...rows.map((row) => run.start[row]));

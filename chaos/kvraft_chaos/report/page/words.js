@@ -1,4 +1,4 @@
-// Words for people: operations, times, counts.
+// Formatting of operations, times and counts.
 function brief(value) {
   if (value === null || value === undefined) return "";
   if (typeof value !== "object") return String(value);
@@ -20,7 +20,7 @@ function part(name, value) {
   return `${name} ${brief(value)}`;
 }
 
-// An operation in a line. The key is left out where all that is seen has the same.
+// Format an operation as one line. The key is omitted if the view is filtered to that key.
 function summary(row, known = filter.key) {
   const key = keyOf(row);
   const asked = [nameOf(row), key === known ? "" : key, brief(run.argument[row])].filter(Boolean).join(" ");
@@ -57,7 +57,7 @@ function where(row) {
   return `process ${run.process[row]}${node ? ` at ${node}` : ""}`;
 }
 
-// One element, made short: make("p", {class: "x"}, "text", child).
+// Create a DOM element: make("p", {class: "x"}, "text", child).
 function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
