@@ -590,9 +590,9 @@ _IDENTITIES: dict[int, Form[Any]] = {
     1: layout(SessionRequestId, session_id=INT64, sequence=INT64, first_unacked=INT64),
     2: layout(KeyRequestId, key=BYTES_8),
 }
-_IDENTITY: Form[RequestId] = tagged("is no identity", _IDENTITIES)
+_IDENTITY: Form[RequestId] = tagged("is not a valid request ID", _IDENTITIES)
 _MAYBE_IDENTITY: Form[RequestId | None] = tagged(
-    "is no identity", {0: constant(None), **_IDENTITIES}
+    "is not a valid request ID", {0: constant(None), **_IDENTITIES}
 )
 _FENCE = layout(Fence, lock=BYTES_16, token=INT64)
 FENCES = many(U8, _FENCE)
@@ -682,7 +682,7 @@ _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
 def _txn(operations: dict[int, Form[Any]]) -> Form[Txn]:
     """Return the codec of a transaction that may contain these operation types."""
     bodies = {kind: framed(U32, form) for kind, form in operations.items()}
-    branch = many(U16, tagged("cannot stand in a transaction here", bodies))
+    branch = many(U16, tagged("is not allowed at this position in a transaction", bodies))
     condition = Form(encode_condition, read_condition)
     return layout(Txn, condition=condition, then=branch, orelse=branch)
 
@@ -705,7 +705,7 @@ _PLAIN = b"\0\0"  # no condition, no fences
 _USUAL = Struct("<B3q2sB")  # _BY_SESSION, the session request ID, _PLAIN, mutation type
 _BY_SESSION, _SESSION_BYTES = 1, 25
 _MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
-_MUTATION: Form[Mutation] = tagged("is no mutation", _MUTATIONS)
+_MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
 
 
 def request_hash(
@@ -787,7 +787,7 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
             if identity is not None and command.digest is None:
                 command = Request(mutation, condition, identity, fences, _hash(asked).digest())
         else:
-            assert command.__class__ in _ENCODERS, f"{command!r} is no command"
+            assert command.__class__ in _ENCODERS, f"{command!r} is not a command"
             kind, encode = _ENCODERS[command.__class__]
             head, body = b"", encode(command)
         frame = _FRAME.pack(kind, _SINCE.get(kind, FIRST_VERSION), 0, len(head) + len(body))
@@ -877,9 +877,9 @@ def decode_entry(data: bytes) -> Entry:
             " with the kvraft that wrote it, then start a new cluster with --restore"
         )
     if stamp_ms and not flags & _STAMPED:
-        raise CodecError(f"entry: stamp {stamp_ms} without its flag")
+        raise CodecError(f"entry: timestamp {stamp_ms} is set without its flag")
     commands = tuple([read_command(reader) for _ in range(count)])
     reader.finish()
     if rebinds(commands) is not bool(flags & _REBINDS):
-        raise CodecError(f"entry: flags {flags:#04x} are wrong about a member's disk")
+        raise CodecError(f"entry: flags {flags:#04x} do not match the entry's membership commands")
     return Entry(stamp_ms if flags & _STAMPED else None, commands)

@@ -138,7 +138,7 @@ def number(value: bytes) -> int | None:
 
 def _finite(value: float) -> float:
     if not isfinite(value):
-        raise CodecError(f"{value} is no number that JSON has")
+        raise CodecError(f"{value} is not a valid JSON number")
     return value
 
 
@@ -147,10 +147,10 @@ _FLOAT = Form(
     lambda value: _F64.pack(_finite(value)), lambda reader: _finite(reader.unpack(_F64)[0]), float
 )
 _OPERANDS: dict[int, Form[Any]] = {0: constant(None), 3: INT64, 4: _FLOAT, 6: BYTES_32}
-OPERAND = tagged("is no operand of an action", _OPERANDS)
+OPERAND = tagged("is not a valid action operand", _OPERANDS)
 _FALSE = 1
 _LITERAL = tagged(
-    "is no literal", {**_OPERANDS, _FALSE: constant(False), 2: constant(True), 5: TEXT_32}
+    "is not a valid literal", {**_OPERANDS, _FALSE: constant(False), 2: constant(True), 5: TEXT_32}
 )
 
 

@@ -136,7 +136,7 @@ class Reader:
         """Raise CodecError if unread bytes remain."""
         left = self.end - self.offset
         if left:
-            raise CodecError(f"{self.subject}: {left} bytes behind the end")
+            raise CodecError(f"{self.subject}: {left} unexpected bytes after the end")
 
     def short(self, size: int) -> CodecError:
         """Return the error for a read of `size` bytes past the end of the data."""
@@ -187,7 +187,7 @@ def refused(reader: Reader, *words: object) -> NoReturn:
 def optional_number(reader: Reader, present: int, number: int) -> int | None:
     """Return the number, or None if it is absent. The canonical encoding of absence is 0."""
     if number and not present:
-        refused(reader, number, "where an absent number must be 0")
+        refused(reader, number, "is given for an absent number, which must be 0")
     return number if present else None
 
 
@@ -304,7 +304,7 @@ INT64: Form[int] = _field("q", kind=int)
 UINT16: Form[int] = _field("H")
 UINT32: Form[int] = _field("I")
 FLAG: Form[bool] = _field(
-    "B", taken="{0} == 1 if {0} < 2 else refused(reader, {0}, 'where 0 or 1 must stand')"
+    "B", taken="{0} == 1 if {0} < 2 else refused(reader, {0}, 'is not a valid flag (0 or 1)')"
 )
 BYTES_8, BYTES_16, BYTES_32 = [
     _field(letter, "len({0})", "{0}", "reader.take({0})", kind=bytes) for letter in "BHI"

@@ -25,16 +25,17 @@ def with_learners(present: Configure, addresses: Mapping[str, str]) -> Configure
         if known is not None and known.address != address:
             where = f", at {known.address}" if known.address else ""
             return invalid(
-                f"{name} is a member already{where}: take another name, or remove that one first"
+                f"{name} is already a member{where}: choose another name, or remove that member "
+                "first"
             )
         owner = next((peer.name for peer in peers.values() if peer.address == address), name)
         if known is None and owner != name:
-            return invalid(f"{address} is the address of {owner}, and cannot be that of {name} too")
+            return invalid(f"cannot add {name}: {address} is already the address of {owner}")
         peers.setdefault(name, Peer(name, address, is_learner=True))
     if len(peers) > MEMBERS_MAX:
         return invalid(
-            f"that would be {len(peers)} members; a cluster has at most {MEMBERS_MAX - 1}, and one "
-            "more while a member is replaced"
+            f"the cluster would have {len(peers)} members; the limit is {MEMBERS_MAX - 1}, plus "
+            "one while a member is replaced"
         )
     return present if len(peers) == len(present.peers) else successor(present, peers.values())
 
@@ -43,14 +44,14 @@ def without(present: Configure, name: str, *, allow_single: bool) -> Configure |
     """Return the configuration with a member removed."""
     names = [peer.name for peer in present.peers]
     if name not in names:
-        text = f"name: a member ({', '.join(names)}), got {shown(name.encode())}"
+        text = f"unknown member {shown(name.encode())}; the members are {', '.join(names)}"
         return Refused(Reason.MEMBER_UNKNOWN, text)
     left = voters(present) - {name}
     if not left:
         return invalid(f"{name} is the only voter, and cannot be removed")
     if len(left) == 1 and left != voters(present) and not allow_single:
         return invalid(
-            f"without {name}, only {left.pop()} would vote, and the store would be down or lost "
-            "with that node: add members first, or ask for a store of one node (--single)"
+            f"removing {name} would leave {left.pop()} as the only voter, so the store would not "
+            "tolerate a node failure: add members first, or confirm with --single"
         )
     return successor(present, (peer for peer in present.peers if peer.name != name))

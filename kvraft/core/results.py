@@ -476,7 +476,7 @@ _READS: dict[int, Form[Any]] = {
 
 def _txn(results: dict[int, Form[Any]]) -> Form[TxnResult]:
     """Return the codec of a transaction result that may contain these result types."""
-    each = tagged("cannot stand in a transaction here", results)
+    each = tagged("is not allowed at this position in a transaction", results)
     return layout(TxnResult, unmet=maybe(_UNMET), results=many(U16, each))
 
 
@@ -492,9 +492,11 @@ _LAYOUTS: dict[int, Form[Any]] = {
         Resolved,
         revision=INT64,
         omitted=FLAG,
-        result=tagged("cannot be kept", {0: constant(None), **_KEPT}),
+        result=tagged("cannot be a stored result", {0: constant(None), **_KEPT}),
     ),
-    15: layout(Replayed, revision=INT64, omitted=FLAG, result=tagged("cannot be kept", _KEPT)),
+    15: layout(
+        Replayed, revision=INT64, omitted=FLAG, result=tagged("cannot be a stored result", _KEPT)
+    ),
     18: layout(
         AcquireResult,
         standing=one_of(LockRequestState),
@@ -522,7 +524,7 @@ _READERS = {kind: form.read for kind, form in _LAYOUTS.items()}
 
 def encode_result(result: Result) -> bytes:
     """Encode a result. Raises CodecError if a number or length is out of range."""
-    assert result.__class__ in _ENCODERS, f"{result!r} is no result"
+    assert result.__class__ in _ENCODERS, f"{result!r} is not a result"
     head, encode = _ENCODERS[result.__class__]
     try:
         return head + encode(result)

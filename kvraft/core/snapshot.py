@@ -84,7 +84,9 @@ class LoadedLeases:
 
     def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, implicit: int) -> None:
         if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or implicit > 1:
-            raise CodecError(f"state: lease {lease_id} behind {self._last}, or impossible")
+            raise CodecError(
+                f"state: lease {lease_id} is invalid or out of order (after {self._last})"
+            )
         self._last = lease_id
         if implicit:
             self._waiting[lease_id] = (ttl_ms, deadline_ms)
@@ -97,15 +99,13 @@ class LoadedLeases:
             self.leases.add(lease_id, *implicit, key)
             return
         if self.leases.get(lease_id) is None or self.leases.is_implicit(lease_id):
-            raise CodecError(
-                f"state: key {key!r} is attached to lease {lease_id}, which is not there"
-            )
+            raise CodecError(f"state: key {key!r} refers to unknown lease {lease_id}")
         self.leases.attach(lease_id, key)
 
     def finish(self) -> None:
         """Raise a CodecError if an implicit lease has no key."""
         if self._waiting:
-            raise CodecError(f"state: lease {min(self._waiting)} misses its key")
+            raise CodecError(f"state: implicit lease {min(self._waiting)} has no key")
 
 
 class LoadedDeduplication:
@@ -119,13 +119,15 @@ class LoadedDeduplication:
     def load_session(self, session_id: int, first_unacked: int, used_ms: int) -> None:
         known = self._last_session < session_id < self._counters.next_session_id
         if not (known and first_unacked > 0 and 0 <= used_ms <= self._counters.cluster_time_ms):
-            raise CodecError(f"state: session {session_id} behind {self._last_session}, or odd")
+            raise CodecError(f"state: session {session_id} is invalid or out of order")
         self._last_session = session_id
         self.deduplication.sessions.add(session_id, first_unacked, used_ms)
 
     def load_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
         if not (0 < session_id < self._counters.next_session_id and sequence > 0):
-            raise CodecError(f"state: an outcome of sequence {sequence} of session {session_id}")
+            raise CodecError(
+                f"state: invalid result for sequence {sequence} of session {session_id}"
+            )
         number = sequence_number(session_id, sequence)
         if number <= self._last_number:
             raise CodecError(f"state: sequence {sequence} of session {session_id} is out of order")
@@ -141,16 +143,16 @@ class LoadedDeduplication:
 
     def load_key(self, completed_ms: int, revision: int, key: bytes, packed: bytes) -> None:
         if not self._last_ms <= completed_ms <= self._counters.cluster_time_ms:
-            raise CodecError(f"state: an outcome at {completed_ms} ms behind {self._last_ms} ms")
+            raise CodecError(f"state: the result stored at {completed_ms} ms is out of order")
         self._last_ms = completed_ms
         if not key or self.deduplication.outcomes.of_key(key) is not None:
-            raise CodecError(f"state: a second outcome of {key!r}")
+            raise CodecError(f"state: idempotency key {key!r} is empty or has two results")
         self._check(revision, packed)
         self.deduplication.outcomes.add_key(key, completed_ms, revision, packed)
 
     def _check(self, revision: int, packed: bytes) -> None:
         if not 0 <= revision <= self._counters.revision:
-            raise CodecError(f"state: an outcome at revision {revision}")
+            raise CodecError(f"state: a stored result has the invalid revision {revision}")
         unpack_outcome(revision, packed)
 
 
@@ -176,7 +178,7 @@ class LoadedHistory:
         self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
     ) -> None:
         if cause not in _CAUSES:
-            raise CodecError(f"state: an event of cause {cause}")
+            raise CodecError(f"state: an event has the unknown cause {cause}")
         self._check_time(revision, time_ms)
         live = self._keyspace.get(key)
         latest = self._latest.get(key)
@@ -188,7 +190,7 @@ class LoadedHistory:
             fits = revision > last and _leads_to(last, replaced, before)
             self._count(last, replaced, live, -1)
         if not fits:
-            raise CodecError(f"state: the event of {key!r} at revision {revision} does not fit")
+            raise CodecError(f"state: inconsistent event for {key!r} at revision {revision}")
         self._count(revision, before, live, 1)
         event = Event(key, live, before, Cause(cause))
         self._latest[key] = self.history.load(revision, time_ms, event, latest)
@@ -197,8 +199,8 @@ class LoadedHistory:
         """Raise CodecError if the events are inconsistent with the current keys."""
         if self._open or self._reached != self._recent:
             raise CodecError(
-                f"state: the history of {self._open} keys ends elsewhere, that of"
-                f" {self._recent - self._reached} is missing"
+                f"state: the history does not match {self._open} keys, and is missing for "
+                f"{self._recent - self._reached} keys"
             )
 
     def _count(self, revision: int, before: Record | None, live: Record | None, by: int) -> None:
@@ -212,7 +214,7 @@ class LoadedHistory:
         same = revision == last_revision and time_ms == last_ms and len(self.history)
         later = last_revision < revision <= self._counters.revision
         if not same and not (later and last_ms <= time_ms <= self._counters.cluster_time_ms):
-            raise CodecError(f"state: an event at revision {revision} behind {last_revision}")
+            raise CodecError(f"state: the event at revision {revision} is out of order")
         self._last = (revision, time_ms)
 
 
@@ -241,31 +243,31 @@ class LoadedLockRequests:
 
     def load(self, request_id: int, record: LockRequest) -> None:
         if not self._last_request < request_id < self._counters.next_place_id:
-            raise CodecError(f"state: place {request_id} behind {self._last_request}, or odd")
+            raise CodecError(f"state: lock request {request_id} has an invalid or unsorted ID")
         self._last_request = request_id
         known = self.lock_requests.id_of(record.key) is not None
         if known or not (record.key and _is_asked_well(record) and self._is_timed_well(record)):
-            raise CodecError(f"state: place {request_id} is impossible, or stands there twice")
+            raise CodecError(f"state: lock request {request_id} is invalid or duplicated")
         self._check_lease(request_id, record)
         for number, name in enumerate(record.names):
             lock = self.lock_requests.locks.get(name)
             twice = self.lock_requests.request_of(record.owner, name) is not None
             if twice or (lock is not None and not _follows(lock, record, number)):
                 raise CodecError(
-                    f"state: place {request_id} cannot stand where it does at {name!r}"
+                    f"state: lock request {request_id} conflicts with others on {name!r}"
                 )
         self.lock_requests.add(request_id, record)
 
     def load_ended(self, record: EndedRecord) -> None:
         forget_ms, request_id, key, ending = record
         if (forget_ms, request_id) <= self._last_ended or forget_ms < 0:
-            raise CodecError(f"state: the ending of place {request_id} is out of order")
+            raise CodecError(f"state: finished lock request {request_id} is out of order")
         self._last_ended = (forget_ms, request_id)
         free = self.lock_requests.table.get(request_id) is None
         handed_out = 0 < request_id < self._counters.next_place_id
         known = self.lock_requests.id_of(key) is not None or self.ended.get(key) is not None
         if ending not in _ENDINGS or known or not (key and free and handed_out):
-            raise CodecError(f"state: the ending of place {request_id} is impossible")
+            raise CodecError(f"state: finished lock request {request_id} is invalid")
         self.ended.add(*record)
 
     def _is_timed_well(self, record: LockRequest) -> bool:
@@ -283,11 +285,9 @@ class LoadedLockRequests:
     def _check_lease(self, request_id: int, record: LockRequest) -> None:
         leases, lease_id = self._leases, record.lease_id
         if leases.get(lease_id) is None or leases.is_implicit(lease_id):
-            raise CodecError(
-                f"state: place {request_id} is under lease {lease_id}, which is not there"
-            )
+            raise CodecError(f"state: lock request {request_id} refers to unknown lease {lease_id}")
         if record.own_lease and self.lock_requests.own_request(lease_id) is not None:
-            raise CodecError(f"state: two places own lease {lease_id}")
+            raise CodecError(f"state: two lock requests own lease {lease_id}")
 
 
 def _is_asked_well(record: LockRequest) -> bool:
@@ -347,18 +347,18 @@ class StateLoader:
         if len(self._pending) < self._wanted:
             return
         if self._loaded is not None:
-            raise CodecError(f"state: {len(self._pending)} bytes behind the end")
+            raise CodecError(f"state: {len(self._pending)} unexpected bytes after the end")
         self._data = bytes(self._pending)
         self._offset = 0
         try:
             self._wanted = next(self._parser)
         except StopIteration:
             if self._loaded is None:
-                raise CodecError("state: it was refused before") from None
+                raise CodecError("state: loading has already failed") from None
             self._wanted = 1
         del self._pending[: self._offset]
         if self._loaded is not None and self._pending:
-            raise CodecError(f"state: {len(self._pending)} bytes behind the end")
+            raise CodecError(f"state: {len(self._pending)} unexpected bytes after the end")
 
     def finish(self) -> StateMachine:
         """Return the loaded state machine. Raises CodecError if the input is incomplete."""
@@ -413,8 +413,8 @@ class StateLoader:
         known = (VERSIONS[expected], *_OTHER_VERSIONS.get(expected, ()))
         if kind != expected or version not in known:
             raise CodecError(
-                f"state: section {kind} version {version} where section {expected.value}"
-                f" ({expected.name}) version {VERSIONS[expected]} must stand"
+                f"state: found section {kind} version {version}, expected section "
+                f"{expected.value} ({expected.name}) version {VERSIONS[expected]}"
             )
         if size > _HEAD_BYTES:
             raise CodecError(f"state: the head of {expected.name} has {size} bytes")
@@ -445,11 +445,11 @@ class StateLoader:
             sizes = yield from self._take(KEY.size)
             key_size, value_size, created, modified, version, lease_id = KEY.unpack(sizes)
             if value_size > ENCODED_VALUE_BYTES:
-                raise CodecError(f"state: a value of {value_size} bytes")
+                raise CodecError(f"state: a value of {value_size} bytes is too large")
             both = yield from self._take(key_size + value_size)
             key = both[:key_size]
             if last is not None and key <= last:
-                raise CodecError(f"state: key {key!r} behind {last!r}")
+                raise CodecError(f"state: key {key!r} is out of order (after {last!r})")
             if not (0 < created <= modified <= counters.revision and version > 0):
                 raise CodecError(f"state: key {key!r} has impossible revisions")
             if lease_id:
@@ -485,7 +485,7 @@ class StateLoader:
             if rows and (row.key, row.is_prefix) <= (rows[-1].key, rows[-1].is_prefix):
                 raise CodecError(f"state: the invariant of {row.key!r} is out of order")
             if row.is_removal:
-                raise CodecError(f"state: the invariant of {row.key!r} demands nothing")
+                raise CodecError(f"state: the invariant of {row.key!r} has no constraint")
             rows.append(row)
         return rows
 
@@ -530,7 +530,7 @@ class StateLoader:
             if guards and guard.prefix <= guards[-1].prefix:
                 raise CodecError(f"state: the guard of {guard.prefix!r} is out of order")
             if guard.per_key == (guard.lock is not None) or guard.lock == b"":
-                raise CodecError(f"state: the guard of {guard.prefix!r} names no lock, or two")
+                raise CodecError(f"state: the guard of {guard.prefix!r} must name exactly one lock")
             guards.append(guard)
         return guards
 
@@ -540,7 +540,7 @@ class StateLoader:
 
     def _bounded(self, size: int) -> Generator[int, None, bytes]:
         if not 0 <= size <= ENCODED_VALUE_BYTES:
-            raise CodecError(f"state: an item of {size} bytes")
+            raise CodecError(f"state: an item of {size} bytes is too large")
         return (yield from self._take(size))
 
 
@@ -579,7 +579,7 @@ def _cluster(head: Reader) -> tuple[int, int, str]:
     cluster_id, version = head.unpack(CLUSTER)
     if not FIRST_VERSION < version <= NEWEST_VERSION:
         raise UnknownCommandError(
-            f"state: of version {version}; this node knows {FIRST_VERSION} to {NEWEST_VERSION}"
+            f"state: cluster version {version}; this node knows {FIRST_VERSION} to {NEWEST_VERSION}"
         )
     name = "" if head.offset == head.end else TEXT_8.read(head)
     head.finish()

@@ -119,7 +119,7 @@ def range_refusal(start: bytes, end: bytes | None, limits: RequestLimits) -> Ref
     The end may be one byte longer than a key, so that a range can select just the longest key.
     """
     if end is not None and start > end:
-        return invalid(f"range: start must not lie behind end, got {shown(start)} and {shown(end)}")
+        return invalid(f"range: start must not be after end, got {shown(start)} and {shown(end)}")
     return too_large("range.start", len(start), limits.key_bytes) or too_large(
         "range.end", len(end or b""), limits.key_bytes + 1
     )
@@ -207,7 +207,7 @@ def pointer_refusal(pointer: str, limits: RequestLimits) -> Refused | None:
         return invalid(fault)
     size = _utf8_bytes(pointer)
     if size is None:
-        return invalid("the JSON pointer is no Unicode text: it holds half of a surrogate pair")
+        return invalid("the JSON pointer is not valid Unicode: it contains a lone surrogate")
     return too_large("pointer", size, limits.pointer_bytes)
 
 
@@ -218,7 +218,7 @@ def operand_refusal(operand: Literal, limits: RequestLimits) -> Refused | None:
     if isinstance(operand, int):
         return not_int64("operand", operand)
     if isinstance(operand, str) and _utf8_bytes(operand) is None:
-        return invalid("an operand is no Unicode text: it holds half of a surrogate pair")
+        return invalid("an operand is not valid Unicode: it contains a lone surrogate")
     return too_large("operand", literal_bytes(operand), limits.value_bytes)
 
 
@@ -365,7 +365,7 @@ def fences_refusal(fences: tuple[Fence, ...], limits: RequestLimits) -> Refused 
     for index, lock in enumerate(locks):
         first = locks.index(lock)
         if first != index:
-            return invalid(f"fences[{index}]: lock {shown(lock)} stands in fences[{first}] already")
+            return invalid(f"fences[{index}]: lock {shown(lock)} is already in fences[{first}]")
     return None
 
 
@@ -400,11 +400,11 @@ def _names(command: Acquire, limits: RequestLimits) -> Refused | None:
         if refused is not None:
             return refused
         if name == before:
-            return invalid(f"names: each once, got {shown(name)} twice")
+            return invalid(f"names: must be distinct, got {shown(name)} twice")
         if name < before:
-            return invalid(f"names: in order, got {shown(name)} behind {shown(before)}")
+            return invalid(f"names: must be sorted, got {shown(name)} after {shown(before)}")
     if len(names) > 1 and command.mode is not LockMode.EXCLUSIVE:
-        return invalid(f"names: one where the mode is {command.mode.name}, got {len(names)}")
+        return invalid(f"names: mode {command.mode.name} allows only one lock, got {len(names)}")
     return None
 
 
@@ -414,7 +414,7 @@ def _capacity(command: Acquire, limits: RequestLimits) -> Refused | None:
         return not_within("capacity", capacity, limits.lock_capacity)
     if capacity == 1:
         return None
-    return invalid(f"capacity: only where the mode is COUNTED, got {capacity}")
+    return invalid(f"capacity: must be 1 unless the mode is COUNTED, got {capacity}")
 
 
 def _carrier(command: Acquire, limits: RequestLimits) -> Refused | None:
@@ -506,14 +506,14 @@ def _operand(action: Action, limits: RequestLimits) -> Refused | None:
         return refused
     assert isinstance(operand, bytes), action
     if parse(operand) is Unreadable.NOT_JSON:
-        return invalid(f"the operand is no JSON, or nested deeper than {JSON_DEPTH}")
+        return invalid(f"the operand is not valid JSON, or is nested deeper than {JSON_DEPTH}")
     return None
 
 
 def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
     if action.kind in _WITH_POINTER:
         if action.kind is ActionKind.JSON_REMOVE and not action.pointer:
-            return invalid("the empty pointer is the whole value: use DELETE")
+            return invalid("the empty pointer selects the whole value: use DELETE to remove it")
         return pointer_refusal(action.pointer, limits)
     return invalid("only JSON actions take a JSON pointer") if action.pointer else None
 
@@ -617,7 +617,7 @@ def _expect(expect: Expect, limits: RequestLimits) -> Refused | None:
         names = ", ".join(Expect.__match_args__)
         return invalid(f"expect: at least one of {names} must be set, got none")
     if expect.absent:
-        return invalid("expect: absent with something of the entry")
+        return invalid("expect: absent cannot be combined with other fields")
     return (
         too_large("expect.value", len(expect.value or b""), limits.value_bytes)
         or not_int64("expect.version", expect.version)
@@ -664,7 +664,7 @@ class _TxnCheck:
     def _operation(self, operation: Operation, location: str, *, inner: bool) -> Refused | None:
         if isinstance(operation, Txn):
             if inner:
-                return invalid(f"{location}: a transaction inside another must hold none itself")
+                return invalid(f"{location}: transactions can be nested only one level deep")
             return self.transaction(operation, f"{location}.", inner=True)
         self.request_bytes += operation_bytes(operation)
         refused = operation_refusal(operation, self._limits)
@@ -810,9 +810,9 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
     mutation, condition, identity = request.mutation, request.condition, request.identity
     fences = request.fences
     if condition is None and identity is None and not fences:
-        return invalid("a request without condition, identity and fences is its mutation alone")
+        return invalid("a Request needs a condition, an identity or fences")
     if condition is not None and isinstance(mutation, _UNCONDITIONAL):
-        return invalid(f"{type(mutation).__name__} takes no condition around it")
+        return invalid(f"{type(mutation).__name__} cannot be combined with a request condition")
     others = 0
     if condition is not None:
         check = ConditionCheck(limits)
@@ -862,7 +862,7 @@ def _bootstrap(command: Bootstrap) -> Refused | None:
     if not 0 < command.cluster_id <= INT64_MAX:
         return invalid(f"cluster_id is {command.cluster_id}, it must be a positive int64")
     if not names or len(set(names)) != len(names) or len(names) > _NAME_BYTES:
-        return invalid(f"members must be named, each once: {names}")
+        return invalid(f"the member list must have 1 to 255 distinct names: {names}")
     bounds = (getattr(command.limits, name) for name in OF_ALL_VERSIONS)
     if any(not 0 < bound <= INT64_MAX for bound in bounds):
         return invalid(f"a limit is not a positive int64: {command.limits}")
@@ -872,7 +872,7 @@ def _bootstrap(command: Bootstrap) -> Refused | None:
 def _configuration(command: Configure) -> Refused | None:
     names = [peer.name for peer in command.peers]
     if names != sorted(set(names)) or all(peer.is_learner for peer in command.peers):
-        return invalid(f"members must be named in order, each once, and one must vote: {names}")
+        return invalid(f"member names must be sorted and distinct, and include a voter: {names}")
     texts = [*names, *(peer.address for peer in command.peers if peer.address)]
     return (
         not_within("members", len(names), MEMBERS_MAX)
@@ -885,7 +885,7 @@ def _configuration(command: Configure) -> Refused | None:
 def _limits(command: SetLimits) -> Refused | None:
     names = [limit.name for limit in command.limits]
     if len(set(names)) != len(names):
-        return invalid("limits: each once")
+        return invalid("limits: each limit may be given only once")
     refused = not_within("limits", len(names), _NAME_BYTES)
     for limit in command.limits:
         size = len(limit.name.encode(errors="surrogatepass"))

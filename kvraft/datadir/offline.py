@@ -29,7 +29,7 @@ from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotEncoder, SnapshotFile
 from kvraft.v1.cluster_pb2 import SnapshotResponse
 
-ASK_IT = "leave out --data-dir to ask it, or stop it first"
+ASK_IT = "omit --data-dir to use the running node, or stop the node first"
 CANNOT_READ = (StorageError, JournalError, RecordError, CodecError)
 """The exceptions that `stored_state` can raise, in addition to ApplyError."""
 
@@ -67,7 +67,7 @@ def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None)
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, before)
     if not stored.machine.cluster_id:
-        raise WrongDirectory("none of these nodes had joined its cluster yet")
+        raise WrongDirectory("none of these nodes had joined a cluster yet")
     return replace(stored, doubts=found.doubts)
 
 
@@ -101,7 +101,7 @@ def _applied(
         before = end
     elif not index < before <= end:
         raise StorageError(
-            f"what {node} has can end before entry {index + 1} to {end}, not {before}"
+            f"--before must be between {index + 1} and {end} for the log of {node}, got {before}"
         )
     for entry in behind[: before - index - 1]:
         term = entry.term

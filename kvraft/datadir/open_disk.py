@@ -48,20 +48,22 @@ RESTORED_INDEX = 2
 """Log index of a restored snapshot. Index 1 is the placeholder entry of an empty log."""
 HEAD_BYTES = 4096
 """Number of leading bytes of an encoded state that are certain to include its counters."""
-ANOTHER_BACKUP = "take another backup"
-UNPACKED_OR_ANOTHER = f"unpack or decrypt it if it was packed or encrypted, else {ANOTHER_BACKUP}"
+ANOTHER_BACKUP = "use another backup"
+UNPACKED_OR_ANOTHER = (
+    f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
+)
 """Advice for a damaged backup file, to which the usual advice to rejoin does not apply."""
 GONE = (
-    "the data in %s is gone: it was deleted or moved, or its volume was unmounted, while the node "
-    "ran; put it back, or start the node with --rejoin if other members have the data"
+    "the data in %s is gone: it was deleted, moved or unmounted while the node was running; put "
+    "it back, or start the node with --rejoin if other members have the data"
 )
 """Logged when a node exits and its data directory has disappeared."""
 NAMES_ADVICE = (
-    "put these names back (a name can have a new address, and a machine that is gone is replaced "
-    "under its name, with --rejoin); for other names, use `kvraft member` once all nodes run this "
+    "list the original names in --peers (addresses may change; replace a lost machine under its "
+    "old name with --rejoin); to change the names, use `kvraft member` once all nodes run this "
     "version, or save a backup and start a new cluster with --restore"
 )
-GROWING = "--single; to let it grow, add --peer-listen and run `kvraft member add`"
+GROWING = "--single (to add members, set --peer-listen and run `kvraft member add`)"
 
 
 class Backup:
@@ -176,7 +178,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
         if config.restore is not None:
             restore(opened, str(config.restore))
         if not directory.ensure_ballast():
-            logger.warning("no space for the reserve file in %s", path)
+            logger.warning("not enough free disk space to create the reserve file in %s", path)
         on_failure.pop_all()
     return opened
 
@@ -218,8 +220,8 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
     path, name = directory.path, directory.cluster_name
     if name and cluster not in ("", name):
         raise WrongDirectory(
-            f"{path} has data of the cluster {name}, which keeps its name, and --cluster says "
-            f"{cluster}",
+            f"{path} has data of the cluster {name}, but --cluster is {cluster}; a cluster cannot "
+            "be renamed",
             COPY_ADVICE,
         )
 
@@ -245,7 +247,7 @@ def check_members(
     has_log = disk.exists(directory.wal_path) and disk.listdir(directory.wal_path)
     if len(peers) == 1 and not members and has_log:
         raise WrongDirectory(
-            f"--single: the node in {directory.path} was rejoining a larger cluster"
+            f"cannot use --single: the node in {directory.path} was rejoining a larger cluster"
         )
     if not members or set(members) == set(peers):
         return
@@ -253,9 +255,9 @@ def check_members(
     if 1 in (len(members), len(peers)):  # even without a cluster ID: one node is a quorum
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
-            f"{directory.path} has data of a cluster of {names}",
-            f"start it as before, with {option}; or save a backup of it, and --restore that into a "
-            "new directory",
+            f"{directory.path} has data of a cluster with the members {names}",
+            f"start the node as before, with {option}; or save a backup and load it into a new "
+            "directory with --restore",
         )
     if directory.identity.cluster_id:
         raise WrongDirectory(
@@ -274,8 +276,8 @@ def refuse_single(directory: DataDirectory) -> None:
         and not directory.identity.rejoining
     ):
         raise WrongDirectory(
-            f"--join: {directory.path} has the data of a store of one node",
-            "start that with --single, or join with an empty directory",
+            f"cannot use --join: {directory.path} holds the data of a single-node store",
+            "start the node with --single, or join with an empty directory",
         )
 
 
@@ -310,7 +312,7 @@ def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
         if log.last_index == FIRST_INDEX:
             directory.save_identity(dataclasses.replace(identity, rejoining=True))
             return
-    logger.info("%s holds data: --rejoin is not needed now, and may stay set", directory.path)
+    logger.info("%s holds data, so --rejoin is not needed now; it can stay set", directory.path)
 
 
 def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
@@ -319,7 +321,9 @@ def open_contents(disk: Disk, directory: DataDirectory) -> OpenDisk:
     wal = WriteAheadLog.open(disk, directory.wal_path, disk_id=directory.identity.disk_id)
     if directory.identity.cluster_id and not wal.sequence:
         # A member has cast votes and acknowledged entries, so it must not start with an empty log.
-        raise DamagedFile(directory.wal_path, 0, "the log of a member of a cluster is gone")
+        raise DamagedFile(
+            directory.wal_path, 0, "the log is missing, but the node is a cluster member"
+        )
     return OpenDisk(disk, directory, wal, snapshots)
 
 
@@ -331,19 +335,19 @@ def restore(opened: OpenDisk, path: str) -> None:
         try:
             is_another = identity.origin != _origin_of(verify_backup(opened.disk, path))
         except StorageError:
-            logger.warning("%s cannot be read, so nobody knows if it is what was restored", path)
+            logger.warning("cannot read %s to verify that it is the backup restored earlier", path)
             return
         if is_another:
             raise WrongDirectory(
-                f"{opened.directory.path} was restored from another backup than {path}",
+                f"{opened.directory.path} was restored from a different backup than {path}",
                 "start on an empty directory",
             )
         return
     if identity.cluster_id or opened.wal.sequence or opened.snapshots.current is not None:
         raise WrongDirectory(
-            f"{opened.directory.path}: --restore needs an empty directory, this one holds the data "
-            f"of {identity.node_name}",
-            "start without --restore, or name an empty directory",
+            f"{opened.directory.path}: --restore needs an empty directory, but this one holds the "
+            f"data of {identity.node_name}",
+            "start without --restore, or choose an empty directory",
         )
     try:
         backup, state = read_backup(opened.disk, path)
@@ -393,5 +397,5 @@ def load_state(backup: SnapshotFile) -> StateMachine:
     except UnknownCommandError as error:
         raise StorageError(f"{backup.path} needs a newer kvraft: {error}") from error
     except CodecError as error:
-        problem = f"it holds no state of kvraft: {error}"
+        problem = f"the content is not a valid kvraft state: {error}"
         raise DamagedFile(backup.path, 0, problem, ANOTHER_BACKUP) from error

@@ -33,8 +33,9 @@ logger = logging.getLogger("kvraft")
 PROBE_TIMEOUT_S: Final = 5.0
 """Timeout for the other members to respond. The node then exits, for its supervisor to retry."""
 LEFT_ADVICE: Final = (
-    "nothing was changed, and the next start tries again. If a majority is damaged, save what "
-    "their directories have together: kvraft snapshot save --data-dir A --data-dir B FILE"
+    "nothing was changed, and the next start will try again. If a majority of the nodes is "
+    "damaged, combine their data into a backup: kvraft snapshot save --data-dir A --data-dir B "
+    "FILE"
 )
 
 
@@ -58,30 +59,36 @@ def obstacles(
 ) -> Iterator[str]:
     """Yield each reason not to quarantine the data, given the other members' HELLO messages."""
     if is_set_aside(Path(directory.path).name):
-        yield "this folder has data that was set aside; check --data-dir"
+        yield "this folder holds damaged data that was set aside earlier; check --data-dir"
     if directory.stopped:
-        yield f"it had stopped because {directory.stopped}"
+        yield f"the node had stopped because {directory.stopped}"
     if directory.lacks_bytes:
-        yield f"its disk lacks {(directory.lacks_bytes >> 20) + 1} MiB for a second copy"
+        yield (
+            f"the disk needs {(directory.lacks_bytes >> 20) + 1} MiB more free space for a second "
+            "copy of the data"
+        )
     voters = [name for name in others if name not in heard or not heard[name].is_learner]
     for name in voters:
         if why := _no_voter(heard.get(name)):
             yield f"{name} {why}"
     if len(voters) < 2:
-        yield "the other members are no majority without it"
+        yield "the other members do not form a quorum without this node"
     if len({directory.cluster_id, *(each.cluster_id for each in heard.values())} - {0}) > 1:
-        yield "the members that answer are of another cluster"
+        yield "the responding members belong to another cluster"
     shown = [each.committed.log_index for each in heard.values() if each.committed]
     if max(shown, default=0) < directory.committed_index:
-        yield f"no other member shows entry {directory.committed_index}, which was committed here"
+        yield (
+            f"no other member reports entry {directory.committed_index}, which this node had "
+            "committed"
+        )
 
 
 def _no_voter(hello: Hello | None) -> str | None:
     if hello is None:
-        return "does not answer"
+        return "does not respond"
     is_listed = not hello.members or hello.is_disk(hello.members.get(hello.name))
     counts = hello.cluster_id and is_listed and not hello.rejoining
-    return None if counts else "has no data that counts"
+    return None if counts else "is not a voter with valid data"
 
 
 class _PeerProbe:
@@ -174,10 +181,11 @@ async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -
                     probe.news.clear()
         await transport.close()
         if why := next(obstacles(directory, probe.others(), probe.heard), None):
-            raise StorageError(f"{damage}; it cannot rejoin now, as {why}", LEFT_ADVICE)
+            raise StorageError(f"{damage}; the node cannot rejoin now, because {why}", LEFT_ADVICE)
         folder = directory.set_aside()
     logger.warning(
-        "%s; its data is set aside in %s, and it gets that of the others; check its disk",
+        "%s; the damaged data was set aside in %s, and the node will copy the data from the "
+        "other members; check the disk",
         damage,
         folder,
     )

@@ -22,7 +22,7 @@ from kvraft.storage.segment import MARK
 from kvraft.storage.set_aside import folders_set_aside
 from kvraft.storage.snapshot_file import SnapshotFile
 
-_MORE_DATA = "add another node's, or restore a backup"
+_MORE_DATA = "add another node's data directory, or restore a backup"
 
 
 class _Id(NamedTuple):
@@ -97,8 +97,8 @@ class _Pieces:
         while at.log_index > base.log_index:
             if at not in self._entries:
                 raise StorageError(
-                    f"entry {at.log_index} is damaged or gone in all of these directories, and no "
-                    "snapshot that has it is whole",
+                    f"entry {at.log_index} is damaged or missing in all of these directories, and "
+                    "no intact snapshot contains it",
                     _MORE_DATA,
                 )
             found.append(self._entries[at])
@@ -112,7 +112,8 @@ class _Pieces:
 
 def _parted(index: int) -> WrongDirectory:
     return WrongDirectory(
-        f"these directories differ in entry {index}: one is of a copy that has gone on by itself"
+        f"these directories differ in entry {index}: one of them is from a copy of the cluster "
+        "that has diverged"
     )
 
 
@@ -135,7 +136,7 @@ def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
         for each in locked:
             log = logs[each.path] = pieces.add(good_records(disk, each.wal_path, each.disk_id))
             if not (each.disk_id or log.cluster_id):
-                raise WrongDirectory(f"{each.path} no longer says of which cluster it is")
+                raise WrongDirectory(f"{each.path} is too damaged to identify its cluster")
             log.cluster_id = log.cluster_id or each.cluster_id
             log.committed_index = max(log.committed_index, each.committed_index)
             snapshots += whole_snapshots(disk, each.snapshot_path)
@@ -148,7 +149,7 @@ def salvage(disk: Disk, paths: Sequence[str]) -> Salvaged:
 
 def _require_one_cluster(ids: Iterable[int]) -> None:
     if len(set(ids) - {0}) > 1:
-        raise WrongDirectory("these directories are of different clusters")
+        raise WrongDirectory("these directories belong to different clusters")
 
 
 def _doubts(logs: Mapping[str, _Log], last_index: int) -> list[str]:
@@ -156,12 +157,12 @@ def _doubts(logs: Mapping[str, _Log], last_index: int) -> list[str]:
     committed = max(log.committed_index for log in logs.values())
     if last_index < committed:
         raise StorageError(
-            f"entry {committed} was committed, and none of these directories has it whole",
+            f"entry {committed} was committed, but none of these directories has an intact copy",
             _MORE_DATA,
         )
     return [
-        f"the end of the log in {path} is damaged: writes behind entry {last_index} may have been "
-        "acknowledged, and are missing"
+        f"the end of the log in {path} is damaged: writes after entry {last_index} are missing, "
+        "and may have been acknowledged"
         for path, log in logs.items()
         if log.last_index + log.lost_behind > last_index
     ]

@@ -77,12 +77,12 @@ def _tidy(data: bytes, kind: str, name: str) -> bytes:
     text = _text(data)
     blocks = [(match[1], match[2]) for match in _BLOCK.finditer(text)]
     if not text.strip("\0 \t\r\n\xef\xbb\xbf"):
-        raise PemError("it is empty: is it just being written?")
+        raise PemError("the file is empty (it may still be being written)")
     if text.count(_BEGIN) > len(blocks):
-        raise PemError("it breaks off in the middle: is it just being written?")
+        raise PemError("a PEM block is incomplete (the file may still be being written)")
     found = [_block(label, body) for label, body in blocks if label.endswith(kind)]
     if not found:
-        raise PemError(f"it has no {name} in PEM")
+        raise PemError(f"the file contains no {name} in PEM format")
     return "".join(found).encode()
 
 
@@ -98,7 +98,7 @@ def _block(label: str, body: str) -> str:
 
 
 def _no_password() -> str:
-    raise ValueError("the key is encrypted; give an unencrypted one")
+    raise ValueError("the key is encrypted; use an unencrypted key")
 
 
 @contextmanager

@@ -51,10 +51,10 @@ class CertificateReloader:
             for each in self._used.values():
                 try:
                     if await asyncio.to_thread(each.refresh):
-                        logger.info("%s and its key and CA are read again", each)
+                        logger.info("reloaded the TLS certificate %s with its key and CA", each)
                         self._tell()
                 except TlsError as error:
-                    logger.warning("%s; what was read before stays in use", error)
+                    logger.warning("%s; the previously loaded files stay in use", error)
 
     def _tell(self) -> None:
         for problem in self._due():

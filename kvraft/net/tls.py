@@ -123,7 +123,7 @@ class Certificates:
         server = _accepting(pem, self._files)
         client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, self._files)
         if instead_of is not None and (fault := self._new_fault(instead_of, pem)):
-            raise TlsError(f"{fault} (if that is meant, restart the node)")
+            raise TlsError(f"{fault} (if this is intended, restart the node)")
         # Once gRPC works, a reload must not switch to files that gRPC cannot use.
         self.without_grpc, self._may_lack_grpc = without_grpc, without_grpc is not None
         self._chain = [*certificates_in(pem.cert)]
@@ -187,14 +187,14 @@ def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
     own = next(certificates_in(pem.cert), None)
     if own is not None and own.key not in FOR_GRPC:
         return (
-            f"TLS cert file {files.cert} has a key of {own.key}, with which gRPC lets no client "
-            f"in: use {_listed(FOR_GRPC)}"
+            f"TLS cert file {files.cert} has a key that gRPC does not support ({own.key}): use "
+            f"{_listed(FOR_GRPC)}"
         )
     keys = [each.key for each in certificates_in(pem.ca)]
     if keys and not set(keys) & set(AUTHORITIES_FOR_GRPC):
         return (
-            f"TLS ca file {files.ca} has only keys of {_listed(sorted(set(keys)))}, whose "
-            f"signatures gRPC cannot check: use {_listed(AUTHORITIES_FOR_GRPC)}"
+            f"TLS ca file {files.ca} has only keys whose signatures gRPC cannot verify "
+            f"({_listed(sorted(set(keys)))}): use {_listed(AUTHORITIES_FOR_GRPC)}"
         )
     return None
 
@@ -240,7 +240,7 @@ def _context(protocol: int, pem: TlsPem, files: TlsFiles) -> ssl.SSLContext:
         load_pair(context, pem.cert, pem.key)
     except PemError as error:
         raise TlsError(
-            f"TLS cert file {files.cert} and key file {files.key} do not fit: {error}"
+            f"TLS cert file {files.cert} and key file {files.key} do not match: {error}"
         ) from error
     return context
 

@@ -112,7 +112,9 @@ class DataDirectory:
         """Raise WrongDirectory if the data directory has vanished or been swapped for another."""
         with suppress(DamagedFile, DiskFailed):  # the identity file exists but is unreadable
             if identity_of(self._disk, self.path).disk_id != self.identity.disk_id:
-                raise WrongDirectory(f"{self.path}: other data was put there while the node ran")
+                raise WrongDirectory(
+                    f"{self.path} was replaced by another data directory while the node was running"
+                )
 
     def ensure_ballast(self, size: int = BALLAST_BYTES) -> bool:
         """Allocate the reserve file if it is missing; return False if there is not enough space.
@@ -228,8 +230,8 @@ def _created(
     if strange:
         raise MissingIdentity(
             f"{path}: no identity file, but the directory is not empty (it holds {strange[0]})",
-            "if it was this node's, keep it for inspection and start on an empty directory with "
-            "--rejoin",
+            "if this was the node's directory, keep it for inspection and start on an empty "
+            "directory with --rejoin",
         )
     identity = DirectoryIdentity(
         node_name=node_name, cluster_id=0, disk_id=new_disk_id, rejoining=rejoin, origin=0
@@ -263,5 +265,5 @@ def _read(disk: Disk, path: str) -> DirectoryIdentity:
     try:
         return DirectoryIdentity(**fields)
     except TypeError as error:
-        problem = f"its fields are not those of an identity ({error})"
+        problem = f"the identity file has unexpected fields ({error})"
         raise DamagedFile(file, 0, problem, NEWER_ADVICE) from error

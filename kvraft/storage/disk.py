@@ -31,8 +31,8 @@ _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
 """Error codes from file systems that do not support fsync, or not on directories."""
 CANNOT_SYNC_DIRECTORIES = (
-    "this file system cannot make new files durable, as is so for folders that are shared from "
-    "Windows; use a local disk of Linux, or in a container a named volume"
+    "this file system cannot make new files durable (typical of folders shared from Windows); "
+    "use a local Linux disk, or a named volume in a container"
 )
 
 
@@ -125,7 +125,10 @@ class OsDisk:
         with _explained("stat", str(existing)):
             while not existing.is_dir():
                 if existing.is_symlink():
-                    to = f"it is a link to {existing.readlink()}, where no directory is (mounted?)"
+                    to = (
+                        f"it is a link to {existing.readlink()}, which is not a directory; check "
+                        "the mount"
+                    )
                     raise DiskFailed(str(existing), "mkdir", to)
                 missing.append(existing)
                 existing = existing.parent
@@ -351,7 +354,7 @@ def _storage_error(error: OSError, operation: str, path: str) -> StorageError:
     if error.errno in _NO_SPACE:
         return DiskFull(path, _free_bytes(str(Path(path).parent)), operation)
     if error.errno == errno.ESPIPE:
-        return DiskFailed(path, operation, "this is a pipe; save what comes through it to a file")
+        return DiskFailed(path, operation, "the path is a pipe; save its content to a file first")
     return DiskFailed(path, operation, error.strerror or str(error))
 
 

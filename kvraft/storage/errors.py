@@ -55,7 +55,7 @@ class UnreadableFile(DamagedFile):
     """The device cannot read a file, or the file system reports a checksum error."""
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
-        super().__init__(file, offset, f"it cannot be read from there on ({reason})")
+        super().__init__(file, offset, f"the rest of the file cannot be read ({reason})")
 
 
 class WrongDirectory(StorageError):
@@ -80,7 +80,7 @@ class DiskFull(StorageError):
     """A write failed because disk space, a quota or the file size limit is exhausted."""
 
     def __init__(self, path: str, free_bytes: int, operation: str) -> None:
-        used_up = "it may be the number of files (df -i), a quota or ulimit -f; "
+        used_up = "the cause may be the inode limit (df -i), a quota or ulimit -f;"
         super().__init__(
             f"disk full: {operation} of {path} failed with {free_bytes} bytes free",
             f"{used_up if free_bytes > NO_BYTES else ''}free some space and start the node again",

@@ -80,7 +80,7 @@ def _parsed(file: SmallFile) -> NodeMetadata:
     try:
         return NodeMetadata(**json.loads(file.payload or b"{}"))
     except TypeError as error:
-        problem = f"its fields are unknown here ({error})"
+        problem = f"the file has fields that this kvraft does not know ({error})"
         raise DamagedFile(file.path, 0, problem, NEWER_ADVICE) from error
 
 

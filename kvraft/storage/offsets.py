@@ -56,5 +56,5 @@ class Offsets:
                 found.append(Record(frame.sequence, frame.kind, frame.version, payload))
             at = frame.end
         if not found or found[0].sequence != sequence:
-            raise DamagedLog(path, offset + at, f"the record of sequence {sequence} is bad")
+            raise DamagedLog(path, offset + at, f"log record {sequence} is corrupt")
         return found

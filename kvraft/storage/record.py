@@ -120,7 +120,7 @@ def read_file(disk: Disk, path: str, *, kind: int) -> bytes:
         raise DamagedFile(
             path,
             0,
-            f"it is of version {frame.version}, this version reads 1",
+            f"the file has format version {frame.version}, but this kvraft reads version 1",
             NEWER_ADVICE,
         )
     return data[frame.start : frame.end]

@@ -58,8 +58,8 @@ def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
             raise DamagedLog(
                 path,
                 0,
-                f"it should start at sequence {log.sequence + 1}: a segment is missing, or the one "
-                "before it was cut short",
+                f"the segment should start at sequence {log.sequence + 1}: a segment is missing, "
+                "or the previous segment is truncated",
             )
         data = disk.read(path)
         segment = read_segment(memoryview(data), path, first, disk_id)
@@ -86,7 +86,7 @@ def _check_whole(segment: Segment, path: str, size: int) -> None:
         raise DamagedLog(
             path,
             segment.end,
-            f"no good record of sequence {segment.sequence + 1}, but a later segment exists",
+            f"log record {segment.sequence + 1} is missing or corrupt, but a later segment exists",
         )
 
 
@@ -107,8 +107,8 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
             raise DamagedLog(
                 path,
                 segment.end,
-                f"the record of sequence {missing} is bad, yet the record "
-                f"at offset {offset} proves that it was durable",
+                f"log record {missing} is corrupt, and the record at offset {offset} proves that "
+                "it was durable",
             )
 
 
@@ -117,7 +117,7 @@ def _forget(disk: Disk, directory: str, segment: Segment, *, only: bool) -> None
     path = segment_path(directory, segment.first)
     if only and segment.first != 1:
         raise DamagedLog(
-            path, segment.end, "its first records are bad, and older segments were dropped for it"
+            path, segment.end, "the first records are corrupt, and no older segment remains"
         )
     disk.remove(path)
 

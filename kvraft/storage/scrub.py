@@ -134,7 +134,7 @@ class Scrubber:
                     break
                 at, sequence = frame.end, frame.sequence
             if not at:
-                raise DamagedLog(path, offset, f"no good record of sequence {sequence + 1}")
+                raise DamagedLog(path, offset, f"log record {sequence + 1} is missing or corrupt")
             offset += at
             yield
 

@@ -92,12 +92,15 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
         raise DamagedLog(
             path,
             0,
-            f"it is of format {frame.version}, this version reads {FORMAT}",
+            f"the segment has format version {frame.version}, but this kvraft reads version "
+            f"{FORMAT}",
             NEWER_ADVICE,
         )
     segment.preamble, owner = _SEGMENT_PAYLOAD.unpack_from(data, frame.start)
     if owner != disk_id:
-        raise DamagedLog(path, 0, f"it was written for disk {owner}, this is disk {disk_id}")
+        raise DamagedLog(
+            path, 0, f"the segment was written for disk {owner}, but this is disk {disk_id}"
+        )
     segment.sequence, segment.end, segment.durable = segment.first, frame.end, frame.durable
     segment.starts.append((frame.sequence, 0))
 

@@ -43,4 +43,4 @@ class SmallFile:
 def require_content(disk: Disk, path: str, content: bytes) -> None:
     """Raise StorageError unless the file, read without the page cache, equals `content`."""
     if disk.read_uncached(path, 0, len(content) + 1) != content:
-        raise DamagedFile(path, 0, "it is not what this node wrote")
+        raise DamagedFile(path, 0, "the content differs from what this node wrote")

@@ -156,7 +156,7 @@ def verifying(disk: Reader, path: str) -> Iterator[SnapshotFile]:
         digest.update(block)
         yield found
     if digest.digest() != found.digest:
-        raise DamagedSnapshot(path, 0, "its content does not have the digest of its footer")
+        raise DamagedSnapshot(path, 0, "the content does not match the digest in the footer")
 
 
 def _described(disk: Reader, path: str) -> SnapshotFile:
@@ -176,7 +176,7 @@ def _described(disk: Reader, path: str) -> SnapshotFile:
 
 def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     if len(head) < _HEADER.size or head[:4] != _MAGIC:
-        raise DamagedSnapshot(path, 0, "it does not begin as a snapshot does")
+        raise DamagedSnapshot(path, 0, "the file is not a kvraft snapshot")
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
     end = _HEADER.size + meta_bytes
     as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
@@ -184,7 +184,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
         raise DamagedSnapshot(
             path,
             4,
-            f"it is of version {version}, this version reads {_VERSION}",
+            f"the file has format version {version}, but this kvraft reads version {_VERSION}",
             "use the version of kvraft that wrote it",
         )
     if not _has_checksum(head[: end + _CHECKSUM.size]):

@@ -50,7 +50,7 @@ class SnapshotWriter:
             raise DamagedSnapshot(
                 self._path,
                 0,
-                f"what arrived has the digest {digest.hex()}, not {expected_digest.hex()}",
+                f"the received snapshot has the digest {digest.hex()}, not {expected_digest.hex()}",
                 "transfer it again",
             )
         self._file.write(self._encoder.finish())
@@ -132,10 +132,12 @@ class SnapshotStore:
         current, pointer = self.pointer.path, json.loads(self.pointer.payload)
         path = f"{self.directory}/{pointer['file']}"
         if pointer["file"] not in names:
-            raise DamagedSnapshot(path, 0, f"{current} names it, but it is missing")
+            raise DamagedSnapshot(
+                path, 0, f"the snapshot is missing, although {current} refers to it"
+            )
         snapshot = verify_backup(self.disk, path)
         if snapshot.digest.hex() != pointer["digest"]:
-            raise DamagedSnapshot(path, 0, f"{current} names a snapshot with another digest")
+            raise DamagedSnapshot(path, 0, f"{current} expects a snapshot with a different digest")
         return snapshot
 
     def _remove_strays(self, names: Sequence[str]) -> None:

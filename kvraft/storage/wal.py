@@ -106,7 +106,7 @@ class WriteAheadLog:
     def append(self, kind: int, version: int, payload: bytes) -> int:
         """Buffer a record without I/O and return its sequence number. Raises ValueError."""
         if not 0 <= kind <= LAST_FREE_KIND:
-            raise ValueError(f"kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
+            raise ValueError(f"the kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
         if len(payload) > MAX_RECORD_BYTES:
             raise ValueError(
                 f"log record of {len(payload)} bytes, the limit is {MAX_RECORD_BYTES} bytes"

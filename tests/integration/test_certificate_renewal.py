@@ -88,5 +88,5 @@ async def test_no_call_fails_while_certificates_are_replaced(machines, tmp_path)
         await callers
     assert min(written.values()) > 1
     for machine in everyone:
-        machine.says("clients/cert.pem and its key and CA are read again")
-        machine.says("peers/cert.pem and its key and CA are read again")
+        machine.says("clients/cert.pem with its key and CA")
+        machine.says("peers/cert.pem with its key and CA")

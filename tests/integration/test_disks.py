@@ -247,7 +247,7 @@ def test_a_member_without_its_log_does_not_start(cluster) -> None:
     status, log = ended(serve(cluster, node))
 
     assert status == 1
-    assert re.search("the log of a member of a cluster is gone.*--rejoin", log)
+    assert re.search("the log is missing, but the node is a cluster member.*--rejoin", log)
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     min((new.data / "wal").iterdir()).unlink()
     new.join(machines["n1"], *tls)
 
-    new.says("its data is set aside")
+    new.says("the damaged data was set aside")
     with new.client() as kv:
         assert (kv.get("k").value, kv.status()[0].cluster_name) == (b"v", "shop")
 
@@ -136,14 +136,17 @@ def test_wrong_requests_are_refused_at_every_node(machines):
         with machine.client() as kv:
             until(lambda: all(it.peer_address and it.endpoint for it in kv.members()), LIMIT_S)
     wrong = [
-        ({"n1": free}, f"n1 is a member already, at {n1.peer}"),
-        ({"n4": n1.peer}, "is the address of n1"),
+        ({"n1": free}, f"n1 is already a member, at {n1.peer}"),
+        ({"n4": n1.peer}, "is already the address of n1"),
         ({"n4": n1.endpoint}, "is where clients reach n1"),
-        ({"n4": free, "n5": free}, "is the address of n4"),
+        ({"n4": free, "n5": free}, "is already the address of n4"),
         ({"n4": "0.0.0.0:4380"}, "no node can be reached"),
         ({"n4": "nowhere"}, "expected HOST:PORT"),
         ({"n,4": free}, "printable ASCII"),
-        ({f"m{port}": f"127.0.0.1:{port}" for port in range(1, 7)}, "that would be 9 members"),
+        (
+            {f"m{port}": f"127.0.0.1:{port}" for port in range(1, 7)},
+            "the cluster would have 9 members",
+        ),
     ]
     for machine in machines.values():
         with machine.client() as kv:
@@ -157,7 +160,7 @@ def test_wrong_requests_are_refused_at_every_node(machines):
         kv.transfer_leadership("n1")  # only the leader can, so the client must know it
         remove(kv, n1)
     with machines["n2"].client() as kv:
-        with pytest.raises(InvalidRequest, match="only n2 would vote"):
+        with pytest.raises(InvalidRequest, match="leave n2 as the only voter"):
             kv.remove_member("n3")
         kv.remove_member("n3", allow_single=True)
         kv.put("k", "v")

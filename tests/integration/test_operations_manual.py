@@ -233,7 +233,7 @@ def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     site.stop("1")
     site.change("1", '"shop"', '"bank"')
     site.start("1")
-    until(lambda: "the cluster shop, which keeps its name" in site.log("1"), LIMIT_S)
+    until(lambda: "the cluster shop, but --cluster is" in site.log("1"), LIMIT_S)
 
 
 def contradict(data):
@@ -278,7 +278,7 @@ def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
     site.stop("1")
     site.start("1")
     assert site.nodes.pop("1").wait(LIMIT_S) == 1
-    assert "start it as before, with --single" in site.log("1")
+    assert "start the node as before, with --single" in site.log("1")
     (site.data("1") / "identity").unlink()
     site.start("1", single)
     assert site.nodes.pop("1").wait(LIMIT_S) == 1
@@ -348,7 +348,7 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
 
     for number in "12":
         assert site.nodes[number].wait(LIMIT_S) == 1
-        assert "it cannot rejoin now, as n" in site.log(number)
+        assert "the node cannot rejoin now, because n" in site.log(number)
         assert not (site.data(number) / "damaged-1").exists()
     site.stop()
     for number in "123":

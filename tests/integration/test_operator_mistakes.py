@@ -176,7 +176,7 @@ def test_another_backup_for_a_restored_node_is_refused(machines):
     alone.stop()
     alone.start(list(machines.values()), "--restore", str(second))
     assert alone.ended() == 1
-    alone.says(f"{alone.data} was restored from another backup than {second}")
+    alone.says(f"{alone.data} was restored from a different backup than {second}")
 
 
 def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):

@@ -85,7 +85,7 @@ def test_a_good_backup_is_accepted_after_an_unreadable_one(idle_cluster, backup,
     refused = command(idle_cluster, "--restore", str(rubbish))
     begun = command(idle_cluster, "--restore", str(backup))
 
-    assert (refused.exit_code, "take another backup" in refused.stderr) == (1, True)
+    assert (refused.exit_code, "use another backup" in refused.stderr) == (1, True)
     assert begun.exit_code == 0, begun.stderr
     assert count(idle_cluster) == KEYS
     again = command(idle_cluster, "--restore", str(backup))

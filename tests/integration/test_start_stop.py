@@ -83,7 +83,7 @@ def test_an_invalid_backup_is_one_line_of_error_with_advice(idle_cluster, tmp_pa
     rubbish.write_bytes(b"no backup")
     line = refused(serve(idle_cluster, idle_cluster.nodes[0], "--restore", str(rubbish)))
 
-    assert "take another backup" in line
+    assert "use another backup" in line
     assert "--rejoin" not in line
 
 

@@ -147,10 +147,10 @@ def has_no_setting(world):
 
 
 OBSTACLES = {
-    "B does not answer": lambda world: world.crash("B"),
-    "A does not answer": lambda world: world.cut("A", "C"),
-    "MiB for a second copy": lambda world: world["C"].disk.fill(left=100),
-    "it had stopped because B has another history": has_stopped,
+    "B does not respond": lambda world: world.crash("B"),
+    "A does not respond": lambda world: world.cut("A", "C"),
+    "MiB more free space for a second copy": lambda world: world["C"].disk.fill(left=100),
+    "the node had stopped because B has another history": has_stopped,
     "start the version of kvraft that wrote it": is_newer,
     "with --rejoin": has_no_setting,
 }
@@ -182,7 +182,7 @@ def test_the_only_data_with_a_committed_entry_stays_where_it_is(world):
 
     assert not world["C"].start()
 
-    assert "which was committed here" in world["C"].refusal
+    assert "which this node had committed" in world["C"].refusal
 
 
 # -- Salvage
@@ -253,7 +253,7 @@ def test_entries_that_only_two_damaged_logs_have_are_all_there(world):
 
 
 @pytest.mark.parametrize(
-    ("value", "told"), [(b"first", "is damaged or gone in all"), (b"second", "was committed")]
+    ("value", "told"), [(b"first", "is damaged or missing in all"), (b"second", "was committed")]
 )
 def test_an_entry_that_is_damaged_everywhere_is_named(world, value, told):
     write_without_c(world, "first", "second")
@@ -333,10 +333,10 @@ def test_a_directory_without_its_identity_is_known_by_its_log(world):
     stranger.flip_bit(f"{DATA}/identity", 40, 0)
     own = world["C"].insert(stranger)
 
-    with pytest.raises(StorageError, match=r"different clusters|of a copy"):
+    with pytest.raises(StorageError, match=r"different clusters|from a copy"):
         salvaged(world)
     stranger.remove(FIRST_SEGMENT)
-    with pytest.raises(StorageError, match="no longer says of which cluster"):
+    with pytest.raises(StorageError, match="too damaged to identify its cluster"):
         salvaged(world)
     world["C"].insert(own)
 
@@ -360,5 +360,5 @@ def test_a_copy_that_has_gone_on_by_itself_is_refused():
             world.run(0.2)
             disk.mount(value, world["A"].disk.clone())
 
-    with pytest.raises(StorageError, match="has gone on by itself"):
+    with pytest.raises(StorageError, match="has diverged"):
         salvage(disk, [f"one/{DATA}", f"other/{DATA}"])

@@ -99,7 +99,7 @@ def test_keys_that_grpc_does_not_take_are_refused_for_clients_only(tmp_path, nam
     if name in ("RSA", "P-256", "P-384"):
         Certificates(files, for_grpc=True)
     else:
-        with pytest.raises(TlsError, match=f"key of {name}, .* RSA, P-256 or P-384"):
+        with pytest.raises(TlsError, match=f"does not support .{name}.: use RSA, P-256 or P-384"):
             Certificates(files, for_grpc=True)
 
 
@@ -120,7 +120,7 @@ def test_with_http_such_a_key_is_taken_but_never_in_place_of_a_good_one(tmp_path
     files = write(tmp_path, KEYS["Ed25519"]())
     used = Certificates(files, for_grpc=True, for_http=True)
     (problem,) = CertificateReloader({"client": used}).problems()
-    assert "Ed25519, with which gRPC lets no client in" in problem.fact
+    assert "key that gRPC does not support (Ed25519)" in problem.fact
 
     write(tmp_path, KEYS["RSA"]())
     assert [used.refresh(), used.refresh()] == [False, True]
@@ -133,7 +133,7 @@ def test_with_http_such_a_key_is_taken_but_never_in_place_of_a_good_one(tmp_path
 
 
 def test_an_authority_whose_signatures_grpc_cannot_check_is_refused(tmp_path):
-    with pytest.raises(TlsError, match=r"ca file .* signatures gRPC cannot check"):
+    with pytest.raises(TlsError, match=r"ca file .* signatures gRPC cannot verify"):
         Certificates(write(tmp_path, KEYS["P-256"](), KEYS["another type"]()), for_grpc=True)
     Certificates(write(tmp_path, KEYS["P-256"](), KEYS["Ed25519"]()), for_grpc=True)
 

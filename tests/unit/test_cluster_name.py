@@ -29,9 +29,7 @@ def test_another_name_is_refused_with_the_way_out_and_changes_nothing(config):
     before = contents(config.data_dir)
     with pytest.raises(WrongDirectory) as refused:
         open_disk(replace(config, cluster="staging"))
-    assert "data of the cluster shop, which keeps its name, and --cluster says staging" in str(
-        refused.value
-    )
+    assert "data of the cluster shop, but --cluster is staging" in str(refused.value)
     assert "`kvraft snapshot save`" in str(refused.value)
     assert "--restore" in str(refused.value)
     assert contents(config.data_dir) == before

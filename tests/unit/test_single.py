@@ -49,7 +49,9 @@ def test_data_of_another_size_is_refused_once_it_has_voted(tmp_path, before, now
         opened.save_metadata(NodeMetadata(members=dict.fromkeys(config.peers or ["n1"], 1)))
         opened.save_identity(cluster_id, rejoining=False)
 
-    with pytest.raises(WrongDirectory, match=r"a cluster of n1.*as before, with --.*--restore"):
+    with pytest.raises(
+        WrongDirectory, match=r"a cluster with the members n1.*as before, with --.*--restore"
+    ):
         open_disk(load([*now, "--data-dir", str(tmp_path / "d")], {}))
 
 
@@ -59,7 +61,7 @@ def test_a_store_that_has_grown_needs_its_port_for_peers(tmp_path):
         grown = dict.fromkeys(("n1", "n4", "n5"), "h:1")
         opened.save_metadata(NodeMetadata(members={"n1": 1}, addresses=grown))
 
-    with pytest.raises(WrongDirectory, match="a cluster of n1, n4, n5"):
+    with pytest.raises(WrongDirectory, match="a cluster with the members n1, n4, n5"):
         open_disk(load(["--single", *where], {}))
     for words in (["--single", "--peer-listen", "127.0.0.1:1"], THREE):
         open_disk(load([*words, *where], {})).close()
@@ -70,7 +72,7 @@ def test_it_does_not_join_with_its_data(tmp_path):
     with closing(open_disk(load(["--single", *where], {}))) as opened:
         opened.save_metadata(NodeMetadata(members={"n1": 1}))
 
-    with pytest.raises(WrongDirectory, match="has the data of a store of one node"):
+    with pytest.raises(WrongDirectory, match="holds the data of a single-node store"):
         open_disk(load(["--join", "127.0.0.1:2", *where], {}))
 
 

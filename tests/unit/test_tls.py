@@ -70,7 +70,7 @@ def test_an_invalid_file_is_named(files, what):
 
 def test_a_key_of_another_certificate_is_refused(files, tmp_path):
     other = write(trustme.CA(), tmp_path, "b")
-    with pytest.raises(TlsError, match=rf"{files.cert} and key file {other.key} do not fit"):
+    with pytest.raises(TlsError, match=rf"{files.cert} and key file {other.key} do not match"):
         Certificates(replace(files, key=other.key))
 
 

@@ -84,9 +84,9 @@ def test_a_compressed_backup_is_not_called_damaged(kvraft, backup, program, comp
         (lambda data: data[:-1], "cut off"),
         (lambda data: data[:100], "cut off"),
         (lambda data: data[:200] + bytes([data[200] ^ 1]) + data[201:], "fails its checksum"),
-        (lambda data: b"", "does not begin as a snapshot does"),
-        (lambda data: b"\xef\xbb\xbf" + data, "does not begin as a snapshot does"),
-        (lambda data: file_of(b"of another program"), "holds no state of kvraft"),
+        (lambda data: b"", "is not a kvraft snapshot"),
+        (lambda data: b"\xef\xbb\xbf" + data, "is not a kvraft snapshot"),
+        (lambda data: file_of(b"of another program"), "is not a valid kvraft state"),
         (lambda data: data[:4] + b"\x09" + data[5:], "its header fails its checksum"),
         (lambda data: data[:4] + b"\x09" + bytes(40), "use the version of kvraft that wrote it"),
     ],
@@ -105,7 +105,10 @@ def test_an_incomplete_backup_is_refused_by_name(kvraft, backup, changed, why):
 def test_what_may_be_packed_or_encrypted_need_not_be_thrown_away(kvraft, backup):
     backup.write_bytes(base64.encodebytes(backup.read_bytes()))
 
-    assert "unpack or decrypt it if" in kvraft("snapshot", "check", str(backup)).stderr
+    assert (
+        "packed or encrypted, unpack or decrypt it"
+        in kvraft("snapshot", "check", str(backup)).stderr
+    )
 
 
 def test_a_pipe_is_refused_by_name(kvraft):
@@ -114,7 +117,7 @@ def test_a_pipe_is_refused_by_name(kvraft):
     os.close(end)
     os.close(other)
 
-    assert (refused.exit_code, "this is a pipe" in refused.stderr) == (1, True)
+    assert (refused.exit_code, "the path is a pipe" in refused.stderr) == (1, True)
 
 
 @pytest.mark.parametrize("name", ["", "none"])

@@ -96,7 +96,7 @@ def test_the_content_of_a_file_can_be_given_as_text():
     Client("a:1", ca=FIRST.decode(), cert=CERT.decode(), key=KEY.decode()).close()
     with pytest.raises(InvalidRequest) as raised:
         Client("a:1", cert=CERT.decode(), key=KEY.decode()[:-60])
-    assert str(raised.value).startswith("cannot use key (given as text): it breaks off")
+    assert str(raised.value).startswith("cannot use key (given as text): a PEM block is incomplete")
 
 
 def test_line_ends_in_text_may_be_escaped(start):

@@ -154,14 +154,14 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
     ("raw", "words"),
     [
         (changed(encode_command(Delete(b"k")), 1, 1), "type 3 has version 1"),
-        (changed(encode_command(Delete(b"k")), 7, 2), "delete: 2 where 0 or 1 must stand"),
-        (encode_command(Delete(b"k")) + b"!", "1 bytes behind the end"),
+        (changed(encode_command(Delete(b"k")), 7, 2), "delete: 2 is not a valid flag"),
+        (encode_command(Delete(b"k")) + b"!", "1 unexpected bytes after the end"),
         (encode_command(Delete(b"k"))[:-1], "cut off, 2 bytes expected, 1 left"),
         (b"\x01\x01", "command: cut off, 7 bytes expected, 2 left"),
         (changed(encode_command(HashMarker(1)), 3, 7), "hash_marker: cut off, 8 bytes"),
         (
             changed(encode_command(HashMarker(1)), 3, 9) + b"!",
-            "hash_marker: 1 bytes behind the end",
+            "hash_marker: 1 unexpected bytes after the end",
         ),
         (changed(encode_command(Put(b"k", b"")), 24, 9), "put: cut off, 9 bytes expected, 1 left"),
         (changed(encode_command(Put(b"k", b"")), 7, 16), "put: unknown options 0x10"),
@@ -169,7 +169,10 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
             changed(encode_command(CompareAndSet(b"k", b"", Expect())), 7, 8),
             "compare_and_set: unknown options 0x08",
         ),
-        (changed(encode_command(Put(b"k", b"", ttl_ms=5)), 7, 0), "put: 5 where an absent number"),
+        (
+            changed(encode_command(Put(b"k", b"", ttl_ms=5)), 7, 0),
+            "put: 5 is given for an absent number",
+        ),
         (
             changed(encode_command(CompareAndSet(b"", b"", Expect())), 26, 32),
             "compare_and_set: unknown options 0x20",
@@ -180,13 +183,16 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         ),
         (changed(asked(CLAUSE), 9, 99), "request: 99 is not a valid Target"),
         (changed(asked(CLAUSE), 10, 99), "request: 99 is not a valid Operator"),
-        (changed(asked(CLAUSE), 20, 7), "request: type 7 is no literal"),
+        (changed(asked(CLAUSE), 20, 7), "request: type 7 is not a valid literal"),
         (changed(asked(CLAUSE), 8, 5), "request: unknown condition 5"),
-        (changed(asked(CLAUSE), 7, 3), "request: type 3 is no identity"),
-        (changed(encode_command(Request(Delete(b"k"))), 10, 17), "request: type 17 is no mutation"),
+        (changed(asked(CLAUSE), 7, 3), "request: type 3 is not a valid request ID"),
+        (
+            changed(encode_command(Request(Delete(b"k"))), 10, 17),
+            "request: type 17 is not a mutation",
+        ),
         (
             changed(encode_command(Resolve(KeyRequestId(b""))), 7, 0),
-            "resolve: type 0 is no identity",
+            "resolve: type 0 is not a valid request ID",
         ),
         (changed(encode_command(SetInvariant(b"k", False)), 7, 16), "unknown options 0x10"),
         (
@@ -195,21 +201,21 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         ),
         (
             changed(encode_command(Update(b"k", ADD)), 32, 2),
-            "update: type 2 is no operand of an action",
+            "update: type 2 is not a valid action operand",
         ),
-        (changed(encode_command(Txn(None, (Get(b"k"),))), 10, 2), "txn: type 2 cannot stand"),
+        (changed(encode_command(Txn(None, (Get(b"k"),))), 10, 2), "txn: type 2 is not allowed"),
         (changed(PAGE, 15, 64), "txn: unknown options 0x40"),
         (changed(ACQUIRE, 7, 16), "acquire: unknown options 0x10"),
-        (changed(ACQUIRE, 7, 1), "acquire: 9 where an absent number must be 0"),
+        (changed(ACQUIRE, 7, 1), "acquire: 9 is given for an absent number, which must be 0"),
         (changed(ACQUIRE, 8, 4), "acquire: 4 is not a valid LockMode"),
         (changed(encode_command(Release(b"k")), 7, 16), "release: unknown options 0x10"),
         (encode_command(Release(b"k"))[:-1], "release: cut off|command: cut off"),
         (changed(encode_command(GuardPrefix(b"p")), 7, 4), "guard_prefix: unknown options 0x04"),
-        (frame(24, b"\0\1\0px"), "guard_prefix: 1 bytes behind the end"),
+        (frame(24, b"\0\1\0px"), "guard_prefix: 1 unexpected bytes after the end"),
         (frame(21, b"\xff\xff\xff\xff"), "attach: cut off"),
-        (NOT_A_NUMBER, "nan is no number that JSON has"),
+        (NOT_A_NUMBER, "nan is not a valid JSON number"),
         (DEEP, "request: a condition of more than 64 levels"),
-        (NESTED, "txn: type 12 cannot stand in a transaction here"),
+        (NESTED, "txn: type 12 is not allowed at this position"),
     ],
 )
 def test_a_malformed_command_is_refused(raw, words):
@@ -224,9 +230,9 @@ def test_a_malformed_command_is_refused(raw, words):
             changed(encode_entry(Entry(None, ())), 0, ENTRY_VERSION - 1),
             "new cluster with --restore",
         ),
-        (changed(encode_entry(Entry(7, ())), 1, 0), "stamp 7 without its flag"),
-        (changed(encode_entry(Entry(None, ())), 1, 2), "flags 0x02 are wrong"),
-        (encode_entry(Entry(7, ())) + b"!", "1 bytes behind the end"),
+        (changed(encode_entry(Entry(7, ())), 1, 0), "timestamp 7 is set without its flag"),
+        (changed(encode_entry(Entry(None, ())), 1, 2), "flags 0x02 do not match"),
+        (encode_entry(Entry(7, ())) + b"!", "1 unexpected bytes after the end"),
         (changed(encode_entry(Entry(7, ())), 13, 0xFF), "command: cut off|entry: cut off"),
     ],
 )
@@ -256,9 +262,9 @@ def test_a_command_that_does_not_fit_is_refused(command, name):
     [
         (Txn(levels(65), ()), "a condition of more than 64 levels does not fit"),
         (Request(Delete(b"k"), levels(10_000)), "a condition of more than 64 levels does not fit"),
-        (Txn(None, (Txn(None, (TXN,)),)), "Txn cannot stand in a transaction here"),
-        (Txn(Clause(b"k", Target.JSON, Operator.EQ, (inf,)), ()), "inf is no number"),
-        (Update(b"k", (Action(ActionKind.ADD, True),)), "bool is no operand of an action"),
+        (Txn(None, (Txn(None, (TXN,)),)), "Txn is not allowed at this position"),
+        (Txn(Clause(b"k", Target.JSON, Operator.EQ, (inf,)), ()), "inf is not a valid JSON number"),
+        (Update(b"k", (Action(ActionKind.ADD, True),)), "bool is not a valid action operand"),
     ],
 )
 def test_a_command_that_could_not_be_decoded_is_not_encoded(command, words):
@@ -274,12 +280,15 @@ def test_a_condition_of_as_many_levels_as_can_be_read_returns():
 @pytest.mark.parametrize(
     ("result", "words"),
     [
-        (Replayed(Replayed(MarkerResult(1, 2), 1), 1), "Replayed cannot be kept"),
-        (Replayed(AttachResult(1), 1), "AttachResult cannot be kept"),
-        (Resolved(AcquireResult(1, LockRequestState.QUEUED)), "AcquireResult cannot be kept"),
+        (Replayed(Replayed(MarkerResult(1, 2), 1), 1), "Replayed cannot be a stored result"),
+        (Replayed(AttachResult(1), 1), "AttachResult cannot be a stored result"),
+        (
+            Resolved(AcquireResult(1, LockRequestState.QUEUED)),
+            "AcquireResult cannot be a stored result",
+        ),
         (
             TxnResult(None, (TxnResult(None, (TxnResult(None, ()),)),)),
-            "TxnResult cannot stand in a transaction here",
+            "TxnResult is not allowed at this position",
         ),
     ],
 )
@@ -294,19 +303,28 @@ def test_a_result_that_could_not_be_decoded_is_not_encoded(result, words):
         (b"", "result: cut off"),
         (changed(encode_result(MarkerResult(1, 2)), 0, 99), "result type 99 version 2 is unknown"),
         (changed(encode_result(MarkerResult(1, 2)), 1, 3), "result type 7 version 3 is unknown"),
-        (encode_result(MarkerResult(1, 2)) + b"!", "1 bytes behind the end"),
-        (encode_result(PutResult(ENTRY))[:-1] + b"\2", "2 where 0 or 1 must stand"),
+        (encode_result(MarkerResult(1, 2)) + b"!", "1 unexpected bytes after the end"),
+        (encode_result(PutResult(ENTRY))[:-1] + b"\2", "2 is not a valid flag"),
         (changed(encode_result(Refused(Reason.INVALID, "")), 3, 88), "unknown reason 'XNVALID'"),
         (changed(encode_result(MemberResult(1, "n", 2)), 19, 0xFF), "is not UTF-8"),
-        (changed(encode_result(PutResult(ENTRY)), 42, 2), "2 where 0 or 1 must stand"),
-        (changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 14), "type 14 cannot be kept"),
-        (b"\x0f\2" + bytes(10), "type 0 cannot be kept"),
+        (changed(encode_result(PutResult(ENTRY)), 42, 2), "2 is not a valid flag"),
+        (
+            changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 14),
+            "type 14 cannot be a stored result",
+        ),
+        (b"\x0f\2" + bytes(10), "type 0 cannot be a stored result"),
         (changed(GRANTED, 2, 4), "4 is not a valid LockRequestState"),
         (changed(GRANTED, 3, 6), "6 is not a valid Ending"),
-        (changed(encode_result(ReleaseResult(True)), 2, 2), "2 where 0 or 1 must stand"),
-        (changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 18), "type 18 cannot be kept"),
-        (changed(encode_result(TxnResult(None, (GetResult(None),))), 5, 3), "type 3 cannot stand"),
-        (b"\x0a\2" + b"\0\1\0\x0a" * 100_000, "type 10 cannot stand in a transaction here"),
+        (changed(encode_result(ReleaseResult(True)), 2, 2), "2 is not a valid flag"),
+        (
+            changed(encode_result(Replayed(MarkerResult(1, 2), 3)), 11, 18),
+            "type 18 cannot be a stored result",
+        ),
+        (
+            changed(encode_result(TxnResult(None, (GetResult(None),))), 5, 3),
+            "type 3 is not allowed",
+        ),
+        (b"\x0a\2" + b"\0\1\0\x0a" * 100_000, "type 10 is not allowed at this position"),
     ],
 )
 def test_a_malformed_result_is_refused(raw, words):

@@ -24,10 +24,10 @@ def test_new_members_are_learners_and_adding_them_again_changes_nothing():
 @pytest.mark.parametrize(
     ("addresses", "told"),
     [
-        ({"n1": "h:9"}, "n1 is a member already, at h:1"),
-        ({"n4": "h:1"}, "h:1 is the address of n1"),
-        ({"n4": "h:4", "n5": "h:4"}, "h:4 is the address of n4"),
-        ({name: f"{name}:1" for name in "abcdef"}, "that would be 9 members"),
+        ({"n1": "h:9"}, "n1 is already a member, at h:1"),
+        ({"n4": "h:1"}, "h:1 is already the address of n1"),
+        ({"n4": "h:4", "n5": "h:4"}, "h:4 is already the address of n4"),
+        ({name: f"{name}:1" for name in "abcdef"}, "the cluster would have 9 members"),
     ],
 )
 def test_a_wrong_addition_is_refused(addresses, told):
@@ -39,7 +39,7 @@ def test_a_single_voter_is_left_only_on_request():
     one = without(two, "n2", allow_single=True)
     beside_a_learner = successor(one, (*one.peers, LEARNER))
 
-    assert "only n1 would vote" in without(two, "n2", allow_single=False).message
+    assert "leave n1 as the only voter" in without(two, "n2", allow_single=False).message
     assert without(beside_a_learner, "n0", allow_single=False).peers == one.peers
     assert "the only voter" in without(beside_a_learner, "n1", allow_single=True).message
     assert without(two, "n3", allow_single=False).reason is Reason.MEMBER_UNKNOWN

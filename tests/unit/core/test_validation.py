@@ -75,7 +75,7 @@ REFUSED = [
     (
         CompareAndSet(b"k", b"", replace(ABSENT, version=1)),
         "INVALID",
-        "expect: absent with something of the entry",
+        "expect: absent cannot be combined with other fields",
     ),
     (CompareAndSet(b"", b"", ABSENT), "INVALID", "key: 1 to 4 bytes, got 0"),
     (
@@ -100,7 +100,7 @@ REFUSED = [
     ),
     (CompareAndSet(b"k", b"", Expect(create_revision=1 << 63)), "INVALID", "create_revision"),
     (Delete(b""), "INVALID", "key: 1 to 4 bytes, got 0"),
-    (DeleteRange(b"b", b"a"), "INVALID", "range: start must not lie behind end, got 'b' and 'a'"),
+    (DeleteRange(b"b", b"a"), "INVALID", "range: start must not be after end, got 'b' and 'a'"),
     (DeleteRange(b"kkkkk", None), "TOO_LARGE", "range.start: at most 4 bytes, got 5"),
     (DeleteRange(b"", b"kkkkkk"), "TOO_LARGE", "range.end: at most 5 bytes, got 6"),
     (LeaseGrant(1 << 63), "INVALID", "ttl_ms: an int64, got 9223372036854775808"),
@@ -109,12 +109,12 @@ REFUSED = [
     (LeaseRevoke(100), "INVALID", "lease_id: 1 to 99, got 100"),
     (Bootstrap(0, MEMBERS, ApplyLimits()), "INVALID", "cluster_id is 0"),
     (Bootstrap(1 << 63, MEMBERS, ApplyLimits()), "INVALID", "cluster_id is 9223372036854775808"),
-    (Bootstrap(1, (), ApplyLimits()), "INVALID", r"members must be named, each once: \[\]"),
-    (Bootstrap(1, MEMBERS * 2, ApplyLimits()), "INVALID", "each once"),
+    (Bootstrap(1, (), ApplyLimits()), "INVALID", r"distinct names: \[\]"),
+    (Bootstrap(1, MEMBERS * 2, ApplyLimits()), "INVALID", "distinct names"),
     (
         Bootstrap(1, tuple(Member(f"n{i}", 1) for i in range(256)), ApplyLimits()),
         "INVALID",
-        "each once",
+        "distinct names",
     ),
     (Bootstrap(1, MEMBERS, ApplyLimits(leases=0)), "INVALID", "not a positive int64"),
     (Bootstrap(1, (Member("", 1),), ApplyLimits()), "INVALID", "the name '' is not 1 to 255 bytes"),
@@ -126,7 +126,7 @@ REFUSED = [
     (HashMarker(1 << 63), "INVALID", "nonce"),
     (Upgrade(0), "INVALID", f"version: 1 to {NEWEST_VERSION}, got 0"),
     (SetLimits(()), "INVALID", "limits: 1 to 255, got 0"),
-    (SetLimits((Limit("leases", 1),) * 2), "INVALID", "limits: each once"),
+    (SetLimits((Limit("leases", 1),) * 2), "INVALID", "limits: each limit may be given only once"),
     (SetLimits((Limit("", 1),)), "INVALID", "limits.name: 1 to 255 bytes, got 0"),
     (SetLimits((Limit("leases", 1 << 63),)), "INVALID", "leases: an int64"),
 ]

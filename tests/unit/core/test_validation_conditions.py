@@ -121,7 +121,7 @@ REFUSED = [
         "TOO_LARGE",
         "condition: clause 0: operand: at most 8 bytes, got 10",
     ),
-    (clause("JSON", "EQ", "\ud800"), "INVALID", "no Unicode text"),
+    (clause("JSON", "EQ", "\ud800"), "INVALID", "not valid Unicode"),
     (clause("JSON", "EQ", 1, pointer="a"), "INVALID", "must be empty or begin with '/'"),
     (clause("JSON", "EQ", 1, pointer="/~2"), "INVALID", "'~' must be followed by 0 or 1"),
     (
@@ -129,7 +129,7 @@ REFUSED = [
         "TOO_LARGE",
         "condition: clause 0: pointer: at most 8 bytes, got 9",
     ),
-    (clause("JSON", "EQ", 1, pointer="/\udfff"), "INVALID", "half of a surrogate pair"),
+    (clause("JSON", "EQ", 1, pointer="/\udfff"), "INVALID", "a lone surrogate"),
     (clause("VALUE", "EQ", b"", pointer="/a"), "INVALID", "the target VALUE takes no JSON pointer"),
     (nested(9, Not), "INVALID", "condition: at most 8 levels of all, any, not, got 9 or more"),
     (nested(9, All), "INVALID", "condition: at most 8 levels of all, any, not, got 9 or more"),
@@ -210,4 +210,4 @@ def test_the_conditions_of_a_transaction_share_the_limit():
 def test_some_commands_take_no_condition(mutation):
     refused = validate(Request(mutation, OK), LIMITS)
     assert refused is not None
-    assert "takes no condition around it" in refused.message
+    assert "cannot be combined with a request condition" in refused.message

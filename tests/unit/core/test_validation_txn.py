@@ -134,10 +134,14 @@ REFUSED = [
     (
         update(action("JSON_SET", b"{", "/a")),
         "INVALID",
-        "actions[0].json_set: the operand is no JSON, or nested deeper than 64",
+        "actions[0].json_set: the operand is not valid JSON, or is nested deeper than 64",
     ),
-    (update(action("JSON_SET", b"[" * 100, "/a")), "INVALID", "the operand is no JSON, or nested"),
-    (update(action("JSON_SET", b"NaN", "/a")), "INVALID", "the operand is no JSON"),
+    (
+        update(action("JSON_SET", b"[" * 100, "/a")),
+        "INVALID",
+        "the operand is not valid JSON, or is nested",
+    ),
+    (update(action("JSON_SET", b"NaN", "/a")), "INVALID", "the operand is not valid JSON"),
     (update(action("JSON_SET", b"1", "a")), "INVALID", "must be empty or begin with '/'"),
     (
         update(action("JSON_ADD", 1, "/" * 9)),
@@ -166,12 +170,12 @@ REFUSED = [
     (
         txn(DeleteRange(b"b", b"a")),
         "INVALID",
-        "then[0]: range: start must not lie behind end, got 'b' and 'a'",
+        "then[0]: range: start must not be after end, got 'b' and 'a'",
     ),
     (
         txn(GetRange(b"b", b"a", 1)),
         "INVALID",
-        "then[0]: range: start must not lie behind end, got 'b' and 'a'",
+        "then[0]: range: start must not be after end, got 'b' and 'a'",
     ),
     (txn(GetRange(b"", None, 0)), "INVALID", "then[0]: limit: 1 to 5, got 0"),
     (txn(GetRange(b"", None, 6)), "INVALID", "then[0]: limit: 1 to 5, got 6"),
@@ -186,7 +190,7 @@ REFUSED = [
         "INVALID",
         "then[0].otherwise: at most 4 operations in all, got 5 or more",
     ),
-    (txn(txn(txn())), "INVALID", "then[0].then[0]: a transaction inside another must hold none"),
+    (txn(txn(txn())), "INVALID", "then[0].then[0]: transactions can be nested only one level deep"),
     (txn(PUT, PUT), "INVALID", "then[1]: the key 'k' is written twice"),
     (
         txn(orelse=[update(ADD), Delete(b"k")]),
@@ -271,7 +275,7 @@ REFUSED = [
         "identity.idempotency_key: 1 to 128 bytes, got 0",
     ),
     (Request(Put(b"", b""), identity=KeyRequestId(b"x")), "INVALID", "key: 1 to 4 bytes, got 0"),
-    (Request(PUT), "INVALID", "is its mutation alone"),
+    (Request(PUT), "INVALID", "needs a condition, an identity or fences"),
 ]
 
 

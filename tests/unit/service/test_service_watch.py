@@ -234,7 +234,7 @@ MALFORMED = {
     "key": ({"key": b""}, "key: 1 to 2048 bytes, got 0"),
     "range": (
         {"range": kv_pb2.KeyRange(start=b"b", end=b"a")},
-        "range: start must not lie behind end",
+        "range: start must not be after end",
     ),
     "start": ({"key": b"k", "start_revision": 0}, "start_revision: 1 or more, got 0"),
     "progress": ({"key": b"k", "progress_ms": 99}, "progress_ms: 100 to 3600000, got 99"),

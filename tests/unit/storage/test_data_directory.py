@@ -134,7 +134,7 @@ def test_an_identity_of_other_fields_is_refused(path):
     OsDisk().makedirs(path)
     replace_file(OsDisk(), path, "identity", kind=0x49, payload=b'{"node_name": "n1", "x": 1}')
 
-    with pytest.raises(DamagedFile, match="fields are not those of an identity"):
+    with pytest.raises(DamagedFile, match="identity file has unexpected fields"):
         opened(path)
 
 
@@ -143,7 +143,9 @@ def test_an_identity_of_a_newer_version_names_itself(path):
     frame = encode(Record(0, 0x49, 2, b"{}"), durable=0, salt=0)
     (Path(path) / "identity").write_bytes(frame)
 
-    with pytest.raises(DamagedFile, match="version 2, this version reads 1; start the version"):
+    with pytest.raises(
+        DamagedFile, match="version 2, but this kvraft reads version 1; start the version"
+    ):
         opened(path)
 
 

@@ -101,5 +101,5 @@ def test_a_record_that_has_rotted_is_refused_by_name(path):
     OsDisk().rewrite(file, 0, bytes(data))
 
     assert log.read(records[2].sequence) == [records[2]]
-    with pytest.raises(DamagedLog, match=f"{file} .* record of sequence {records[3].sequence}"):
+    with pytest.raises(DamagedLog, match=f"{file} .* log record {records[3].sequence}"):
         log.read(records[3].sequence)

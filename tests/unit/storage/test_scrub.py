@@ -158,7 +158,7 @@ def test_nothing_is_written_over_the_data_of_another_node(node, tmp_path):
     DataDirectory.open(OsDisk(), str(tmp_path / "n2"), "n2", rejoin=False, new_disk_id=5).close()
     shutil.copy(tmp_path / "n2/identity", node.path)
 
-    with pytest.raises(WrongDirectory, match="other data was put there"):
+    with pytest.raises(WrongDirectory, match="was replaced by another data directory"):
         one_pass(node)
 
     assert (node.path / "identity").read_bytes() == (tmp_path / "n2/identity").read_bytes()

@@ -225,7 +225,7 @@ def test_a_footer_that_lies_is_noticed(path, monkeypatch):
     snapshot = save(opened(path))
     monkeypatch.setattr(snapshot_file.hashlib, "blake2b", lambda _data, **_: hashlib.sha256())
 
-    with pytest.raises(DamagedSnapshot, match="does not have the digest of its footer"):
+    with pytest.raises(DamagedSnapshot, match="does not match the digest in the footer"):
         verify_backup(OsDisk(), snapshot.path)
 
 
@@ -236,10 +236,12 @@ def test_a_current_that_names_nothing_or_another_is_refused(path):
     second = Path(save(store, b"two", index=2).path)
     second.write_bytes(content)
 
-    with pytest.raises(DamagedSnapshot, match="CURRENT names a snapshot with another digest"):
+    with pytest.raises(DamagedSnapshot, match="CURRENT expects a snapshot with a different digest"):
         opened(path)
     second.unlink()
-    with pytest.raises(DamagedSnapshot, match="CURRENT names it, but it is missing"):
+    with pytest.raises(
+        DamagedSnapshot, match=r"the snapshot is missing, although .*CURRENT refers to it"
+    ):
         opened(path)
 
 
@@ -266,14 +268,16 @@ def test_a_newer_version_names_itself(path):
     changed[end : end + 4] = zlib.crc32(changed[:end]).to_bytes(4)
     file.write_bytes(changed)
 
-    with pytest.raises(DamagedSnapshot, match="version 2, this version reads 1; use the version"):
+    with pytest.raises(
+        DamagedSnapshot, match="version 2, but this kvraft reads version 1; use the version"
+    ):
         opened(path)
 
 
 def test_a_file_that_is_no_snapshot_is_refused_as_such(tmp_path):
     (tmp_path / "backup").write_bytes(b"hello")
 
-    with pytest.raises(DamagedSnapshot, match="does not begin as a snapshot does"):
+    with pytest.raises(DamagedSnapshot, match="is not a kvraft snapshot"):
         verify_backup(OsDisk(), str(tmp_path / "backup"))
 
 

@@ -297,7 +297,7 @@ def test_another_disks_log_is_refused(path):
     write(log, b"x")
     log.close()
 
-    with pytest.raises(DamagedLog, match="written for disk 1, this is disk 2"):
+    with pytest.raises(DamagedLog, match="written for disk 1, but this is disk 2"):
         opened(path, disk_id=2)
 
 

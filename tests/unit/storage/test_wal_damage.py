@@ -102,9 +102,7 @@ def test_a_mark_proves_that_the_last_batch_was_durable(directory):
     damaged[-FRAME_BYTES - 1] ^= 1
     path.write_bytes(damaged)
 
-    with pytest.raises(
-        DamagedLog, match=r"the record of sequence 2 is bad, yet .* offset 74 proves"
-    ):
+    with pytest.raises(DamagedLog, match=r"log record 2 is corrupt, and .* offset 74 proves"):
         opened(directory)
 
 
@@ -227,7 +225,7 @@ def test_a_bad_beginning_of_the_only_segment_is_refused_once_older_ones_are_gone
     log.drop_before(1 << 60)
     three_segments[2].write_bytes(b"")
 
-    with pytest.raises(DamagedLog, match="older segments were dropped for it"):
+    with pytest.raises(DamagedLog, match="no older segment remains"):
         opened(directory)
 
 
@@ -246,7 +244,9 @@ def test_a_newer_format_names_itself(directory):
     frame = encode(Record(1, SEGMENT, 9, segment_payload(0, 0)), durable=0, salt=0)
     Path(directory / f"{1:020d}.log").write_bytes(frame)
 
-    with pytest.raises(DamagedLog, match="format 9, this version reads 1; start the version"):
+    with pytest.raises(
+        DamagedLog, match="version 9, but this kvraft reads version 1; start the version"
+    ):
         opened(directory)
 
 

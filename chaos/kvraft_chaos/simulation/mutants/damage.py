@@ -49,6 +49,6 @@ def set_aside_while_another_rejoins() -> Patch:
     """Bug: a node quarantines its corrupt data even if the other nodes have no data."""
 
     def answers(hello: Hello | None) -> str | None:
-        return "does not answer" if hello is None else None
+        return "does not respond" if hello is None else None
 
     return replaced(quarantine, "_no_voter", answers)
