@@ -17,6 +17,7 @@ from kvraft_client._async.transactions import ATTEMPTS_MAX, RUNS_MAX
 from kvraft_client.config import DEFAULT_TIMEOUT_S
 from kvraft_client.policy.progress import WATCH_RETRY
 from kvraft_client.policy.retry import BURST, PER_SECOND, RetrySettings
+from kvraft_client.values import ClientWarningCode
 from scripts.generate_state_diagram import diagram
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -82,7 +83,9 @@ def test_troubleshooting_explains_every_warning_code_once() -> None:
     tables = TROUBLESHOOTING.split("\n## Warning codes\n")[1]
     cells = re.findall(r"^\| (`.+?`) \| .+ \|$", tables, re.MULTILINE)
 
-    assert sorted(re.findall(r"\w+", " ".join(cells))) == sorted(Code.__members__)
+    assert sorted(re.findall(r"\w+", " ".join(cells))) == sorted(
+        [*Code.__members__, *ClientWarningCode]
+    )
 
 
 def test_the_modules_that_the_architecture_names_exist() -> None:

@@ -15,6 +15,7 @@ from kvraft.config import parser
 from kvraft.core.commands import Reason
 from kvraft.frontends.http.metrics import METRICS
 from kvraft.problems import Code
+from kvraft_client.values import ClientWarningCode
 from scripts.reference.pages import FOLDER, pages
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -52,7 +53,9 @@ def test_every_exported_name_and_its_methods_have_a_section(module_name, name_of
         for name in module.__all__
         if inspect.isclass(kind := getattr(module, name)) and not issubclass(kind, BaseException)
         for method, function in inspect.getmembers(kind, inspect.isfunction)
-        if not method.startswith("_") and function.__module__.startswith("kvraft")
+        if not method.startswith("_")
+        and function.__module__.startswith("kvraft")
+        and not (inspect.getdoc(function) or "").startswith("Internal:")
     }
 
     assert set(module.__all__) - headings == set()
@@ -85,7 +88,7 @@ def test_every_setting_metric_and_code_is_listed():
 
     assert missing(flags, "settings.md") == set()
     assert missing([f"kvraft_{each.name}" for each in METRICS], "metrics.md") == set()
-    assert missing(Code.__members__, "warnings.md") == set()
+    assert missing([*Code.__members__, *ClientWarningCode], "warnings.md") == set()
     assert missing(Reason.__members__, "errors.md") == set()
 
 

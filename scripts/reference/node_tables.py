@@ -15,6 +15,7 @@ from kvraft.frontends.http.connection import HttpLimits
 from kvraft.problems import Code
 from kvraft.replica.limits import ReplicaLimits
 from kvraft_client.errors import Failure, Outcome, error_for
+from kvraft_client.values import ClientWarningCode
 from kvraft_client.variables import VARIABLES
 from scripts.reference.grpc_api import error_info
 from scripts.reference.markdown import code, line, table
@@ -97,6 +98,9 @@ def warnings() -> Iterator[str]:
         for each in sorted(Code, key=lambda each: each.name)
     )
     yield table(["Code", "Condition", "Message", "Advice"], rows)
+    yield "The Python client and `kvraft status` add these warnings, with the field `endpoint`."
+    rows = ([code(each), line(member_docstring(type(each), each))] for each in ClientWarningCode)
+    yield table(["Code", "Condition"], rows)
 
 
 def limits() -> Iterator[str]:
