@@ -138,7 +138,7 @@ def _node_name(value: object, *, option: str) -> str:
 
 def _cluster_name(value: object, *, option: str) -> str:
     if not (name := str(value)):
-        raise ConfigError(f"{option}: it is empty; name the cluster, or leave the setting out")
+        raise ConfigError(f"{option}: the value is empty; give a cluster name, or omit the setting")
     if not is_name(name):
         raise ConfigError(f"{option}: {RULE}; got {name!r}")
     return name
@@ -148,14 +148,14 @@ def _host_names(value: object, *, option: str) -> list[str]:
     names = [name for each in str(value).split(",") if (name := each.strip())]
     for name in names:
         if not HOST_NAME.fullmatch(name):
-            raise ConfigError(f"{option}: names without port or scheme are expected, got {name!r}")
+            raise ConfigError(f"{option}: expected host names without port or scheme, got {name!r}")
     return names
 
 
 def _mebibytes(value: object, *, option: str) -> int:
     text = str(value)
     if not (text.isascii() and text.isdigit()) or not 1 <= int(text) <= 1 << 20:
-        raise ConfigError(f"{option}: 1 to {1 << 20} MiB, got {text!r}")
+        raise ConfigError(f"{option}: expected 1 to {1 << 20} MiB, got {text!r}")
     return int(text)
 
 
@@ -215,42 +215,64 @@ class Setting(NamedTuple):
 
 
 SETTINGS = {each.name: each for each in (
-    Setting("name", NODE_NAME, "this node's name in the cluster", required=True),
-    Setting("cluster", CLUSTER_NAME, "the cluster's name; nodes of another one are refused"),
-    Setting("data_dir", DIRECTORY, "directory for the log and the snapshots", required=True),
-    Setting("listen", LISTENER, "for clients", default=f"127.0.0.1:{CLIENT_PORT}"),
-    Setting("http_listen", LISTENER, "for curl, browsers and Prometheus", fallback="off"),
-    Setting("metrics_listen", LISTENER, "for Prometheus and probes only, without TLS",
+    Setting("name", NODE_NAME, "This node's unique member name. With --single, it defaults to n1.",
+            required=True),
+    Setting("cluster", CLUSTER_NAME,
+            "Cluster name. The node rejects peers that belong to a cluster with another name."),
+    Setting("data_dir", DIRECTORY,
+            "Directory for the Raft log, the snapshots and the node metadata.", required=True),
+    Setting("listen", LISTENER, "Address of the gRPC listener for clients.",
+            default=f"127.0.0.1:{CLIENT_PORT}"),
+    Setting("http_listen", LISTENER,
+            "Address of the HTTP listener for the API, the web console, metrics and health "
+            "probes.", fallback="off"),
+    Setting("metrics_listen", LISTENER,
+            "Address of a listener that serves only metrics and health probes, without TLS.",
             fallback="off"),
     Setting("http_host", HOST_NAMES,
-            "further host names by which HTTP clients reach this node, such as a proxy's"),
-    Setting("advertise", ADDRESS, "address at which clients reach this node",
-            fallback="--listen; for 0.0.0.0 the host in --peers"),
-    Setting("peers", MEMBERS, "the members that the cluster begins with, including this one: "
-            "3, 5 or 7", required=True),
-    Setting("single", BOOLEAN,
-            "a store of this node alone, in place of --peers: it is down or lost when the node is"),
+            "Additional host names that HTTP clients may use for this node, such as a proxy's "
+            "name."),
+    Setting("advertise", ADDRESS, "Address at which clients reach this node.",
+            fallback="--listen, with the peer host in place of 0.0.0.0"),
+    Setting("peers", MEMBERS,
+            "Names and peer addresses of the 3, 5 or 7 initial members, including this node. Not "
+            "needed with --single or --join.", required=True),
+    Setting("single", BOOLEAN, "Run a single-node cluster, without redundancy. Replaces --peers."),
     Setting("join", ADDRESS,
-            "the peer port of any member, in place of --peers; then run `kvraft member add`"),
-    Setting("peer_listen", ADDRESS, "for peers", fallback="the address in --peers"),
-    Setting("peer_advertise", ADDRESS, "address at which peers reach this node",
-            fallback="that in --peers, or --peer-listen"),
-    Setting("dial", ROUTES, "connect to this peer at another address (a proxy), and at no other"),
-    Setting("config", TOML_FILE, "settings; flags and environment override them"),
+            "Join an existing cluster through this peer address of any member. Replaces --peers; "
+            "also run `kvraft member add`."),
+    Setting("peer_listen", ADDRESS, "Address of the listener for Raft traffic from peers.",
+            fallback="this node's address in --peers"),
+    Setting("peer_advertise", ADDRESS, "Address at which peers reach this node.",
+            fallback="this node's address in --peers, or --peer-listen"),
+    Setting("dial", ROUTES,
+            "Connect to the named peer only at this address, such as a proxy's. May be repeated."),
+    Setting("config", TOML_FILE,
+            "TOML file with settings. Flags and environment variables override the file."),
     Setting("rejoin", BOOLEAN,
-            "if the data directory is empty, return to the cluster that exists, or wait for "
-            "`kvraft bootstrap`; with false, nodes with empty directories bootstrap by themselves"),
+            "true: a node with an empty data directory waits for the other members' data, or for "
+            "`kvraft bootstrap`. false: empty nodes bootstrap a new cluster automatically."),
     Setting("restore", FILE,
-            "start a new cluster from a backup (same file on all nodes, empty data directories)"),
-    Setting("client_tls_ca", FILE, "CA that clients must be signed by"),
-    Setting("client_tls_cert", FILE, "certificate shown to clients"),
-    Setting("client_tls_key", FILE, "its key"),
-    Setting("peer_tls_ca", FILE, "CA that peers must be signed by"),
-    Setting("peer_tls_cert", FILE, "certificate shown to peers"),
-    Setting("peer_tls_key", FILE, "its key"),
+            "Bootstrap a new cluster from this backup. All nodes need the same file and an empty "
+            "data directory."),
+    Setting("client_tls_ca", FILE,
+            "PEM file with the CA that verifies client certificates. Enables mutual TLS for "
+            "clients."),
+    Setting("client_tls_cert", FILE,
+            "PEM file with the certificate that this node presents to clients."),
+    Setting("client_tls_key", FILE, "PEM file with the private key of --client-tls-cert."),
+    Setting("peer_tls_ca", FILE,
+            "PEM file with the CA that verifies peer certificates. Enables mutual TLS between "
+            "nodes."),
+    Setting("peer_tls_cert", FILE,
+            "PEM file with the certificate that this node presents to peers."),
+    Setting("peer_tls_key", FILE, "PEM file with the private key of --peer-tls-cert."),
     Setting("peer_tls_optional", SWITCH,
-            "talk to peers without TLS too, while it is being switched on or off"),
-    Setting("state_mib", MEBIBYTES, "soft limit on keys and values, in MiB", default="512"),
+            "Also allow peer connections without TLS, while you switch TLS on or off node by "
+            "node."),
+    Setting("state_mib", MEBIBYTES,
+            "Soft limit on the total size of keys and values, in MiB. The value on a majority of "
+            "nodes applies, unless the limit state_bytes is set.", default="512"),
 )}  # fmt: skip
 
 
@@ -261,7 +283,11 @@ def _value(given: Values, name: str) -> Any:
         value = setting.default
     if value is None and setting.required:
         is_alone = name in ("name", "peers") and not {"peers", "single", "join"} & given.keys()
-        hint = " (a new member needs --join, a store of one node only --single)" if is_alone else ""
+        hint = (
+            " (a new member needs --join instead, and a single node needs only --single)"
+            if is_alone
+            else ""
+        )
         raise ConfigError(f"{setting.flag} is missing{hint}")
     if value is None:
         return None
@@ -326,15 +352,16 @@ def parser() -> argparse.ArgumentParser:
     """Return the parser of `kvraft serve`."""
     result = _Parser(
         prog="kvraft serve",
-        description="Run one node. Every option can also be set as KVRAFT_OPTION_NAME in the "
-        "environment, or as option_name in the TOML file given by --config.",
-        epilog="example: kvraft serve --name n1 --data-dir /var/lib/kvraft "
+        description="Run one node in the foreground. Each option can also be set as an environment "
+        "variable (--data-dir as KVRAFT_DATA_DIR) or in the TOML file given by --config (as "
+        "data_dir).",
+        epilog="Example: kvraft serve --name n1 --data-dir /var/lib/kvraft "
         "--listen 127.0.0.1:4379 --peer-listen 127.0.0.1:4380 "
         "--peers n1=127.0.0.1:4380,n2=127.0.0.1:4390,n3=127.0.0.1:4400",
     )
     for each in SETTINGS.values():
-        note = f" (default: {each.fallback})" if each.fallback else ""
-        note = f" (default {each.default})" if each.default else note
+        default = each.default or each.fallback
+        note = f" Default: {default}." if default else ""
         result.add_argument(each.flag, help=each.description + note, **each.type.argument)
     return result
 
@@ -368,7 +395,7 @@ def _toml_path(flags: Values, environment: Mapping[str, str]) -> Path | None:
 def misspelt(environment: Mapping[str, str]) -> Iterator[str]:
     """Yield a warning about each variable that looks like an option but is none."""
     for name, meant in _unknown_variables(environment):
-        yield f"{name} is no setting, and is ignored{_did_you_mean(meant, PREFIX)}"
+        yield f"ignoring unknown setting {name}{_did_you_mean(meant, PREFIX)}"
 
 
 def unused_tls(environment: Mapping[str, str], config: ServerConfig) -> Iterator[str]:
@@ -377,8 +404,8 @@ def unused_tls(environment: Mapping[str, str], config: ServerConfig) -> Iterator
     if given and config.client_tls is None:
         own = ", ".join(name.replace("_TLS_", "_CLIENT_TLS_") for name in CLIENTS_TLS)
         yield (
-            f"this node serves its clients without TLS: {', '.join(given)} is for clients, and a "
-            f"node's own files are {own}"
+            f"this node serves clients without TLS, because only clients read {', '.join(given)}; "
+            f"for a node, set {own}"
         )
 
 
@@ -401,7 +428,7 @@ def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
             and meant.lower() not in flags
             and PREFIX + meant not in environment
         ):
-            raise ConfigError(f"{name} is no setting{_did_you_mean(meant, PREFIX)}")
+            raise ConfigError(f"unknown setting {name}{_did_you_mean(meant, PREFIX)}")
 
 
 def _flags(arguments: Sequence[str]) -> dict[str, Any]:
@@ -413,7 +440,7 @@ def _flags(arguments: Sequence[str]) -> dict[str, Any]:
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
     for name, value in vars(found).items():
         if value == "" and not SETTINGS[name].required:  # a required one is reported as missing
-            raise ConfigError(f"{SETTINGS[name].flag}: a value is expected, got none")
+            raise ConfigError(f"{SETTINGS[name].flag}: the value is empty")
     return {name: value for name, value in vars(found).items() if value is not None}
 
 
@@ -433,15 +460,15 @@ def _plain(setting: Setting, value: Any) -> Any:
     while quoted := QUOTED.fullmatch(text):
         text = AROUND.sub("", quoted["text"])
     if any(text.count(mark) == 1 for mark in {text[:1], text[-1:]} & {"'", '"'}):
-        raise ConfigError(f"{flag}: a quote is not closed in {value!r}")
+        raise ConfigError(f"{flag}: unclosed quote in {value!r}")
     if setting.type.read is not None or not text:
         return text
     path = _path(text, flag)
     old = Path(value, "identity")  # where versions that kept quotes and `~` had their data
     if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
-            f"{flag}: {value} means {path} now; until now this node had its data in "
-            f"{Path(value).absolute()}: move it there first"
+            f"{flag}: {value} now means {path}, but an older version stored this node's data in "
+            f"{Path(value).absolute()}: move the data first"
         )
     return path
 
@@ -449,7 +476,7 @@ def _plain(setting: Setting, value: Any) -> Any:
 def _path(text: str, flag: str) -> str:
     """Return a path without `~`; ConfigError if it would name another folder than was meant."""
     if CONTENT.search(text):
-        raise ConfigError(f"{flag}: the path of a file is expected, not what is in it")
+        raise ConfigError(f"{flag}: expected the path of a file, got its content")
     try:
         path = Path(text).expanduser()
     except RuntimeError as error:
@@ -457,15 +484,15 @@ def _path(text: str, flag: str) -> str:
     try:
         path.absolute()
     except FileNotFoundError as error:
-        gone = "the folder in which this node was started is gone"
-        raise ConfigError(f"{flag}: {text}: {gone}: give a path that begins with /") from error
+        gone = "the node's working directory no longer exists"
+        raise ConfigError(f"{flag}: {text}: {gone}: give an absolute path") from error
     if not _is_there(path, flag):
         if VARIABLE.search(text):
             raise ConfigError(
-                f"{flag}: variables are not replaced here; write the path, got {text}"
+                f"{flag}: variables are not expanded here; give the literal path, got {text}"
             )
         if NO_PATH.search(text) or (not path.is_absolute() and without_keys(text) != text):
-            raise ConfigError(f"{flag}: a path is expected, and nothing else, got {text!r}")
+            raise ConfigError(f"{flag}: expected only a path, got {text!r}")
     return str(path)
 
 
@@ -483,7 +510,7 @@ def _is_there(path: Path, flag: str) -> bool:
         )
         closed = next(above, path.parent)
         raise ConfigError(
-            f"{flag}: {path}: this node runs as user {os.geteuid()}, who may not enter {closed}: "
+            f"{flag}: {path}: this node runs as user {os.geteuid()}, who cannot access {closed}: "
             "put the file where that user can read it"
         ) from error
     except OSError as error:
@@ -498,23 +525,23 @@ def _read_toml(path: Path) -> dict[str, Any]:
     except OSError as error:
         raise ConfigError(f"--config: cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"--config: {path} is not UTF-8: save it as such") from error
+        raise ConfigError(f"--config: {path} is not UTF-8: save it as UTF-8") from error
     except tomllib.TOMLDecodeError as error:
-        hint = '; a text needs straight quotes: "n1"' if "Invalid value" in str(error) else ""
+        hint = '; strings need straight quotes: "n1"' if "Invalid value" in str(error) else ""
         raise ConfigError(f"--config: {path} is not valid TOML: {error}{hint}") from error
     for option, value in settings.items():
         if option not in known:
             hint = _did_you_mean(_closest(option.lower().removeprefix(PREFIX.lower()), known))
             if isinstance(value, dict) and known & set(value):
-                hint = f": leave out the line [{option}], and write its options above all tables"
+                hint = f": remove the line [{option}], and put its options above all tables"
             raise ConfigError(f"--config: {path} has an unknown option {option!r}{hint}")
         if SETTINGS[option].type.read is not parse_peers:
             if isinstance(value, dict | list):
-                raise ConfigError(f"--config: {path}: {option} is one value, got {value!r}")
+                raise ConfigError(f"--config: {path}: {option} takes a single value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
             # Two additional addresses would make a cluster of five from three members.
             names = ", ".join(sorted(strayed))
-            raise ConfigError(f"--config: {path}: {names} must stand above [{option}], not below")
+            raise ConfigError(f"--config: {path}: move {names} above the line [{option}]")
     return settings
 
 
@@ -533,13 +560,13 @@ def _members(settings: Values) -> tuple[str, dict[str, Address]]:
     if name not in peers:
         raise ConfigError(f"--name: {name!r} is not among --peers ({', '.join(sorted(peers))})")
     if len(peers) not in MEMBER_COUNTS[1:] and not settings.get("join"):
-        begun = "; it is the list to begin with, and need not follow `kvraft member`"
-        alone = "; a store of one node needs --single instead" if len(peers) == 1 else begun
-        raise ConfigError(f"--peers: 3, 5 or 7 members, got {len(peers)}{alone}")
+        begun = "; keep the list of initial members even after changes with `kvraft member`"
+        alone = "; for a single node, use --single instead" if len(peers) == 1 else begun
+        raise ConfigError(f"--peers: expected 3, 5 or 7 members, got {len(peers)}{alone}")
     longest = max(peers, key=lambda each: len(each.encode()))
     if len(peers) == MEMBER_COUNTS[-1] and len(longest.encode()) > NAME_BYTES_OF_SEVEN:
         most = f"at most {NAME_BYTES_OF_SEVEN} characters"
-        raise ConfigError(f"--peers: with 7 members a name has {most}, got {longest!r}")
+        raise ConfigError(f"--peers: with 7 members, a name may have {most}, got {longest!r}")
     return name, peers
 
 
@@ -547,9 +574,9 @@ def _check_single(settings: Values) -> None:
     for option in sorted(option for option, value in settings.items() if value):
         flag = SETTINGS[option].flag
         if option in ("peers", "join"):
-            raise ConfigError(f"--single and {flag}: a store of one node begins without peers")
+            raise ConfigError(f"--single and {flag} conflict: a single node starts without peers")
         if (option.startswith("peer") or option == "dial") and not settings.get("peer_listen"):
-            raise ConfigError(f"--single and {flag}: without --peer-listen, it has no peers")
+            raise ConfigError(f"--single and {flag}: peer settings also need --peer-listen")
 
 
 def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None, Address | None]:
@@ -559,7 +586,7 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
     """
     listen = _value(settings, "peer_listen") or listed
     if listen is None and settings.get("join"):
-        raise ConfigError("--peer-listen is missing: where do the members reach this node?")
+        raise ConfigError("--peer-listen is missing: a joining node needs a peer address")
     given = _value(settings, "peer_advertise")
     own = given or listed or listen
     if own is None or own.host not in EVERY_ADDRESS:
@@ -568,8 +595,8 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
         return listen, own
     if given or not (listed or settings.get("join")):
         raise ConfigError(
-            f"--peer-advertise: {own} leads a node to its own machine; give the address at which "
-            "other nodes reach this one"
+            f"--peer-advertise: {own} is a wildcard address; give the address at which other nodes "
+            "reach this node"
         )
     return listen, None
 
@@ -579,13 +606,14 @@ def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Addr
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
-        raise ConfigError(f"--join and {other}: a node joins a cluster or begins one")
+        raise ConfigError(f"--join and {other} conflict: a node either joins or bootstraps")
     if join is not None and (join == own or join.host in EVERY_ADDRESS):
-        raise ConfigError(f"--join: {join} is this node; give the peer port of a member")
+        raise ConfigError(f"--join: {join} is this node; give the peer address of a member")
     if rejoin and restore:
         raise ConfigError(
-            "--rejoin and --restore: a node comes back to a cluster or begins one; only the flag "
-            "--restore overrides `rejoin` in the settings"
+            "--rejoin and --restore conflict: a node either rejoins a cluster or bootstraps a new "
+            "one. To override a configured `rejoin`, pass --restore as a flag, without the flag "
+            "--rejoin"
         )
     return join is not None or rejoin, join
 
@@ -605,7 +633,7 @@ def _build(settings: Values) -> ServerConfig:
     rejoin, join = _join_mode(settings, own)
     tls_optional = bool(_value(settings, "peer_tls_optional"))
     if tls_optional and not settings.get("peer_tls_ca"):
-        raise ConfigError("--peer-tls-optional: there is no TLS without --peer-tls-ca, -cert, -key")
+        raise ConfigError("--peer-tls-optional needs --peer-tls-ca, -cert and -key")
     return ServerConfig(
         name=name,
         data_dir=_value(settings, "data_dir"),
@@ -640,8 +668,8 @@ def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
     advertise = _value(settings, "advertise") or usual
     if advertise.host in EVERY_ADDRESS:
         raise ConfigError(
-            f"--advertise: {advertise} leads a client to its own machine; "
-            "give the address at which clients reach this node"
+            f"--advertise: {advertise} is a wildcard address; give the address at which clients "
+            "reach this node"
         )
     if len(str(advertise).encode()) > MAX_ENDPOINT_BYTES:
         raise ConfigError(f"--advertise: at most {MAX_ENDPOINT_BYTES} bytes, got {advertise}")
@@ -653,7 +681,9 @@ def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
     given = [(SETTINGS[name].flag, at) for name, at in listeners.items() if at is not None]
     for (option, one), (other, two) in combinations(given, 2):
         if one.port == two.port and _overlap(one.host, two.host):
-            raise ConfigError(f"{other}: {two} is taken by {option}, {one}; give another port")
+            raise ConfigError(
+                f"{other}: {two} is already used by {option}, {one}; give another port"
+            )
 
 
 def _overlap(one: str, two: str) -> bool:

@@ -24,7 +24,7 @@ is_collecting = False
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option of the ini file."""
-    text = "how long one kvraft cluster is used: function (default), module or session"
+    text = "scope of the kvraft_cluster fixture: function (default), module or session"
     parser.addini(SCOPE, text, default="function")
 
 
@@ -50,7 +50,7 @@ def _scope(fixture_name: str, config: pytest.Config) -> Any:
     del fixture_name
     scope = config.getini(SCOPE)
     if scope not in {"function", "class", "module", "package", "session"}:
-        raise pytest.UsageError(f"{SCOPE} is function, module or session, not {scope!r}")
+        raise pytest.UsageError(f"{SCOPE} must be function, module or session, got {scope!r}")
     return scope
 
 

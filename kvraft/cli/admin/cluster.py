@@ -26,17 +26,22 @@ from kvraft_client.values import NodeStatus
 
 COLUMNS = ("name", "pid", "endpoint", "peer", "role", "term", "commit", "applied", "revision")
 
-app = Commands(name="cluster", help="Run a cluster of nodes on this machine.")
+app = Commands(
+    name="cluster", help="Start, stop and inspect a local cluster for development and tests."
+)
 
 
 Directory = Annotated[
-    Path, typer.Option("--dir", help="Directory for the nodes' data.", metavar="D", parser=path_of)
+    Path,
+    typer.Option(
+        "--dir", help="Directory for the nodes' data and logs.", metavar="D", parser=path_of
+    ),
 ]
 Backup = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
-        help="Begin a new cluster from this backup, in a new directory.",
+        help="Bootstrap a new cluster from this backup. The directory must be new.",
         parser=path_of,
     ),
 ]
@@ -47,19 +52,25 @@ def start(
     directory: Directory = DEFAULT_DIRECTORY,
     nodes: Annotated[
         int | None,
-        typer.Option(help="1, 3, 5 or 7; by default 3, or as it was before.", metavar="N"),
+        typer.Option(
+            help="Number of nodes: 1, 3, 5 or 7. Default: unchanged, or 3 if new.", metavar="N"
+        ),
     ] = None,
     base_port: Annotated[
         int | None,
-        typer.Option(help="The first client port; by default 4379, or as before.", metavar="PORT"),
+        typer.Option(
+            help="First node's client port; each further node adds 10. Default: unchanged, or 4379 "
+            "if new.",
+            metavar="PORT",
+        ),
     ] = None,
     restore: Backup = None,
     rejoin: Annotated[
         list[str],
         typer.Option(
             metavar="NODE",
-            help="""Start this node although its data is lost or damaged: it copies the others'
-            data, and keeps what is left of its own under another name.""",
+            help="Start this node although its data is lost or damaged. Its data directory is "
+            "renamed, and the node copies the data from the other nodes. May be repeated.",
         ),
     ] = [],  # noqa: B006 - how typer is told of a list that may be empty
 ) -> None:
@@ -74,9 +85,7 @@ def start(
         cluster = local_cluster.describe(directory, nodes, base_port)
         begun = time.monotonic()
         if restore is None and (backup := local_cluster.unfinished_restore(directory)) is not None:
-            typer.echo(
-                f"the restore from {printable(str(backup))} has not finished: it goes on", err=True
-            )
+            typer.echo(f"resuming the unfinished restore from {printable(str(backup))}", err=True)
         label = f"starting {len(cluster.nodes)} nodes in {printable(str(cluster.directory))}"
         with spinner(label), local_cluster.claimed(cluster):
             if restore is None:
@@ -84,7 +93,7 @@ def start(
             else:
                 started = local_cluster.restore(cluster, restore, http=True)
             wait_until_ready(cluster, started)
-        names = ", ".join(node.name for node in started) or "nothing: all were running"
+        names = ", ".join(node.name for node in started) or "nothing (all nodes were running)"
         told = f"started {names} in {time.monotonic() - begun:.2f} s\n{_addresses(cluster)}"
         typer.echo(told, err=True)
 
@@ -96,7 +105,7 @@ def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
         cluster = _existing(directory)
         with spinner("stopping"):
             names = local_cluster.stop(list(cluster.nodes))
-        typer.echo(f"stopped {', '.join(names) or 'nothing: no node was running'}", err=True)
+        typer.echo(f"stopped {', '.join(names) or 'nothing (no node was running)'}", err=True)
 
 
 @app.reporting_command("status", "kvraft cluster status -o json")
@@ -120,7 +129,7 @@ def _addresses(cluster: LocalCluster) -> str:
 
 def _http(cluster: LocalCluster) -> str:
     """Return the address of the first node that serves HTTP, or that none does."""
-    none = f"none: {cluster.nodes[0].http} is taken, or the nodes were started without HTTP"
+    none = f"unavailable: {cluster.nodes[0].http} is in use, or the nodes run without HTTP"
     return next((f"http://{node.http}/" for node in cluster.nodes if node.serves_http()), none)
 
 

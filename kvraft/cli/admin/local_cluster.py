@@ -115,8 +115,8 @@ class LocalNode:
         try:
             lines = self.log.read_text(errors="replace").strip().splitlines()
         except OSError:
-            return "no log"
-        return lines[-1] if lines else "an empty log"
+            return "(no log file)"
+        return lines[-1] if lines else "(the log file is empty)"
 
 
 def _serves(pid: int, data: Path) -> bool:
@@ -158,16 +158,20 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
             ("--base-port", base_port, known[1]),
         ):
             if given is not None and given != stored:
-                raise ClusterError(f"{option}: {file} says {stored}, got {given}")
+                raise ClusterError(
+                    f"{option}: the cluster in {file} was created with {stored}, got {given}"
+                )
         count, base_port = known
     else:
         count = 3 if count is None else count
         base_port = CLIENT_PORT if base_port is None else base_port
         if count not in MEMBER_COUNTS:
-            raise ClusterError(f"--nodes: 1, 3, 5 or 7, got {count}")
+            raise ClusterError(f"--nodes: expected 1, 3, 5 or 7, got {count}")
         last = base_port + (count - 1) * PORT_STEP + PEER_PORT - CLIENT_PORT
         if base_port < 1 or last >= 1 << 16:
-            raise ClusterError(f"--base-port: ports up to {last} do not fit, got {base_port}")
+            raise ClusterError(
+                f"--base-port: {base_port} needs ports up to {last}; valid ports are 1 to 65535"
+            )
     nodes = []
     for number in range(count):
         name, port = f"n{number + 1}", base_port + number * PORT_STEP
@@ -256,8 +260,8 @@ def _startup_options(
         return ()
     if not backup.is_file():
         raise ClusterError(
-            f"the restore from {backup} has not finished, and that file is gone: put it back, or "
-            f"move {cluster.directory} away to begin an empty cluster"
+            f"cannot resume the unfinished restore, because {backup} is missing: put the file "
+            f"back, or move {cluster.directory} away to start an empty cluster"
         )
     return ("--restore", str(backup))
 
@@ -266,15 +270,15 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
     known = {node.name: node for node in cluster.nodes}
     for name in names:
         if name not in known:
-            raise ClusterError(f"--rejoin: one of {', '.join(known)}, got {name}")
+            raise ClusterError(f"--rejoin: expected one of {', '.join(known)}, got {name}")
         if known[name].pid() is not None:
-            raise ClusterError(f"--rejoin: {name} is running")
+            raise ClusterError(f"--rejoin: {name} is running; stop it first")
     if names and len(known) == 1:
-        raise ClusterError("--rejoin: a store of one node has nobody to rejoin; use --restore")
+        raise ClusterError("--rejoin: a single node has no cluster to rejoin; use --restore")
     if 2 * len(set(names)) > len(known):
         raise ClusterError(
-            f"--rejoin: a majority of the nodes must still have their data, got {len(set(names))} "
-            f"of {len(known)}; otherwise use --restore"
+            f"--rejoin: {len(set(names))} of {len(known)} nodes cannot rejoin, because a majority "
+            "must still have its data; use --restore"
         )
 
 
@@ -298,11 +302,11 @@ def _check_majority_has_data(cluster: LocalCluster, rejoin: Sequence[str]) -> No
     if members and 2 * len(lacking) > len(cluster.nodes):
         left = " or ".join(shlex.quote(str(node.data)) for node in members)
         raise ClusterError(
-            f"{' and '.join(node.name for node in lacking)} would start without data, and a "
-            "cluster goes on with a majority only: put the data back, or mount its volume. If it "
-            f"is lost, save what is left (kvraft snapshot save --data-dir {left} FILE), and begin "
-            "a new cluster with the newest backup (kvraft cluster start --dir DIRECTORY --nodes "
-            f"{len(cluster.nodes)} --restore FILE)"
+            f"{' and '.join(node.name for node in lacking)} would start without data, so the "
+            "cluster would have no quorum: put the data back, or mount its volume. If the data is "
+            f"lost, back up a remaining node (kvraft snapshot save --data-dir {left} FILE), and "
+            "start a new cluster from the newest backup (kvraft cluster start --dir DIRECTORY "
+            f"--nodes {len(cluster.nodes)} --restore FILE)"
         )
 
 
@@ -325,8 +329,8 @@ def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[
     for node in cluster.nodes:
         if begun != backup.absolute() and node.data.exists() and not _awaits_restore(node, begun):
             raise ClusterError(
-                f"--restore begins a new cluster, and {node.data} is there already: "
-                "move it away, or name another --dir"
+                f"--restore creates a new cluster, but {node.data} already exists: move it away, "
+                "or use another --dir"
             )
     return start(cluster, backup=backup, http=http)
 
@@ -436,7 +440,9 @@ def _signal(pid: int, number: int) -> None:
     try:
         os.kill(pid, number)
     except PermissionError as error:
-        raise ClusterError(f"process {pid} belongs to another user, who can stop it") from error
+        raise ClusterError(
+            f"cannot stop process {pid}, which belongs to another user: run this as that user"
+        ) from error
     except ProcessLookupError:
         pass
 

@@ -30,7 +30,7 @@ CONFIRM_S = 2.0
 
 def _seconds(given: float) -> float:
     if not given >= 0:  # also true of nan
-        raise typer.BadParameter(f"seconds are 0 or more, got {given:g}")
+        raise typer.BadParameter(f"expected 0 or more seconds, got {given:g}")
     return given
 
 
@@ -38,7 +38,7 @@ Members = Mapping[str, Member]
 Wait = Annotated[
     float,
     typer.Option(
-        help="How long to wait until new members are voters.", metavar="SECONDS", callback=_seconds
+        help="Maximum time to wait for promotion to voter.", metavar="SECONDS", callback=_seconds
     ),
 ]
 
@@ -53,9 +53,7 @@ class _Group(Group):
         return super().resolve_command(ctx, args)
 
 
-app = Commands(
-    name="member", cls=_Group, help="Members: list, add, remove and replace them while it runs."
-)
+app = Commands(name="member", cls=_Group, help="List, add, remove and replace cluster members.")
 
 
 @app.client_command("list", "kvraft member list")
@@ -80,7 +78,7 @@ def list_members(settings: Settings) -> None:
     else:
         print_table(columns, ([printable(cell) for cell in row] for row in rows))
     if not is_confirmed:
-        note("no majority answers: this is what one node knows, and it may be out of date")
+        note("the cluster has no quorum, so this list comes from one node and may be out of date")
 
 
 @app.client_command("add", "kvraft member add n4=10.0.0.4:4380 n5=10.0.0.5:4380")
@@ -88,12 +86,12 @@ def add_members(
     settings: Settings,
     members: Annotated[
         list[str],
-        typer.Argument(help="A name, and its address for other nodes.", metavar="NAME=HOST:PORT"),
+        typer.Argument(help="Each new member's name and peer address.", metavar="NAME=HOST:PORT"),
     ],
     *,
     wait: Wait = WAIT_S,
     no_wait: Annotated[
-        bool, typer.Option("--no-wait", help="End as soon as they are learners.")
+        bool, typer.Option("--no-wait", help="Exit once the learners are added.")
     ] = False,
 ) -> None:
     """Add members, and wait until they are voters.
@@ -113,10 +111,10 @@ def add_members(
 @app.client_command("remove", "kvraft member remove n3")
 def remove_member(
     settings: Settings,
-    name: Annotated[str, typer.Argument(help="A voter or a learner.", metavar="NAME")],
+    name: Annotated[str, typer.Argument(help="The voter or learner to remove.", metavar="NAME")],
     *,
     single: Annotated[
-        bool, typer.Option("--single", help="Allow that a single voter is left.")
+        bool, typer.Option("--single", help="Allow the removal even if only one voter remains.")
     ] = False,
 ) -> None:
     """Remove a member; its node ends by itself.
@@ -128,18 +126,16 @@ def remove_member(
         if name not in found:
             raise InvalidRequest(_no_member(name, found))
         found = _remove(settings, kv, name, found, single=single)
-    _print_result(settings, f"{name} is removed", found)
+    _print_result(settings, f"{name} was removed", found)
 
 
 @app.client_command("replace", "kvraft member replace n3 n4=10.0.0.4:4380")
 def replace_member(
     settings: Settings,
-    old: Annotated[str, typer.Argument(help="The member that goes.", metavar="OLD")],
+    old: Annotated[str, typer.Argument(help="The member to remove.", metavar="OLD")],
     new: Annotated[
         str,
-        typer.Argument(
-            help="The one that comes, and its address for other nodes.", metavar="NEW=HOST:PORT"
-        ),
+        typer.Argument(help="The new member's name and peer address.", metavar="NEW=HOST:PORT"),
     ],
     *,
     wait: Wait = WAIT_S,
@@ -151,7 +147,9 @@ def replace_member(
     """
     wanted = _addresses([new])
     if len(wanted) > 1:
-        raise typer.BadParameter("one member is replaced at a time: give one NEW=HOST:PORT")
+        raise typer.BadParameter(
+            "only one member can be replaced at a time: give one NEW=HOST:PORT"
+        )
     ((name, address),) = wanted.items()
     with settings.client() as kv:
         before = found = _members(kv)
@@ -159,19 +157,22 @@ def replace_member(
         goes = old in found and (old, found[old].peer_address) != (name, address)
         if goes and _goes_first(found[old], name, address):
             found, goes = _remove(settings, kv, old, found), False
-            tell(f"{old} is removed; if this command ends early: {_add_command(settings, wanted)}")
+            tell(
+                f"{old} was removed; if interrupted, continue with: "
+                f"{_add_command(settings, wanted)}"
+            )
         found = _add(settings, kv, wanted, found, leaving=old)
         stays = f"; {old} is still a member" if goes else ""
         found = _await_voters(settings, kv, wanted, found, wait, also=stays)
         if goes and old in found:
             tell(f"{name} is a voter; removing {old}")
             found = _remove(settings, kv, old, found)
-    gone = f"{old} is removed" if old in before else f"{old} is no member"
+    gone = f"{old} was removed" if old in before else f"{old} is not a member"
     _print_result(settings, _roles(found, [name]) + ("" if old == name else f"; {gone}"), found)
     if old == name and name in _voters(before) and before[name].peer_address == address:
         note(
-            f"nothing was changed: {name} had this address already. If it has lost its disk, start "
-            "it with kvraft serve --rejoin"
+            f"nothing was changed, because {name} already has this address. If {name} has lost its "
+            "disk, start it with kvraft serve --rejoin"
         )
 
 
@@ -189,14 +190,16 @@ def _addresses(texts: list[str]) -> dict[str, str]:
         raise typer.BadParameter(str(error)) from None
     for name, address in found.items():
         if not is_node_name(name):
-            raise typer.BadParameter(f"a member's name: {NODE_NAME_RULE}, got {name!r}")
+            raise typer.BadParameter(f"invalid member name {name!r}: {NODE_NAME_RULE}")
         if address.host in EVERY_ADDRESS:
-            raise typer.BadParameter(f"member {name}: no node can be reached at {address}")
+            raise typer.BadParameter(
+                f"member {name}: {address} is a wildcard address; give a specific host"
+            )
     return {name: str(address) for name, address in found.items()}
 
 
 def _no_member(name: str, found: Members) -> str:
-    return f"{name} is no member; the members are {', '.join(found)}"
+    return f"{name} is not a member; the members are {', '.join(found)}"
 
 
 def _goes_first(old: Member, name: str, address: str) -> bool:
@@ -208,20 +211,22 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
     """Refuse a replacement that would get stuck half-way."""
     for each in found.values():
         if each.name != old and (each.name == name) != (each.peer_address == address):
-            raise InvalidRequest(f"{each.name} is a member already, at {each.peer_address}")
+            raise InvalidRequest(f"{each.name} is already a member, at {each.peer_address}")
         if each.endpoint == address:
-            raise InvalidRequest(f"{address} is where clients reach {each.name}: give a peer port")
+            raise InvalidRequest(
+                f"{address} is the client address of {each.name}: give a peer port"
+            )
     if old not in found:
         if old != name and name not in found:
             raise InvalidRequest(
-                f"{_no_member(old, found)}. If it is removed already, go on with kvraft member add"
+                f"{_no_member(old, found)}. If {old} was already removed, use kvraft member add"
             )
         return
     voters = _voters(found)
     if voters == [old]:
         raise InvalidRequest(
-            f"{old} is the only voter: add two members (kvraft member add), then remove {old}; to "
-            "be left with one again, remove another with --single"
+            f"cannot replace {old}, the only voter: add two members (kvraft member add), then "
+            f"remove {old}. To return to one node, also remove another member with --single"
         )
     is_same = (old, found[old].peer_address) == (name, address)
     if (
@@ -231,8 +236,8 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
         and _goes_first(found[old], name, address)
     ):
         raise InvalidRequest(
-            f"{old} would have to go first, and leave a single voter: give the new member another "
-            "name and address, or add a third one before"
+            f"{old} would have to be removed first, which would leave a single voter: give the new "
+            "member another name and address, or add a third member first"
         )
 
 
@@ -256,7 +261,7 @@ def _add(
     for name in new:
         if found[name].is_learner and not found[name].disk_id:
             start = _serve_command(settings, found, name, leaving)
-            tell(f"{name} is added; start it with an empty directory: {start}")
+            tell(f"{name} was added; start it with an empty directory: {start}")
     return found
 
 
@@ -300,7 +305,7 @@ def _await_voters(
             try:
                 found, trouble = _members(kv), ""
             except Unavailable as error:
-                trouble = f", as last heard ({error})"
+                trouble = f", according to the last response ({error})"
             _check_as_added(new, found, also)
             waiting = {name: found[name].waits_for for name in new if found[name].is_learner}
             if not waiting or _has_lone_learner(found):
@@ -323,11 +328,11 @@ def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
     """Refuse to go on waiting for a member that is gone, or is another node than was meant."""
     for name, address in new.items():
         if name not in found:
-            raise InvalidRequest(f"{name} was removed meanwhile by somebody else{also}")
+            raise InvalidRequest(f"another client has removed {name} in the meantime{also}")
         if found[name].peer_address != address:
             raise InvalidRequest(
-                f"{name} was added at {address}, but a node of that name has joined from "
-                f"{found[name].peer_address}{also}. If that is the wrong one, stop it, then run "
+                f"{name} was added at {address}, but a node with that name has joined from "
+                f"{found[name].peer_address}{also}. If that is the wrong node, stop it, then run "
                 f"kvraft member replace {shlex.join([name, f'{name}={address}'])}"
             )
 
@@ -359,8 +364,8 @@ def _unfinished(settings: Settings, found: Members, names: Sequence[str], also: 
     )
     state = "is still a learner" if len(learners) == 1 else "are still learners"
     return (
-        f"{' and '.join(learners)} {state}{also}. A learner becomes a voter by itself once it has "
-        f"caught up; run this command again to go on. To take it back: {undo}"
+        f"{' and '.join(learners)} {state}{also}. A learner is promoted automatically once it has "
+        f"caught up; run this command again to continue. To undo the addition: {undo}"
     )
 
 
@@ -387,13 +392,15 @@ def _print_result(settings: Settings, done: str, found: Members) -> None:
     count = len(found)
     if _has_lone_learner(found):
         note(
-            "a single voter promotes its learners only once two have caught up, as two voters "
-            "would stop when either fails: add another member"
+            "a single voter promotes learners only in pairs, because a cluster of two voters stops "
+            "when either fails: add another member"
         )
     elif count % 2 == 0:
         note(
-            f"{'there are' if len(voters) == count else 'with the learners there will be'} {count} "
-            f"voters, which is no safer than {count - 1}: add or remove one"
+            f"the cluster {'has' if len(voters) == count else 'will have'} {count} voters, which "
+            f"is no safer than {count - 1}: add or remove a member"
         )
     elif len(voters) % 2 == 0:
-        note(f"there are {len(voters)} voters, an even number, until a learner has caught up")
+        note(
+            f"the cluster has an even number of voters ({len(voters)}) until a learner is promoted"
+        )

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 DataDir = Annotated[
     Path | None,
     typer.Option(
-        help="Read the data directory of a stopped node instead of asking the cluster.",
+        help="Read a stopped node's data directory instead of contacting the cluster.",
         metavar="DIR",
         parser=path_of,
     ),
@@ -25,15 +25,15 @@ DataDirs = Annotated[
     list[Path] | None,
     typer.Option(
         "--data-dir",
-        help="Read the data directory of a stopped node instead of asking the cluster. Given "
-        "several times: all that these directories have together, also if they are damaged.",
+        help="Read a stopped node's data directory instead of contacting the cluster. Repeat the "
+        "option to combine the data of several directories, even damaged ones.",
         metavar="DIR",
         parser=path_of,
     ),
 ]
 ANOTHER = (
-    "read the directory of another node, or save what several have together: "
-    "kvraft snapshot save --data-dir A --data-dir B FILE"
+    "read another node's directory, or combine several directories in a backup: kvraft snapshot "
+    "save --data-dir A --data-dir B FILE"
 )
 
 
@@ -51,7 +51,7 @@ def read_directories(
 
     paths = [str(each) for each in data_dirs]
     if len({each.resolve() for each in data_dirs}) < len(paths):
-        raise typer.BadParameter("a directory is named twice", param_hint="'--data-dir'")
+        raise typer.BadParameter("a directory is given twice", param_hint="'--data-dir'")
     try:
         if only_whole:
             return stored_state(OsDisk(), paths[0], before)
@@ -61,7 +61,7 @@ def read_directories(
             f" --data-dir {shlex.quote(each)}" for each in paths
         )
         problem = (
-            f"{error}; try another version of kvraft, or save what was before it: "
+            f"{error}; try another version of kvraft, or back up the state before this entry: "
             f"{save} --before {error.index} FILE"
         )
         raise typer.BadParameter(problem, param_hint="'--data-dir'") from error

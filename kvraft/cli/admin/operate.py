@@ -47,9 +47,11 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
         print_table(columns, rows)
         warn(result.problems)
     if result.missing:
-        tell(f"no answer in time from {', '.join(result.missing)}: not all nodes are compared")
+        tell(f"{', '.join(result.missing)} did not respond in time, so not all nodes were compared")
     if not result.is_equal:
-        raise failure("error: the nodes' states differ at one log index: a bug in kvraft")
+        raise failure(
+            "error: the nodes' states differ at the same log index; this is a bug in kvraft"
+        )
     if result.missing:
         raise typer.Exit(3)
 
@@ -70,14 +72,14 @@ def transfer(
     to: Annotated[
         str | None,
         typer.Argument(
-            help="Name of the node; by default the most up-to-date one.", metavar="NODE"
+            help="The new leader. Default: the most up-to-date follower.", metavar="NODE"
         ),
     ] = None,
 ) -> None:
     """Transfer leadership to another node."""
     with settings.client() as kv, asking(kv, f"status{settings.cluster_options}"):
         leader = kv.transfer_leadership(to)
-    print_done(settings, f"{leader} leads", {"leader": leader})
+    print_done(settings, f"{leader} is the leader", {"leader": leader})
 
 
 @app.client_command("bootstrap", "kvraft bootstrap --without n3")
@@ -86,7 +88,9 @@ def bootstrap(
     *,
     without: Annotated[
         list[str] | None,
-        typer.Option(help="A member that will not come; several with commas.", metavar="NAME"),
+        typer.Option(
+            help="Bootstrap without these absent members (comma-separated).", metavar="NAME"
+        ),
     ] = None,
 ) -> None:
     """Begin a new, empty store: the first step after its nodes have started.
@@ -102,7 +106,7 @@ def bootstrap(
         kv.begin_cluster(without=names_in(without or ()), timeout=settings.timeout)
     print_done(
         settings,
-        "a new store begins; it is empty, unless its nodes were restored from a backup",
+        "bootstrapping a new cluster, which is empty unless its nodes were restored from a backup",
         {"begins": True},
     )
 
@@ -114,9 +118,9 @@ def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
     strangers = [each.name for each in statuses if each.name and each.name not in members]
     if members and strangers:
         raise InvalidRequest(
-            f"cannot begin: {full[0].endpoint} has a store already, of which "
-            f"{', '.join(strangers)} is no member. Add it (`kvraft member add`), or name only the "
-            "new store's endpoints"
+            f"cannot bootstrap: {full[0].endpoint} already belongs to a cluster that does not "
+            f"include {', '.join(strangers)}. Join that cluster with `kvraft member add`, or give "
+            "only the new cluster's endpoints"
         )
 
 
@@ -141,7 +145,7 @@ def resume(
         reason = resume_directory(str(data_dir))
     except StorageError as error:
         raise typer.BadParameter(str(error), param_hint="'--data-dir'") from error
-    text = f"{data_dir}: may start again; it had stopped because {reason}"
+    text = f"the node in {data_dir} may start again; it had stopped because {reason}"
     typer.echo(printable(text))
 
 
@@ -149,7 +153,11 @@ def resume(
 def limits(
     settings: Settings,
     words: Annotated[
-        list[str] | None, typer.Argument(help="What to change.", metavar="[set NAME=VALUE ...]")
+        list[str] | None,
+        typer.Argument(
+            help="The word set, then each limit's name and new value.",
+            metavar="[set NAME=VALUE ...]",
+        ),
     ] = None,
 ) -> None:
     """Show the limits of the store, or change some of them for all nodes at once."""
@@ -167,7 +175,7 @@ def _changes(words: list[str]) -> dict[str, int]:
         return {}
     verb, *pairs = words
     if verb != "set" or not pairs:
-        raise typer.BadParameter("write `kvraft limits`, or `kvraft limits set NAME=VALUE ...`")
+        raise typer.BadParameter("use `kvraft limits`, or `kvraft limits set NAME=VALUE ...`")
     changes = {}
     for pair in pairs:
         name, _, value = pair.partition("=")
@@ -175,9 +183,9 @@ def _changes(words: list[str]) -> dict[str, int]:
         try:
             number = int(value)
         except ValueError:
-            raise typer.BadParameter(f"{pair}: write NAME=VALUE, with an integer") from None
+            raise typer.BadParameter(f"{pair}: expected NAME=VALUE, with an integer") from None
         if name in changes:
-            raise typer.BadParameter(f"{name}: each limit once")
+            raise typer.BadParameter(f"the limit {name} is given twice")
         changes[name] = number
     return changes
 
@@ -195,7 +203,7 @@ def upgrade(
     step: Annotated[
         Step | None,
         typer.Argument(
-            help="hold: keep using the present version. go: use the next one.", metavar="[hold|go]"
+            help="hold: stay on the current version. go: release the hold.", metavar="[hold|go]"
         ),
     ] = None,
 ) -> None:
@@ -207,7 +215,7 @@ def upgrade(
     with settings.client() as kv:
         if step is not None:
             kv.hold_upgrade(hold=step is Step.HOLD)
-            text = "held" if step is Step.HOLD else "the upgrade goes on"
+            text = "upgrade held" if step is Step.HOLD else "upgrade hold released"
             print_done(settings, text, {"held": step is Step.HOLD})
             return
         nodes = kv.status()
@@ -217,6 +225,6 @@ def upgrade(
     if settings.as_json:
         print_json({"versions": versions, "waits_for": waits})
         return
-    typer.echo(f"version in use: {', '.join(map(str, versions)) or 'that of kvraft 0.1'}")
+    typer.echo(f"version in use: {', '.join(map(str, versions)) or 'kvraft 0.1'}")
     for line in waits:
-        typer.echo(f"the next one waits: {printable(line.encode())}")
+        typer.echo(f"upgrade pending: {printable(line.encode())}")

@@ -55,7 +55,7 @@ def wait_until_ready(
             if disks is not None and len(failed) == len(lacking):
                 break
             if late or 2 * len(failed) > len(cluster.nodes):
-                silent = f"no read was answered; logs are in {cluster.directory}"
+                silent = f"the cluster served no read in time; logs are in {cluster.directory}"
                 raise ClusterError("; ".join(failed.values()) or silent)
             time.sleep(POLL_S)
     if failed:
@@ -97,9 +97,9 @@ def _failure(
 ) -> str | None:
     """Return why a node will not count; None: it may still do so."""
     if node.pid() is None:
-        return f"{node.name} ended: {node.last_log_line()}"
+        return f"{node.name} exited: {node.last_log_line()}"
     if _needs_rejoin(node, answer, disks):
-        return f"{node.name} is refused: its data was lost or replaced, so it needs --rejoin"
+        return f"{node.name} is refused, because its data was lost or replaced; it needs --rejoin"
     return f"{node.name} is not ready: {node.last_log_line()}" if late else None
 
 
@@ -116,7 +116,7 @@ def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] 
 def _partial_failure(
     cluster: LocalCluster, failed: Mapping[LocalNode, str], lost: Sequence[LocalNode]
 ) -> str:
-    text = f"{'; '.join(failed.values())}. The other nodes run and answer"
+    text = f"{'; '.join(failed.values())}. The other nodes are serving requests"
     if not lost:
         return text
     options = dir_option(cluster.directory) + "".join(f" --rejoin {node.name}" for node in lost)

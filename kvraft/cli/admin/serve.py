@@ -54,7 +54,7 @@ class _DataDirectoryLogger(logging.Handler):
         """Log it once."""
         if self._data_dir is not None and record.levelno == logging.INFO:
             where, self._data_dir = self._data_dir, None
-            logging.getLogger(record.name).info("the data is in %s", where)
+            logging.getLogger(record.name).info("data directory: %s", where)
 
 
 def _stop_before_serving(_number: int, _frame: FrameType | None) -> None:
@@ -62,5 +62,5 @@ def _stop_before_serving(_number: int, _frame: FrameType | None) -> None:
 
     An exception could be lost in a finaliser or an import.
     """
-    print("kvraft serve: told to stop before it served", file=sys.stderr, flush=True)  # noqa: T201
+    print("kvraft serve: stopped by a signal during startup", file=sys.stderr, flush=True)  # noqa: T201
     os._exit(0)

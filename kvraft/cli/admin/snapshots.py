@@ -18,27 +18,27 @@ if TYPE_CHECKING:
     from kvraft_client import Client
 
 SALVAGED = (
-    "this backup has only the data of the given directories: it can include last writes that were "
-    "never acknowledged, and lacks writes that only other members had"
+    "this backup contains only the data in the given directories: it may include recent writes "
+    "that were never acknowledged, and lacks writes that only other members had"
 )
 CUT_OFF = (
-    "this backup lacks the log's entries from {before} on ({count} in all), whose clients may have "
-    "been told that they are done; if a node that still runs has applied them, save from that one"
+    "this backup lacks the log entries from index {before} on ({count} in all), which may include "
+    "acknowledged writes; if a running node has applied them, back up that node instead"
 )
 
-app = Commands(name="snapshot", help="Backups.")
+app = Commands(name="snapshot", help="Save and check backups.")
 
 
 def backup_target(name: str) -> "Path | BinaryIO":
     """Return where a backup goes; refuse what other programs would not take for a file's name."""
     if name.endswith("/"):
-        raise typer.BadParameter(f"a backup goes to a file, and {name} is a folder")
+        raise typer.BadParameter(f"{name} is a directory; give a file name for the backup")
     if name != "-":
         return path_of(name)
     if sys.stdout.isatty():
         raise typer.BadParameter(
-            "a backup is not for a terminal: append `> backup.kvraft` (and from a container, use "
-            "`docker compose exec -T`)"
+            "cannot write a backup to a terminal: append `> backup.kvraft` (in a container, also "
+            "use `docker compose exec -T`)"
         )
     return sys.stdout.buffer
 
@@ -49,8 +49,8 @@ def save(
     file: Annotated[
         Any,
         typer.Argument(
-            help="The file; an existing one is replaced once the backup is complete. -: standard "
-            "output, for a pipe.",
+            help="The backup file, or - for stdout. An existing file is replaced only when the new "
+            "backup is complete.",
             metavar="FILE",
             parser=backup_target,
         ),
@@ -61,7 +61,7 @@ def save(
     before: Annotated[
         int | None,
         typer.Option(
-            help="With --data-dir: only what the node's log has before this entry.",
+            help="With --data-dir: leave out this log entry and all later ones.",
             metavar="INDEX",
             min=1,
         ),
@@ -76,7 +76,7 @@ def save(
         if data_dirs:
             info = _salvage(data_dirs, before, file)
         elif before is not None:
-            raise typer.BadParameter("it needs --data-dir", param_hint="'--before'")
+            raise typer.BadParameter("this option needs --data-dir", param_hint="'--before'")
         else:
             info = _ask(settings, file, serializable=serializable)
     size, revision = info.size_bytes, info.revision
@@ -90,7 +90,7 @@ def save(
 
 @app.reporting_command("check", "kvraft snapshot check backup.kvraft")
 def check(
-    file: Annotated[Path, typer.Argument(help="The backup.", metavar="FILE", parser=path_of)],
+    file: Annotated[Path, typer.Argument(help="The backup file.", metavar="FILE", parser=path_of)],
     *,
     as_json: bool,
 ) -> None:
@@ -118,7 +118,7 @@ def check(
         cluster += f" ({state.cluster_name})" if state.cluster_name else ""
         what = f"{count_of_keys(state.key_count)}, revision {state.revision}, of cluster {cluster}"
         needed = f"for kvraft {RELEASES[state.version]} or newer"
-        typer.echo(f"{printable(str(file))} is whole: {what}, {needed}")
+        typer.echo(f"{printable(str(file))} is intact: {what}, {needed}")
 
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
@@ -145,7 +145,7 @@ def _require_majority(kv: "Client") -> None:
     try:
         kv.get("any")  # whether the key exists does not matter
     except NoQuorum as error:
-        error.args = (f"{error}; --serializable saves what one node has",)
+        error.args = (f"{error}; use --serializable to back up one node's local state",)
         raise
 
 

@@ -50,7 +50,7 @@ def require_answer(nodes: Sequence[NodeStatus]) -> None:
     """Exit with status 1 if no node has responded."""
     if all(node.error is not None for node in nodes):
         absence = absence_of(",".join(node.endpoint for node in nodes))
-        raise failure("error: no endpoint answers" + (f": {absence}" if absence else ""))
+        raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
 
 
 def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
@@ -73,7 +73,7 @@ def _tell_members(nodes: Iterable[NodeStatus]) -> None:
         tell(text)
     if voters % 2 == 0:
         advised = "" if node.learners else ": add or remove a member"
-        warn([f"{voters} voters survive no more failures than {voters - 1}{advised}"])
+        warn([f"{voters} voters tolerate no more failures than {voters - 1}{advised}"])
 
 
 def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
@@ -82,7 +82,7 @@ def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
     if waiting:
         lines = dict.fromkeys(line for node in waiting for line in node.upgrade_waits_for)
         used = waiting[0].command_version
-        tell(f"the cluster uses version {used}; the next one waits: {'; '.join(lines)}")
+        tell(f"the cluster uses version {used}; upgrade pending: {'; '.join(lines)}")
 
 
 def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:

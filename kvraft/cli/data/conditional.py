@@ -110,7 +110,9 @@ def print_unmet(unmet: Unmet, when: Condition | None, key: str | None) -> None:
         text = clause_text(clauses, index, key) or f"clause {index}"
         typer.echo(f"type mismatch: {printable(text.encode())}", err=True)
     if unmet.entries_omitted:
-        typer.echo("the entry at that time was too large to keep for a retried request", err=True)
+        typer.echo(
+            "the entries were too large to store with the result of the first attempt", err=True
+        )
         return
     named = {clause.key for clause in clauses if clause.target is not Target.COUNT}
     for absent in sorted(named - {entry.key for entry in unmet.entries}):

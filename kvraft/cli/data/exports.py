@@ -71,14 +71,16 @@ def read(path: Path) -> Export:
     """Read a file; ExportError names what is wrong with it."""
     with opened(path) as file:
         if is_compressed(file):
-            raise ExportError("it is compressed: unpack it first, as with `gunzip -c FILE | ...`")
+            raise ExportError(
+                "the file is compressed: unpack it first, as with `gunzip -c FILE | ...`"
+            )
         try:
             text = file.read()
         except UnicodeDecodeError as error:
-            advice = "save it as such (a backup is restored by nodes that start with --restore)"
-            raise ExportError(f"it is not UTF-8: {advice}") from error
+            advice = "convert it to UTF-8 (to restore a backup, start nodes with --restore)"
+            raise ExportError(f"the file is not UTF-8: {advice}") from error
     if _BLANKS.fullmatch(text):
-        raise ExportError("it is empty: has the command that wrote it failed?")
+        raise ExportError("the file is empty: check whether the export failed")
     export = Export()
     listings = [_add_all(export, document) for document in _documents(text)]
     whole_file = [entry for listing in listings for entry in listing]
@@ -99,8 +101,8 @@ def _documents(text: str) -> Iterator[Any]:
         except (ValueError, RecursionError) as error:
             if text[at] not in "[{":
                 found = _quoted(text[at : at + 2 * _SHOWN])
-                raise ExportError(f"{found} is no JSON: {_ways()}") from error
-            raise ExportError(f"its JSON is broken or cut off: {error}") from error
+                raise ExportError(f"{found} is not JSON: {_ways()}") from error
+            raise ExportError(f"the JSON is invalid or truncated: {error}") from error
         yield document
 
 
@@ -112,22 +114,22 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
         within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
         if within is None and set(document) <= {"header", "count"} and document:
             if document.get("count") not in _UNSET:
-                raise ExportError("it has only the number of keys: export them without count_only")
+                raise ExportError("the file has only a count of keys: export without count_only")
             entries = []  # etcd found no key
         else:
             entries = [document] if within is None else document[within]
         export.is_partial |= any(document.get(name) for name in ("more", "next", "folders"))
     if not isinstance(entries, list):
-        raise ExportError(f"{_quoted(json.dumps(document))} is no list of keys: {_ways()}")
+        raise ExportError(f"{_quoted(json.dumps(document))} is not a list of keys: {_ways()}")
     return [_add(export, entry, within) for entry in entries]
 
 
 def _add(export: Export, entry: Any, within: str | None) -> _Entry:
     if isinstance(entry, str):
-        raise ExportError(f"it lists only the names of keys, such as {_quoted(entry)}: {_ways()}")
+        raise ExportError(f"the file has only key names, such as {_quoted(entry)}: {_ways()}")
     form = _form_of(entry, within)
     if form is None:
-        raise ExportError(f"{_quoted(json.dumps(entry))} is no key with its value: {_ways()}")
+        raise ExportError(f"{_quoted(json.dumps(entry))} is not a key-value entry: {_ways()}")
     fields = {name.lower(): value for name, value in entry.items()}
     if form is _Form.KVRAFT:
         key, value = _part(fields, "key"), _part(fields, "value")
@@ -138,10 +140,10 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
     if not key:
         raise ExportError("a key is empty or missing")
     if value is None or fields.get("value_omitted") or fields.get("valueomitted"):
-        raise ExportError(f"{printable(key)} has no value in it: list the keys with their values")
+        raise ExportError(f"{printable(key)} has no value in the file: export the keys with values")
     _check_size(key, value)
     if export.values.setdefault(key, value) != value:
-        raise ExportError(f"{printable(key)} is in it twice, with different values")
+        raise ExportError(f"{printable(key)} appears twice, with different values")
     export.leased += any(fields.get(name) not in _UNSET for name in _LEASES)
     export.flagged += fields.get("flags") not in _UNSET
     return _Entry(key, may_lack_value=form is _Form.ETCD and not value)
@@ -169,18 +171,18 @@ def _part(fields: dict[str, Any], name: str) -> bytes | None:
 
 def _text(what: str, given: Any) -> bytes:
     if not isinstance(given, str):
-        raise ExportError(f"{what} is no text: {_quoted(json.dumps(given))}")
+        raise ExportError(f"{what} is not a string: {_quoted(json.dumps(given))}")
     try:
         return given.encode()
     except UnicodeEncodeError as error:
-        raise ExportError(f"{what} is no Unicode text: {given!a}") from error
+        raise ExportError(f"{what} is not valid Unicode: {given!a}") from error
 
 
 def _decoded(what: str, given: Any) -> bytes:
     try:
         return b64decode(b"".join(_text(what, given).split()), validate=True)
     except binascii.Error as error:
-        raise ExportError(f"{what} is not in base64: {_quoted(given)}") from error
+        raise ExportError(f"{what} is not valid base64: {_quoted(given)}") from error
 
 
 def _check_size(key: bytes, value: bytes) -> None:
@@ -190,7 +192,7 @@ def _check_size(key: bytes, value: bytes) -> None:
         (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),
     ):
         if size > most:
-            raise ExportError(f"{what} has {size} bytes, and may have {most}")
+            raise ExportError(f"{what} has {size} bytes; the limit is {most}")
 
 
 def _quoted(text: str) -> str:
@@ -198,4 +200,4 @@ def _quoted(text: str) -> str:
 
 
 def _ways() -> str:
-    return f"import reads what {FORMS} write"
+    return f"import reads the output of {FORMS}"

@@ -33,20 +33,18 @@ SHOWN = 5
 """Most keys that a message names; `-o json` has all."""
 
 File = Annotated[
-    str, typer.Argument(help="A file with keys in JSON; - reads stdin.", metavar="FILE")
+    str, typer.Argument(help="The exported JSON file, or - for stdin.", metavar="FILE")
 ]
-DryRun = Annotated[
-    bool, typer.Option("--dry-run", help="Load nothing, and say what would be loaded.")
-]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only report which keys would be loaded.")]
 Overwrite = Annotated[
-    bool, typer.Option("--overwrite", help="Replace keys that have another value here.")
+    bool, typer.Option("--overwrite", help="Replace existing keys whose values differ.")
 ]
 SkipExisting = Annotated[
-    bool, typer.Option("--skip-existing", help="Leave keys that have another value here.")
+    bool, typer.Option("--skip-existing", help="Keep existing keys whose values differ.")
 ]
 AllowEmpty = Annotated[
     bool,
-    typer.Option("--allow-empty", help="Load an etcd listing that has no values as empty values."),
+    typer.Option("--allow-empty", help="Load an etcd export without values as empty values."),
 ]
 
 app = Commands()
@@ -181,7 +179,7 @@ class Importer:
 def _read(file: str) -> Export:
     """Read the file, or standard input for `-`."""
     if file == "-" and sys.stdin is not None and sys.stdin.isatty():
-        note("paste the keys, then Ctrl-D")
+        note("paste the keys, then press Ctrl-D")
     try:
         return read(STDIN if file == "-" else path_of(file))
     except ExportError as error:
@@ -200,14 +198,19 @@ def _no_values(file: str, keys: Collection[bytes]) -> str:
 def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> None:
     """Report what the file lacks, and what cannot be carried over."""
     for key in valueless:
-        note(f"{printable(key)} has no value in {file}: it is empty, or --keys-only left it out")
+        note(
+            f"{printable(key)} has no value in {file}: it is empty, or was exported with "
+            "--keys-only"
+        )
     if export.is_partial:
-        note(f"{file} has only a part of the keys: it was listed with a limit or a delimiter")
+        note(f"{file} has only some of the keys: it was exported with a limit or a delimiter")
     if export.leased:
         count = count_of_keys(export.leased)
-        note(f"leases are not loaded: {count} had one, and would stay here until deleted")
+        note(f"leases are not loaded, so {count} with a lease will not expire after the import")
     if export.flagged:
-        note(f"flags are not loaded: {count_of_keys(export.flagged)} had some")
+        note(
+            f"Consul flags are not loaded: the file has {count_of_keys(export.flagged)} with flags"
+        )
 
 
 @contextmanager
@@ -220,8 +223,8 @@ def _resumable(importer: Importer) -> Iterator[None]:
         if isinstance(error, KvraftError):
             why = " ".join(str(getattr(error, "why", None) or error).split())
             status = 3 if isinstance(error, OutcomeUnknown) else 1
-        loaded = f"{importer.loaded} of {count_of_keys(len(importer.writes))} are loaded"
-        raise failure(f"{why}: {loaded}; the same command loads the rest", status) from error
+        loaded = f"loaded {importer.loaded} of {count_of_keys(len(importer.writes))}"
+        raise failure(f"{why}: {loaded}; run the command again to load the rest", status) from error
 
 
 def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> None:
@@ -234,11 +237,13 @@ def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> 
     number = len(importer.writes) if dry_run and not importer.is_refused else importer.loaded
     told = [f"{'would load' if dry_run else 'loaded'} {count_of_keys(number)}"]
     if importer.same:
-        told.append(f"{importer.same} already here")
+        told.append(f"{importer.same} already present")
     if importer.different:
         named = [printable(key) for key in importer.different[:SHOWN]]
         named += ["..."] * (len(importer.different) > SHOWN)
-        told.append(f"{len(importer.different)} with another value here ({', '.join(named)})")
+        told.append(f"{len(importer.different)} with a different value ({', '.join(named)})")
     typer.echo(", ".join(told))
     if importer.is_refused:
-        tell("nothing is replaced: --overwrite does, --skip-existing loads the others")
+        tell(
+            "no key was replaced: use --overwrite to replace them, or --skip-existing to keep them"
+        )

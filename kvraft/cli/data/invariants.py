@@ -22,18 +22,24 @@ from kvraft_client.values import Invariant
 
 INT64_MIN = -INT64_MAX - 1
 
-app = Commands(name="invariant", help="Invariants: rules for values that the store enforces.")
+app = Commands(
+    name="invariant", help="Manage invariants: rules for values that the store enforces."
+)
 
 Min = Annotated[
     int | None,
-    typer.Option("--min", help="At least this integer.", metavar="N", min=INT64_MIN, max=INT64_MAX),
+    typer.Option(
+        "--min", help="Lowest allowed integer value.", metavar="N", min=INT64_MIN, max=INT64_MAX
+    ),
 ]
 Max = Annotated[
     int | None,
-    typer.Option("--max", help="At most this integer.", metavar="N", min=INT64_MIN, max=INT64_MAX),
+    typer.Option(
+        "--max", help="Highest allowed integer value.", metavar="N", min=INT64_MIN, max=INT64_MAX
+    ),
 ]
 Immutable = Annotated[
-    bool, typer.Option("--immutable", help="Once written, a key cannot be changed or deleted.")
+    bool, typer.Option("--immutable", help="Forbid changing or deleting a key once it is written.")
 ]
 
 

@@ -14,13 +14,15 @@ from kvraft_client.values import LeaseGrant
 LeaseId = Annotated[int, typer.Argument(help="The lease ID.", metavar="ID", min=1, max=INT64_MAX)]
 
 
-app = Commands(name="lease", help="Leases: grant, renew, revoke, show.")
+app = Commands(name="lease", help="Grant, renew, revoke and inspect leases.")
 
 
 @app.client_command("grant", "kvraft lease grant 10")
 def grant(
     settings: Settings,
-    ttl: Annotated[float, typer.Argument(help="Seconds, 1 to 86400.", metavar="TTL")],
+    ttl: Annotated[
+        float, typer.Argument(help="Time to live in seconds, 1 to 86400.", metavar="TTL")
+    ],
     *,
     fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
     idempotency_key: IdempotencyKey = None,

@@ -34,7 +34,9 @@ def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operatio
         return operation
     verb = words[0] if words else ""
     valid = [form for form in forms if form.split()[0] == verb] or forms
-    raise InvalidRequest(f"{text!r} is not one of: {', '.join(valid)} (put spaces in quotes)")
+    raise InvalidRequest(
+        f"invalid operation {text!r}: expected {', '.join(valid)} (quote words that contain spaces)"
+    )
 
 
 class _Parser:
@@ -111,7 +113,7 @@ def _number(kind: type[int] | type[float], word: str) -> float:
     try:
         return kind(word)
     except ValueError as error:
-        what = "a number of seconds" if kind is float else "a number, as a lease id is"
+        what = "a number of seconds" if kind is float else "a numeric lease ID"
         raise InvalidRequest(f"{word!r} is not {what}") from error
 
 
@@ -155,8 +157,8 @@ def _intended_word(written: str, read: str) -> str:
     if _is_json(written):
         return written
     raise InvalidRequest(
-        f"{written!r}: a shell would drop quotes or backslashes within a word; "
-        "put the whole value in single quotes"
+        f"{written!r} is ambiguous, because a shell would drop its quotes or backslashes; put the "
+        "whole value in single quotes"
     )
 
 

@@ -17,15 +17,15 @@ CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
 """Reasons of a refusal because a condition was false."""
 
 IdempotencyKey = Annotated[
-    str | None, typer.Option(help="The idempotency key of the command.", metavar="K")
+    str | None, typer.Option(help="The idempotency key that the command used.", metavar="K")
 ]
 Session = Annotated[
     int | None,
-    typer.Option(help="As the command printed it.", metavar="ID", min=1, max=INT64_MAX),
+    typer.Option(help="Session ID from the error message.", metavar="ID", min=1, max=INT64_MAX),
 ]
 Sequence = Annotated[
     int | None,
-    typer.Option(help="As the command printed it.", metavar="N", min=1, max=INT64_MAX),
+    typer.Option(help="Sequence number from the error message.", metavar="N", min=1, max=INT64_MAX),
 ]
 
 app = Commands()
@@ -98,5 +98,5 @@ def _print_fate(fate: Fate) -> None:
             print_entries([fate.current])
     else:
         typer.echo(
-            "never applied, and never will be: run the command again, with another idempotency key"
+            "never applied, and never will be: run the command again with a new idempotency key"
         )

@@ -72,7 +72,7 @@ def list_entries(
     start: Start = None,
     end: End = None,
     revision: AtRevision = None,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Without values.")] = False,
+    keys_only: Annotated[bool, typer.Option("--keys-only", help="Omit the values.")] = False,
     limit: Limit = None,
     serializable: Serializable = False,
     min_revision: MinRevision = None,

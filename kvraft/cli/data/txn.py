@@ -27,20 +27,27 @@ FORMS = (
     "delete-range START END",
     "update KEY ACTION... [--ttl S | --lease ID | --detach]",
 )
-_HELP = f"An operation, quoted as one argument: {', '.join(FORMS)}. May be repeated."
+_HELP = (
+    f"Operation to run if the condition is true, quoted as one argument: {', '.join(FORMS)}. May "
+    "be repeated."
+)
 Condition = Annotated[
     list[str],
     typer.Option(
         "--if",
-        help="""A condition that names its keys, as in 'value("a") > 5 and not exists("b")'. If
-        given more than once, all must be true.""",
+        help='Condition with explicit keys, such as \'value("a") > 5 and not exists("b")\'. If '
+        "repeated, all conditions must be true.",
         metavar="CONDITION",
     ),
 ]
 Then = Annotated[list[str], typer.Option("--then", help=_HELP, metavar="OPERATION")]
 Else = Annotated[
     list[str],
-    typer.Option("--else", help="What to do if the condition is false.", metavar="OPERATION"),
+    typer.Option(
+        "--else",
+        help="Operation to run if the condition is false; see --then.",
+        metavar="OPERATION",
+    ),
 ]
 
 app = Commands()
@@ -79,7 +86,7 @@ def txn(
             fence=fences_in(fence),
             idempotency_key=idempotency_key,
         )
-    done = "--then" if result.succeeded else "the condition was false, --else"
+    done = "--then" if result.succeeded else "the condition was false, so --else"
     with printing_result(f"{done} was applied"):
         if settings.as_json:
             print_json(txn_json(result, when))
@@ -95,7 +102,7 @@ def txn(
 def _print_results(result: TxnResult, texts: list[str]) -> None:
     word = "then" if result else "else"
     if result.results_omitted:
-        kept = f"the results were too large to keep; read them at revision {result.revision}"
+        kept = f"the results were too large to store; read the keys at revision {result.revision}"
         typer.echo(f"{word}: already applied; {kept}")
         return
     for text, each in zip(texts, result.results, strict=True):

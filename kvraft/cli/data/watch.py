@@ -24,16 +24,14 @@ if TYPE_CHECKING:
 
 FromRevision = Annotated[
     int | None,
-    typer.Option(
-        help="Start with the changes of this revision instead of now.", metavar="N", min=1
-    ),
+    typer.Option(help="Start at this revision. Default: the next revision.", metavar="N", min=1),
 ]
 Current = Annotated[
-    bool, typer.Option("--current", help="Begin with the keys that are there, then their changes.")
+    bool, typer.Option("--current", help="Print the existing keys first, then their changes.")
 ]
 Previous = Annotated[bool, typer.Option("--previous", help="Also show the previous value.")]
-NoPuts = Annotated[bool, typer.Option("--no-puts", help="Only deletes.")]
-NoDeletes = Annotated[bool, typer.Option("--no-deletes", help="Only writes.")]
+NoPuts = Annotated[bool, typer.Option("--no-puts", help="Show only deletes.")]
+NoDeletes = Annotated[bool, typer.Option("--no-deletes", help="Show only puts.")]
 
 app = Commands()
 

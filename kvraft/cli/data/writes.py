@@ -61,29 +61,32 @@ Set = Annotated[
 Actions = Annotated[
     list[str],
     typer.Argument(
-        help="Such as 'value += 3' or 'value ./price = 5'; several are one atomic change.",
+        help="A change such as 'value += 3' or 'value ./price = 5'. Several apply atomically.",
         metavar="ACTION",
     ),
 ]
 Detach = Annotated[
     bool,
-    typer.Option("--detach", help="The key stays when its lease ends; needs no ACTION."),
+    typer.Option("--detach", help="Detach the key from its lease; ACTION is then optional."),
 ]
-ExpectValue = Annotated[str | None, typer.Option(help="Its value.", metavar="V")]
+ExpectValue = Annotated[str | None, typer.Option(help="Require this current value.", metavar="V")]
 ExpectRevision = Annotated[
     int | None,
-    typer.Option(help="Its mod_revision: not written since.", metavar="N", min=0, max=INT64_MAX),
+    typer.Option(help="Require this mod_revision.", metavar="N", min=0, max=INT64_MAX),
 ]
 ExpectVersion = Annotated[
     int | None,
     typer.Option(
-        help="Its version, which begins again when a key is made anew: rather --expect-revision.",
+        help="Require this version. Versions restart if a key is recreated, so prefer "
+        "--expect-revision.",
         metavar="N",
         min=0,
         max=INT64_MAX,
     ),
 ]
-ExpectAbsent = Annotated[bool, typer.Option("--expect-absent", help="There is no such key.")]
+ExpectAbsent = Annotated[
+    bool, typer.Option("--expect-absent", help="Require that the key is absent.")
+]
 
 
 class DeletePage(Page):
@@ -146,7 +149,7 @@ def delete(
     key: OneKey = None,
     *,
     prefix: Annotated[
-        bool, typer.Option("--prefix", help="All keys with this prefix.", metavar="P")
+        bool, typer.Option("--prefix", help="Delete all keys with this prefix.", metavar="P")
     ] = False,
     start: Start = None,
     end: End = None,
@@ -201,7 +204,7 @@ def update(
 
     if not (actions or more or detach):
         raise typer.BadParameter("give an ACTION, such as 'value += 3'")
-    name = "each ACTION is one word, so quote it" if len(actions) > 1 else "ACTION"
+    name = "ACTION (quote each action as one argument)" if len(actions) > 1 else "ACTION"
     with named_values(text, number) as values:
         when = condition_of(condition, key, values)
         with naming_option(name if actions else "--set"):
@@ -221,10 +224,13 @@ def update(
         if settings.as_json:
             print_json(update_json(result))
         elif result.entry is None:
-            typer.echo("deleted" if result.applied else "absent, nothing to do", err=True)
+            typer.echo(
+                "deleted" if result.applied else "the key is absent, so nothing was changed",
+                err=True,
+            )
         else:
             if not result.applied:
-                typer.echo("nothing to change; it is:", err=True)
+                typer.echo("nothing to change; current entry:", err=True)
             print_entries([result.entry])
     note_if_earlier(result)
 
@@ -294,7 +300,7 @@ def _show_swap(settings: Settings, result: CasResult, when: Condition | None, ke
         if result.entry is not None:
             print_written(result.entry)
     elif result.entry is None:
-        typer.echo("not swapped; it is absent", err=True)
+        typer.echo("not swapped; the key is absent", err=True)
     else:
-        typer.echo("not swapped; it is now:", err=True)
+        typer.echo("not swapped; current entry:", err=True)
         print_entries([result.entry])

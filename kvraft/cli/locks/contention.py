@@ -28,7 +28,7 @@ LOCK_COLUMNS = (
 HOLDER_COLUMNS = ("lock", "holders", "blocked")
 
 Once = Annotated[bool, typer.Option("--once", help="Print once and exit.")]
-Limit = Annotated[int, typer.Option(help="At most this many of each.", metavar="N", min=1)]
+Limit = Annotated[int, typer.Option(help="Maximum number of rows per table.", metavar="N", min=1)]
 Interval = Annotated[float, typer.Option(help="Seconds between refreshes.", metavar="S", min=0.05)]
 
 app = Commands()
@@ -109,7 +109,7 @@ def _lock_row(lock: LockContention) -> Sequence[Any]:
 
 def _holder_row(lock: LockContention) -> Sequence[Any]:
     holders = ", ".join(f"{each.token} {printable(each.owner)}".strip() for each in lock.holders)
-    over = f" ({lock.overheld} too long)" if lock.overheld else ""
+    over = f" ({lock.overheld} held too long)" if lock.overheld else ""
     blockers = " waits for ".join(printable(each.encode()) for each in lock.blockers)
     return (printable(lock.name), holders + over, blockers)
 

@@ -20,7 +20,7 @@ from kvraft.cli.ui.output import bytes_json, print_done, print_json, print_remov
 from kvraft.formats.printable import printable
 from kvraft_client.lock_values import Guard
 
-app = Commands(name="guard", help="Guards: prefixes that can only be written with a lock's fence.")
+app = Commands(name="guard", help="Manage guards: prefixes that only a lock's holder may write.")
 
 
 @app.client_command("set", "kvraft guard set --prefix billing/ --lock billing")
@@ -30,10 +30,10 @@ def set_guard(
     *,
     prefix: Prefix = None,
     lock: Annotated[
-        str | None, typer.Option(help="The lock whose fence is required.", metavar="L")
+        str | None, typer.Option(help="The lock that guards the prefix.", metavar="L")
     ] = None,
     per_key: Annotated[
-        bool, typer.Option("--per-key", help="Each key requires the lock with its own name.")
+        bool, typer.Option("--per-key", help="Guard each key with the lock of the same name.")
     ] = False,
     fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
     idempotency_key: IdempotencyKey = None,

@@ -18,7 +18,9 @@ app = Commands()
 def locks(
     settings: Settings,
     *,
-    prefix: Annotated[str, typer.Option(help="Only names with this prefix.", metavar="P")] = "",
+    prefix: Annotated[
+        str, typer.Option(help="List only locks with this prefix.", metavar="P")
+    ] = "",
     limit: Limit = None,
 ) -> None:
     """List the locks in use, who holds them, and who waits.

@@ -28,22 +28,29 @@ Command = Annotated[
 ]
 Ttl = Annotated[
     float,
-    typer.Option(help="Seconds until others can get the lock if this process dies.", metavar="S"),
+    typer.Option(
+        help="Lease TTL in seconds: the lock expires this long after this process dies.",
+        metavar="S",
+    ),
 ]
 Wait = Annotated[
     float | None,
     typer.Option(
-        help="Wait at most this many seconds (0: do not wait). Default: forever.", metavar="S"
+        help="Maximum seconds to wait for the lock; 0 does not wait. Default: no limit.",
+        metavar="S",
     ),
 ]
-Shared = Annotated[bool, typer.Option("--shared", help="Share the lock with other shared holders.")]
+Shared = Annotated[
+    bool,
+    typer.Option("--shared", help="Take a shared lock, which other --shared holders may hold too."),
+]
 Capacity = Annotated[
-    int | None, typer.Option(help="Allow up to this many holders.", metavar="N", min=1)
+    int | None, typer.Option(help="Use a semaphore with up to N holders.", metavar="N", min=1)
 ]
 Grace = Annotated[
     float | None,
     typer.Option(
-        help="Seconds between SIGTERM and SIGKILL when the command must be stopped. At most half "
+        help="Seconds between SIGTERM and SIGKILL when the command must be stopped; at most half "
         f"the TTL. Default: {GRACE_S:g}, or half the TTL if that is less.",
         metavar="S",
         min=0,
@@ -62,7 +69,7 @@ class LockPage(Page):
         if command and "--" not in words:
             behind = words[words.index(command[0], words.index(ctx.params["name"]) + 1) :]
             if taken := [word for word in behind if word.startswith("-") and word != "-"]:
-                ours = f"taken as options of kvraft {self.name}"
+                ours = f"parsed as options of kvraft {self.name}"
                 note(f"{' '.join(taken)}: {ours}; put -- before COMMAND")
         return rest
 
@@ -97,7 +104,7 @@ def lock(
     """
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # a loss is reported below
     if settings.timeout is not None and wait is None:
-        note("--timeout does not limit the wait for the lock; --wait does")
+        note("--timeout does not limit the wait for the lock; use --wait")
     grace_s = grace_period(grace, ttl)
     with _client(settings) as kv, forwarded_signals() as signals:
         held = kv.lock(name, ttl=ttl, wait=wait, shared=shared, capacity=capacity)
@@ -139,4 +146,4 @@ def _refuse_own(kv: "Client", name: str) -> None:
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
         return
     if kv.check_fence(name, int(token)):  # otherwise the lock was held long ago
-        raise AlreadyHeld(f"{name!r} is already held by the kvraft lock command that runs this one")
+        raise AlreadyHeld(f"{name!r} is already held by the enclosing kvraft lock command")

@@ -58,27 +58,28 @@ class CommandFailed(Exception):  # noqa: N818 - `kvraft runs` shows it as it is
     """The command ended with another status than 0."""
 
 
-Per = Annotated[Period | None, typer.Option(help="Once a minute, hour, day, week or month.")]
+Per = Annotated[Period | None, typer.Option(help="Run once per period.", metavar="|".join(Period))]
 Timezone = Annotated[
     str | None,
     typer.Option(
-        help="The time zone of --per, such as Europe/Berlin: give the one that cron uses. "
-        "Default: UTC.",
+        help="Time zone of --per, such as Europe/Berlin; it should match cron's. Default: UTC.",
         metavar="ZONE",
     ),
 ]
 Key = Annotated[
     str | None,
-    typer.Option("--for", help="Or once for this key, such as a version.", metavar="KEY"),
+    typer.Option(
+        "--for", help="Run once for this key, such as a version, instead of --per.", metavar="KEY"
+    ),
 ]
 Retry = Annotated[
-    bool, typer.Option("--retry", help="Also run it if it has failed or crashed before.")
+    bool, typer.Option("--retry", help="Run again if the earlier run failed or crashed.")
 ]
 Wait = Annotated[
     float | None,
     typer.Option(
-        help="Wait at most this many seconds for another run of the job to end. "
-        f"Default: {WAIT_TTLS:g} times the TTL.",
+        help="Maximum seconds to wait for another run of the job to finish. Default: "
+        f"{WAIT_TTLS:g} times the TTL.",
         metavar="S",
         min=0,
     ),
@@ -89,7 +90,7 @@ app = Commands()
 
 @app.client_command(
     "once",
-    "kvraft once report --per day -- ./report.sh (in the crontab of each machine)",
+    "kvraft once report --per day -- ./report.sh",
     cls=LockPage,
 )
 def once(
@@ -138,7 +139,10 @@ def once(
             NOT_ACQUIRED,
         )
     if state not in ("done", "running"):
-        note(f"{name} for {key} has {state}, and is not repeated: see kvraft runs, or --retry")
+        note(
+            f"{name} for {key} has {state} before, and is not repeated: see kvraft runs, or use "
+            "--retry"
+        )
         raise typer.Exit(1)
 
 

@@ -13,17 +13,18 @@ if TYPE_CHECKING:
     from kvraft_client._sync.runs import Runs
     from kvraft_client.marks import Job
 
-app = Commands(name="runs", help="Runs: jobs and calls that happen once, and did not end well.")
+app = Commands(name="runs", help="Inspect and resolve unfinished runs of once-only jobs and calls.")
 
 Name = Annotated[str, typer.Argument(help="The name of the job or function.", metavar="NAME")]
-Key = Annotated[str, typer.Argument(help="Its key, as `kvraft runs list` shows it.", metavar="KEY")]
+Key = Annotated[str, typer.Argument(help="The run's key, from `kvraft runs list`.", metavar="KEY")]
 
 
 @app.client_command("list", "kvraft runs list charge -o json")
 def list_runs(
     settings: Settings,
     name: Annotated[
-        str | None, typer.Argument(help="Only runs with this name.", metavar="NAME")
+        str | None,
+        typer.Argument(help="List only the runs of this job or function.", metavar="NAME"),
     ] = None,
 ) -> None:
     """List what runs, has failed or has crashed, and so may have had an effect.
@@ -50,14 +51,14 @@ def settle(
     key: Key,
     *,
     answer: Annotated[
-        str, typer.Option(help="What its calls get from now on, as JSON.", metavar="JSON")
+        str, typer.Option(help="The result that later calls receive, as JSON.", metavar="JSON")
     ] = "null",
 ) -> None:
     """Say that a run had its effect: it is not repeated, and its calls get the answer."""
     try:
         given = json.loads(answer)
     except ValueError as error:
-        raise typer.BadParameter(f"--answer is no JSON: {error}") from error
+        raise typer.BadParameter(f"--answer is not valid JSON: {error}") from error
     with settings.client() as kv:
         runs = _runs(kv)
         runs.settle(_one(runs, name, key), given)
@@ -70,7 +71,7 @@ def repeat(settings: Settings, name: Name, key: Key) -> None:
     with settings.client() as kv:
         runs = _runs(kv)
         runs.repeat(_one(runs, name, key))
-    print_done(settings, f"{name} {key} runs again with its next call", {"settled": True})
+    print_done(settings, f"{name} {key} will run again on the next call", {"settled": True})
 
 
 def _runs(kv: Any) -> "Runs":

@@ -53,9 +53,9 @@ def not_started(command: list[str], error: OSError) -> int:
 def _why_not(command: list[str], error: OSError) -> str | None:
     """Return why a command cannot be started; for a missing file there are several causes."""
     if isinstance(error, FileNotFoundError) and shutil.which(command[0]):
-        return "the interpreter in its first line does not exist"
+        return "the interpreter named in the script's first line does not exist"
     if isinstance(error, FileNotFoundError) and " " in command[0] and len(command) == 1:
-        return f"{error.strerror}; write its arguments as separate words, or use sh -c"
+        return f"{error.strerror}; pass the command's arguments as separate words, or use sh -c"
     return error.strerror
 
 
@@ -109,7 +109,7 @@ class SupervisedCommand:
             return
         self._was_stopped = True
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
-        why = "was not renewed in time" if self._held.held else "is lost"
+        why = "was not renewed in time" if self._held.held else "was lost"
         # Writing may block or fail, for example over SSH from a machine that is cut off.
         report = threading.Thread(target=self._report, args=(why,), daemon=True)
         report.start()
@@ -121,4 +121,4 @@ class SupervisedCommand:
 
     def _report(self, why: str) -> None:
         with suppress(OSError):
-            typer.echo(f"kvraft: {self._name!r} {why}: stopping the command", err=True)
+            typer.echo(f"kvraft: lock {self._name!r} {why}: stopping the command", err=True)

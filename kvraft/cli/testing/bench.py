@@ -84,18 +84,16 @@ Which = Annotated[
     list[Workload] | None,
     typer.Option(
         "--workload",
-        help="May be repeated. Default: all.",
+        help="Workload to measure. May be repeated. Default: all.",
         metavar="|".join(Workload),
         case_sensitive=False,
     ),
 ]
 Callers = Annotated[
     str,
-    typer.Option(
-        help="Numbers of concurrent callers, measured one after the other.", metavar="N,N"
-    ),
+    typer.Option(help="Numbers of concurrent callers; each is measured separately.", metavar="N,N"),
 ]
-Seconds = Annotated[float, typer.Option(help="Duration of each measurement.", metavar="S", min=0.1)]
+Seconds = Annotated[float, typer.Option(help="Seconds per measurement.", metavar="S", min=0.1)]
 ToFile = Annotated[
     Path | None,
     typer.Option(
@@ -128,7 +126,7 @@ def bench(
     numbers = _numbers(callers)
     names = [each.value for each in workload or Workload]
     if as_json is not None and not as_json.parent.is_dir():
-        raise typer.BadParameter(f"there is no folder {as_json.parent}", param_hint="'--json'")
+        raise typer.BadParameter(f"there is no directory {as_json.parent}", param_hint="'--json'")
     rows: list[Row] = []
     plan = [(name, number) for name in names for number in numbers]
     interrupted = asyncio.run(_measure(settings, plan, seconds, rows))
@@ -151,7 +149,7 @@ def bench(
 def _numbers(text: str) -> list[int]:
     numbers = [int(part) if part.isascii() and part.isdigit() else 0 for part in text.split(",")]
     if not all(1 <= number <= CALLERS_MAX for number in numbers):
-        hint = f"give 1 to {CALLERS_MAX}, or several with commas between, not {text!r}"
+        hint = f"expected comma-separated numbers from 1 to {CALLERS_MAX}, got {text!r}"
         raise typer.BadParameter(hint, param_hint="'--callers'")
     return numbers
 
@@ -186,7 +184,7 @@ async def _delete(client: "AsyncClient", prefix: str) -> None:
     try:
         await client.delete_prefix(prefix)
     except KvraftError as error:
-        tell(f"keys under {prefix} may be left: {error}")
+        tell(f"could not delete the benchmark keys under {prefix}: {error}")
 
 
 @contextmanager

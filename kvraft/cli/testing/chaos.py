@@ -46,8 +46,8 @@ class ChaosGroup(Group):
 app = Commands(
     name="chaos",
     cls=ChaosGroup,
-    help="Test a private cluster under faults, and check what its clients saw.",
-    epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the one line on stderr).",
+    help="Inject faults into a cluster, and check the clients' history for violations.",
+    epilog="Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (see the error on stderr).",
 )
 
 
@@ -109,47 +109,49 @@ RUNS = Path("runs")
 """The directory for runs without a given name."""
 
 Workload = Annotated[
-    str | None, typer.Option(help="What clients do; --list shows all.", metavar="NAME")
+    str | None, typer.Option(help="Client workload; --list shows all.", metavar="NAME")
 ]
 Faults = Annotated[
     str | None,
     typer.Option(
-        help="Faults to use, at times drawn from the seed. Default: a mix; '' for none.",
+        help="Faults to inject at random times; '' for no faults. Default: a mix.",
         metavar="A,B,C",
     ),
 ]
 Duration = Annotated[
-    float | None, typer.Option(help="How long the clients work; default 20.", metavar="SECONDS")
+    float | None, typer.Option(help="Workload duration. Default: 20.", metavar="SECONDS")
 ]
 Seed = Annotated[
     int | None,
-    typer.Option(help="The same seed gives the same plan. Default: random.", metavar="N"),
+    typer.Option(help="Seed of the fault plan. Default: random.", metavar="N"),
 ]
 Out = Annotated[
     Path | None,
     typer.Option(
-        help="A new or empty directory; default runs/TIME-WORKLOAD-SEED.",
+        help="New or empty directory for the results. Default: runs/TIME-WORKLOAD-SEED.",
         metavar="DIR",
         parser=path_of,
     ),
 ]
 PlanFile = Annotated[
     Path | None,
-    typer.Option("--plan", help="Run this plan.json again.", metavar="FILE", parser=path_of),
+    typer.Option(
+        "--plan", help="Repeat an earlier run from its plan.json.", metavar="FILE", parser=path_of
+    ),
 ]
 NegativeName = Annotated[
     str | None,
     typer.Option(
         "--negative",
-        help="Run with a deliberate bug in the nodes or clients, which must be found.",
+        help="Run a negative control: a deliberate bug that the checker must detect.",
         metavar="NAME",
     ),
 ]
-Nodes = Annotated[int, typer.Option(help="3 or 5.", metavar="N")]
+Nodes = Annotated[int, typer.Option(help="Number of nodes: 3 or 5.", metavar="N")]
 Storm = Annotated[
     bool,
     typer.Option(
-        "--storm", help="Let all faults overlap, so that there is often no majority to serve."
+        "--storm", help="Let all faults overlap, so that the cluster often has no quorum."
     ),
 ]
 Http = Annotated[
@@ -159,19 +161,20 @@ RunEndpoints = Annotated[
     str | None,
     typer.Option(
         "--endpoints",
-        help="Test this cluster, which is there already, instead of a private one.",
+        help="Test this existing cluster instead of a temporary one.",
         metavar="HOST:PORT,...",
     ),
 ]
 On = Annotated[
     list[str] | None,
     typer.Option(
-        help="With --endpoints: the command that does this to a node: kill, start, pause, resume, "
-        "cut, join. {node}, {host}, {peer} and {peer_host} are filled in. Give it again for each.",
+        help="With --endpoints: the shell command for an action on a node (kill, start, pause, "
+        "resume, cut or join). {node}, {host}, {peer} and {peer_host} are substituted. Repeat for "
+        "each action.",
         metavar="ACTION=COMMAND",
     ),
 ]
-List = Annotated[bool, typer.Option("--list", help="List all workloads, faults and negatives.")]
+List = Annotated[bool, typer.Option("--list", help="List workloads, faults and negative controls.")]
 Verbose = Annotated[
     bool,
     typer.Option(
@@ -261,7 +264,7 @@ def _run(
             given = {"on": on, "ca": settings.ca, "cert": settings.cert, "key": settings.key}
             for name, value in {**given, "cluster": settings.cluster}.items():
                 if value:
-                    raise chaos_module("run.directory").RunError(f"--{name} goes with --endpoints")
+                    raise chaos_module("run.directory").RunError(f"--{name} needs --endpoints")
             plan = asked.plan_asked()
             directory = session.run(plan, path(plan), stop, view(plan))
         else:
@@ -282,7 +285,7 @@ def _print_catalogue(catalogue: dict[str, list[dict[str, str | None]]], *, as_js
     for kind, entries in catalogue.items():
         typer.echo(f"{kind}:")
         for each in entries:
-            lacks = f" (not here: {each['lacks']})" if each.get("lacks") else ""
+            lacks = f" (unavailable: {each['lacks']})" if each.get("lacks") else ""
             typer.echo(f"  {each['name']:<{width}}  {each['sentence']}{lacks}")
 
 
@@ -313,32 +316,33 @@ def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) 
 Endpoints = Annotated[
     str | None,
     typer.Option(
-        help=f"Of the cluster; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
+        help=f"The cluster's client addresses. Default: ${ENDPOINTS_VARIABLE}, or "
+        f"{DEFAULT_ENDPOINTS}.",
         metavar="HOST:PORT,...",
     ),
 ]
 Listen = Annotated[
     int | None,
-    typer.Option(help="The first local port. Default: any free ports.", min=0, metavar="PORT"),
+    typer.Option(help="The proxy's first port. Default: any free ports.", min=0, metavar="PORT"),
 ]
 ProxyFaults = Annotated[
     str | None,
-    typer.Option(help="Faults to use. Default: all; '' for none.", metavar="A,B,C"),
+    typer.Option(help="Faults to inject; '' for no faults. Default: all.", metavar="A,B,C"),
 ]
 ProxySeed = Annotated[
     int | None,
-    typer.Option(help="The same seed gives the same faults. Default: random.", metavar="N"),
+    typer.Option(help="Seed of the fault sequence. Default: random.", metavar="N"),
 ]
 ProxyDuration = Annotated[
     float | None,
     typer.Option(
-        help="Stop after this many seconds. Default: at Ctrl-C.", min=0.1, metavar="SECONDS"
+        help="Stop after this many seconds. Default: run until Ctrl-C.", min=0.1, metavar="SECONDS"
     ),
 ]
 Lost = Annotated[
     float,
     typer.Option(
-        help="Share of calls that are processed but not answered.",
+        help="Fraction of calls whose response is dropped, 0 to 1.",
         min=0.0,
         max=1.0,
         metavar="SHARE",
@@ -346,10 +350,13 @@ Lost = Annotated[
 ]
 Repeated = Annotated[
     float,
-    typer.Option(help="Share of calls that are sent twice.", min=0.0, max=1.0, metavar="SHARE"),
+    typer.Option(
+        help="Fraction of calls that are sent twice, 0 to 1.", min=0.0, max=1.0, metavar="SHARE"
+    ),
 ]
 Interactive = Annotated[
-    bool, typer.Option("--interactive", help="Read commands from stdin, one per line.")
+    bool,
+    typer.Option("--interactive", help="Read commands such as 'cut leader' or 'heal' from stdin."),
 ]
 ProxyList = Annotated[bool, typer.Option("--list", help="List all faults and their parameters.")]
 
@@ -402,7 +409,7 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
     def opening(front: "Front") -> None:
         for name in front.names:
             out.print(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
-        out.print(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and ends")
+        out.print(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and exits")
         out.print("set this for your application:")
         out.print(f"export {ENDPOINTS_VARIABLE}={front.endpoints}")
         out.file.flush()

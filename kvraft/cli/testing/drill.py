@@ -16,10 +16,12 @@ if TYPE_CHECKING:
     from kvraft_chaos.drills.output import Drill
 
 
-Name = Annotated[str | None, typer.Argument(help="The drill; --list shows all.", metavar="NAME")]
+Name = Annotated[
+    str | None, typer.Argument(help="The drill to run; --list shows all.", metavar="NAME")
+]
 List = Annotated[bool, typer.Option("--list", help="List all drills.")]
 NoInput = Annotated[
-    bool, typer.Option("--no-input", help="Do not wait for a key press before each act.")
+    bool, typer.Option("--no-input", help="Do not wait for a key press before each step.")
 ]
 
 app = Commands()
@@ -70,7 +72,7 @@ def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
         try:
             report = runs.run(drill, out)
         except runs.NO_CLUSTER as error:
-            typer.echo(f"kvraft: error: no cluster to play on: {error}", err=True)
+            typer.echo(f"kvraft: error: cannot start the drill's cluster: {error}", err=True)
             return 1
     if as_json:
         print_json(report.as_json())

@@ -27,7 +27,7 @@ class Model(StrEnum):
 History = Annotated[
     Path,
     typer.Argument(
-        help="A file with one event per line, or one of Jepsen's; - reads stdin.",
+        help="A file with one JSON event per line, or a Jepsen history; - reads stdin.",
         metavar="HISTORY.jsonl",
     ),
 ]
@@ -35,7 +35,7 @@ As = Annotated[
     Model,
     typer.Option(
         "--model",
-        help="What the history is of.",
+        help="The consistency model to check the history against.",
         metavar="|".join(Model),
         case_sensitive=False,
     ),
@@ -44,7 +44,7 @@ Initial = Annotated[
     str | None,
     typer.Option(
         "--initial",
-        help="The value of each register before the history: a number, a string, or nil.",
+        help="Initial value of every register: a number, a string, or nil.",
         metavar="VALUE",
     ),
 ]
@@ -89,10 +89,13 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
                 typer.echo(f"  {each.checker}: {each.sentence}")
             if unanswered:
                 typer.echo(
-                    f"  no answer to the last call of {unanswered} processes: is it complete?"
+                    f"  the last call of {unanswered} processes has no response: the history may "
+                    "be incomplete"
                 )
             for f, times in strange.items():
-                typer.echo(f"  not judged: {times} of {f!r}, which is no word of a {model.value}")
+                typer.echo(
+                    f"  not checked: {times} of {f!r}, which is not a {model.value} operation"
+                )
     raise typer.Exit(STATUS[worst.value])
 
 
@@ -103,6 +106,6 @@ def _initial_state(text: str) -> Any:
     except (ValueError, RecursionError):
         value = None if text == "nil" else text.removeprefix(":")
     if isinstance(value, list | dict) or (isinstance(value, float) and math.isnan(value)):
-        problem = f"--initial is a number, a string or nil, not {text!r}"
+        problem = f"--initial must be a number, a string or nil, got {text!r}"
         raise chaos_module("history").HistoryError(problem)
     return chaos_module("checkers.register").holding(value)

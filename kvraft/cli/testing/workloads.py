@@ -67,7 +67,7 @@ class Workloads:
 
     async def _read(self, caller: int) -> None:
         if await self._client.get(self._key(caller)) is None:
-            raise NotApplied(f"{self._key(caller)} is gone: somebody else deletes it")
+            raise NotApplied(f"another client has deleted the benchmark key {self._key(caller)}")
 
     async def _update(self, _: int) -> None:
         """Add to a number that all callers share."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def _noted(key: str | None) -> str | None:
     """Note invisible characters around a key, such as the line end of a file from Windows."""
     if key and key != key.strip().strip("\ufeff"):
-        note(f"this key has blanks, a line end or a byte-order mark around it: {key!a}")
+        note(f"the key is surrounded by whitespace or a byte-order mark: {key!a}")
     return key
 
 
@@ -31,22 +31,24 @@ Value = Annotated[str, typer.Argument(help="The value; - reads it from stdin.", 
 OneKey = Annotated[
     str | None,
     typer.Argument(
-        help="A single key; use the options for several.", metavar="KEY", callback=_noted
+        help="A single key. Use the options to select several.", metavar="KEY", callback=_noted
     ),
 ]
 Prefix = Annotated[
     str | None,
-    typer.Option("--prefix", help='All keys with this prefix; "" for all keys.', metavar="P"),
+    typer.Option(
+        "--prefix", help='Select all keys with this prefix; "" selects all keys.', metavar="P"
+    ),
 ]
 PrefixFirst = Annotated[
     str | None, typer.Argument(help="The same as --prefix P.", metavar="PREFIX", hidden=True)
 ]
 Start = Annotated[
-    str | None, typer.Option(help="From this key on (inclusive, in byte order).", metavar="K")
+    str | None, typer.Option(help="First key of the range (inclusive, in byte order).", metavar="K")
 ]
-End = Annotated[str | None, typer.Option(help="Up to this key (exclusive).", metavar="K")]
+End = Annotated[str | None, typer.Option(help="End of the range (exclusive).", metavar="K")]
 Limit = Annotated[
-    int | None, typer.Option(help="At most this many.", metavar="N", min=1, max=INT64_MAX)
+    int | None, typer.Option(help="Maximum number of results.", metavar="N", min=1, max=INT64_MAX)
 ]
 Ttl = Annotated[
     float | None,
@@ -55,7 +57,7 @@ Ttl = Annotated[
 Lease = Annotated[
     int | None,
     typer.Option(
-        help="Attach the key to this lease; it is deleted with it.",
+        help="Attach the key to this lease, so that the key expires with the lease.",
         metavar="ID",
         min=1,
         max=INT64_MAX,
@@ -66,15 +68,15 @@ If = Annotated[
     list[str],
     typer.Option(
         "--if",
-        help="Apply only if this is true, such as 'value > 500'; exit status 2 if not. If given "
-        "more than once, all must be true.",
+        help="Apply only if this condition is true, such as 'value > 500'; otherwise exit with "
+        "status 2. If repeated, all conditions must be true.",
         metavar="CONDITION",
     ),
 ]
 IdempotencyKey = Annotated[
     str | None,
     typer.Option(
-        help="Makes retries safe: within ten minutes, a command with the same key is applied once.",
+        help="Make retries safe: within ten minutes, commands with this key are applied only once.",
         metavar="K",
     ),
 ]
@@ -85,7 +87,8 @@ AtRevision = Annotated[
 Serializable = Annotated[
     bool,
     typer.Option(
-        "--serializable", help="Read one node's own state: may be stale, needs no quorum."
+        "--serializable",
+        help="Read one node's local state, which needs no quorum but may be stale.",
     ),
 ]
 MinRevision = Annotated[
@@ -95,26 +98,26 @@ MinRevision = Annotated[
 MaxAge = Annotated[
     float | None,
     typer.Option(
-        help="With --serializable: accept a state at most this old (seconds).", metavar="S"
+        help="With --serializable: maximum age of the node's state, in seconds.", metavar="S"
     ),
 ]
 Texts = Annotated[
     list[str],
     typer.Option(
         "--text",
-        help="What :NAME stands for in conditions, actions and operations, such as a name that "
-        "somebody has typed: it is never read as a part of them. May be repeated.",
+        help="Bind :NAME in conditions, actions and operations to a string. The value is never "
+        "parsed, so it may be untrusted input. May be repeated.",
         metavar="NAME=VALUE",
     ),
 ]
 Numbers = Annotated[
-    list[str], typer.Option("--number", help="The same for a number.", metavar="NAME=N")
+    list[str], typer.Option("--number", help="Like --text, for a number.", metavar="NAME=N")
 ]
 Fences = Annotated[
     list[str],
     typer.Option(
         "--fence",
-        help="Apply only while this lock is held with this token. May be repeated.",
+        help="Apply only while lock NAME is held with this fencing token. May be repeated.",
         metavar="NAME=TOKEN",
     ),
 ]
@@ -126,7 +129,7 @@ def path_of(name: str) -> Path:
     An empty name is refused: it comes from a misspelt variable, and would mean the current folder.
     """
     if not name:
-        raise typer.BadParameter("a file or a folder is expected, got none")
+        raise typer.BadParameter("expected a path, got an empty value")
     path = Path(name)
     try:
         return path if path.exists() else path.expanduser()
@@ -138,7 +141,7 @@ def names_in(texts: Iterable[str]) -> list[str]:
     """Return the nodes that an option names, also with commas between them."""
     names = [name.strip() for text in texts for name in text.split(",")]
     if "" in names:
-        raise typer.BadParameter("the name of a node is expected, got none")
+        raise typer.BadParameter("expected a node name, got an empty value")
     return names
 
 
@@ -156,19 +159,22 @@ def note_of_one_key(key: str, command: str) -> None:
     """Say how to name all keys under a key that was probably meant as a prefix or pattern."""
     prefix = prefix_of(key)
     if prefix != key or key.endswith("/"):
-        note(f"that is one key; for all that begin so: kvraft {command} --prefix {quote(prefix)}")
+        note(
+            f"this names a single key; to select a prefix: kvraft {command} --prefix "
+            f"{quote(prefix)}"
+        )
 
 
 def note_of_all_keys(prefix: str | None) -> None:
     """Say what an empty prefix stands for, because it may come from a variable that is not set."""
     if prefix == "":
-        note("the prefix is empty, so this is for all keys")
+        note("the prefix is empty, so the rule applies to all keys")
 
 
 def one_prefix(first: str | None, option: str | None) -> str | None:
     """Return the prefix, which may be an argument or an option; None: neither was given."""
     if first is not None and option is not None:
-        raise typer.BadParameter("give one prefix: --prefix P")
+        raise typer.BadParameter("give only one prefix: --prefix P")
     return option if first is None else first
 
 
@@ -224,8 +230,8 @@ def _number(text: str) -> int | float:
 
 
 _UNSET = (
-    "; KVRAFT_LOCK and KVRAFT_FENCE are set only for what `kvraft lock` runs, so let that read "
-    "them: sh -c '...'"
+    "; KVRAFT_LOCK and KVRAFT_FENCE are set only inside the command that `kvraft lock` runs, so "
+    "expand them there: sh -c '...'"
 )
 """Advice where the shell that calls `kvraft lock` has replaced both variables by nothing."""
 
@@ -266,15 +272,15 @@ def value_of(given: str) -> str | bytes:
     if sys.stdin is None:
         raise typer.BadParameter("- reads the value from standard input, which is closed")
     if _Read.stream is sys.stdin:
-        raise typer.BadParameter("- stands for standard input, which only one value can have")
+        raise typer.BadParameter("only one value can be read from standard input (-)")
     _Read.stream = sys.stdin
     if sys.stdin.isatty():
-        note("type the value, then Ctrl-D")
+        note("type the value, then press Ctrl-D")
     value = sys.stdin.buffer.read(MESSAGE_MAX_BYTES + 1)
     if len(value) > MESSAGE_MAX_BYTES:
         raise typer.BadParameter(
-            f"standard input holds more than {MESSAGE_MAX_BYTES} bytes, which no request can have"
+            f"standard input exceeds the request size limit of {MESSAGE_MAX_BYTES} bytes"
         )
     if not value:
-        note("standard input was empty, and so is the value: has the command before it failed?")
+        note("the value is empty, because standard input was empty: check the preceding command")
     return value

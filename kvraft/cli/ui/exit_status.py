@@ -96,7 +96,7 @@ def printing_result(done: str) -> Iterator[None]:
         _print_no_more()
     except OSError as error:
         _print_no_more()
-        _tell(f"{done}, but the output failed: {error.strerror}", 0)
+        _tell(f"{done}, but printing the result failed: {error.strerror}", 0)
     except KeyboardInterrupt as error:
         raise failure(f"interrupted, but {done}", INTERRUPTED) from error
 
@@ -152,14 +152,17 @@ def _status_of(error: Any) -> int | None:
 def _next(error: Any) -> str:
     """Return advice for an unknown outcome."""
     if error.identity is None or error.reason == "SESSION_EXPIRED":  # the store no longer knows
-        return "it may or may not have been applied; read the data before you try again"
+        return "the change may or may not have been applied; read the data before you retry"
     return _ask(error)
 
 
 def _ask(error: Any) -> str:
     # A different cluster would answer "never applied".
     cluster = "".join(getattr(error, "__notes__", ()))
-    return f"it may or may not have been applied; to find out: {_question(error.identity)}{cluster}"
+    return (
+        "the change may or may not have been applied; to find out: "
+        f"{_question(error.identity)}{cluster}"
+    )
 
 
 def _question(identity: "Identity") -> str:

@@ -57,7 +57,7 @@ def _shared(text: str, metavar: str, *names: str, **more: Any) -> Any:
 
 _output = functools.partial(
     _shared,
-    "Output for people, or for programs.",
+    "Output format: a table (the default) or JSON.",
     "table|json",
     "--output",
     "-o",
@@ -140,7 +140,7 @@ class Settings:
         from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415
 
         if os.environ.get(NODES_CA) and not any(self._tls_files().values()):
-            note(f"this command uses no TLS: {NODES_CA} is for nodes, a client's is KVRAFT_TLS_CA")
+            note(f"this command does not use TLS: {NODES_CA} is for nodes; set KVRAFT_TLS_CA")
         timeout = DEFAULT_TIMEOUT_S if self.timeout is None else self.timeout
         return {"timeout": timeout, **self.access}
 
@@ -183,13 +183,13 @@ def endpoints_of(given: str | None) -> str:
     text = _option_or_variable(given, "--endpoints", ENDPOINTS_VARIABLE, advice)
     if text is not None and text.startswith("memory:"):
         raise typer.BadParameter(
-            f"{text} is a store inside the program that made it, for its tests"
+            f"{text} is an in-memory test store, which only the program that created it can use"
         )
     if text is not None:
         return text
     for name in os.environ:
         if get_close_matches(name.upper(), [ENDPOINTS_VARIABLE], cutoff=TYPO_SIMILARITY):
-            raise typer.BadParameter(f"{name} is set: is it {ENDPOINTS_VARIABLE}?")
+            raise typer.BadParameter(f"unknown variable {name}: did you mean {ENDPOINTS_VARIABLE}?")
     return DEFAULT_ENDPOINTS
 
 
@@ -198,7 +198,7 @@ def cluster_of(given: str | None) -> str | None:
 
     An empty value is refused, like an empty list of endpoints.
     """
-    advice = "name the cluster, or leave it out"
+    advice = "give a cluster name, or omit the setting"
     return _option_or_variable(given, "--cluster", CLUSTER_VARIABLE, advice)
 
 
@@ -218,35 +218,39 @@ def shared(
     endpoints: Annotated[
         str | None,
         _shared(
-            f"Where the nodes are; else ${ENDPOINTS_VARIABLE}, else {DEFAULT_ENDPOINTS}.",
+            f"The nodes' client addresses. Default: ${ENDPOINTS_VARIABLE}, or {DEFAULT_ENDPOINTS}.",
             "HOST:PORT,...",
         ),
     ] = None,
     cluster: Annotated[
         str | None,
-        _shared(
-            f"The name of the cluster: no other one is talked to; else ${CLUSTER_VARIABLE}.", "NAME"
-        ),
+        _shared(f"Refuse any cluster with another name. Default: ${CLUSTER_VARIABLE}.", "NAME"),
     ] = None,
     output: Annotated[Format | None, _output()] = None,
     as_json: AsJson = False,
     timeout: Annotated[
         float | None,
-        _shared("Time limit of a call in seconds, retries included; default 5.", "S", min=0.001),
+        _shared(
+            "Time limit of each call in seconds, including retries. Default: 5.", "S", min=0.001
+        ),
     ] = None,
     ca: Annotated[
         str | None,
         _shared(
-            "PEM file with the CA of the servers' certificates; turns on TLS. Else $KVRAFT_TLS_CA.",
+            "PEM file with the CA of the nodes' certificates; enables TLS. Default: "
+            "$KVRAFT_TLS_CA.",
             "FILE",
         ),
     ] = None,
     cert: Annotated[
-        str | None, _shared("PEM file of this client's certificate; else $KVRAFT_TLS_CERT.", "FILE")
+        str | None,
+        _shared("PEM file with this client's certificate. Default: $KVRAFT_TLS_CERT.", "FILE"),
     ] = None,
     tls_key: Annotated[
         str | None,
-        _shared("PEM file of this client's private key; else $KVRAFT_TLS_KEY.", "FILE", "--key"),
+        _shared(
+            "PEM file with this client's private key. Default: $KVRAFT_TLS_KEY.", "FILE", "--key"
+        ),
     ] = None,
 ) -> Settings:
     """Collect the shared options."""

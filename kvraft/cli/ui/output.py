@@ -187,12 +187,12 @@ def _cell(entry: Entry) -> str:
 def tell_if_old(kv: "Client") -> None:
     """Note which nodes that may have answered are cut off, and for how long."""
     nodes = [node for node in kv.status() if node.error is None]
-    doubt = ", if this node answered" if any(node.quorum_reachable for node in nodes) else ""
+    doubt = " if this node served the read" if any(node.quorum_reachable for node in nodes) else ""
     for node in nodes:
         if not node.quorum_reachable:
             note(
-                f"{node.name} has reached no majority {_how_long(node)}: what was written since is "
-                f"missing{doubt}"
+                f"{node.name} has had no quorum {_how_long(node)}, so the result lacks later "
+                f"writes{doubt}"
             )
 
 

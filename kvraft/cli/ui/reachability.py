@@ -39,9 +39,9 @@ def advice(endpoints: str) -> str:
     an empty store that answers all commands without endpoints.
     """
     if endpoints != DEFAULT_ENDPOINTS:
-        return "the nodes there are down, or still starting"
+        return "the nodes are down or still starting"
     if _has_node():
-        return "to ask the node of this machine, name its address with --endpoints"
+        return "to reach this machine's node, give its address with --endpoints"
     return "to start a cluster on this machine: kvraft cluster start"
 
 
@@ -85,7 +85,7 @@ def absence_of(endpoints: str) -> str | None:
     if len(found) < len(addresses) or None in found:
         return None
     if set(found) == {_Absence.UNKNOWN_HOST}:
-        return f"there is no such host: {endpoints}"
+        return f"unknown host: {endpoints}"
     return f"nothing listens at {endpoints}; {advice(endpoints)}"
 
 

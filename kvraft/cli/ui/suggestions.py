@@ -50,10 +50,10 @@ _TABLE = {
     "--from-key": ("kvraft list --start KEY",),
 }
 NO_MEMBER_COMMANDS = {
-    "promote": "the leader makes a learner a voter by itself; 'kvraft member list' shows what it "
-    "waits for",
-    "update": "start the node at its new address, and the others find it; for a new machine "
-    "there is 'kvraft member replace'",
+    "promote": "the leader promotes learners automatically; 'kvraft member list' shows what a "
+    "learner waits for",
+    "update": "start the node at its new address, and the other members will find it; for a new "
+    "machine, use 'kvraft member replace'",
 }
 """What etcd has below `member`, and why it is not needed here."""
 LOCAL_CLUSTER_COMMAND = "kvraft cluster "
