@@ -1,4 +1,4 @@
-"""`python -m kvraft`: the `kvraft` command, for where no script was installed."""
+"""`python -m kvraft`: runs the `kvraft` command where its script is not installed."""
 
 from kvraft.cli.main import main
 

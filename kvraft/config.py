@@ -1,6 +1,6 @@
 """A node's settings: flags override environment variables, which override a TOML file.
 
-`SETTINGS` defines each setting once. Every error names the flag, what is allowed, and the value.
+`SETTINGS` defines each setting once. Errors name the flag, the allowed values and the given value.
 """
 
 import argparse
@@ -30,46 +30,44 @@ from kvraft.formats.text_file import text_of
 from kvraft.net.tls import TlsFiles
 
 CLIENT_PORT = 4379
-"""Client port of the first node on a machine; the next ones follow in steps of PORT_STEP."""
+"""Client port of the first node on a machine. Each further node adds PORT_STEP."""
 PEER_PORT = 4380
 HTTP_PORT = 4381
 PORT_STEP = 10
 MEMBER_COUNTS = (1, 3, 5, 7)
-"""Sizes that a cluster can begin with. An even size survives the loss of no more nodes than the
-next smaller one."""
+"""Allowed initial cluster sizes. An even size tolerates no more failures than the next smaller."""
 NAME_BYTES_OF_SEVEN = 32
-"""Longest name in a cluster that begins with seven, as a HELLO names all members."""
+"""Longest node name with seven initial members, because all names must fit in one HELLO frame."""
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 OTHER_VARIABLES = re.compile(
-    # Variables of clients, of `kvraft lock`, of a node that restarts itself and of this project's
-    # tests; then those that Kubernetes sets for a service named kvraft.
+    # Variables for clients, `kvraft lock`, a node that restarts itself and this project's tests,
+    # followed by the variables that Kubernetes sets for a service named kvraft.
     r"KVRAFT_(ENDPOINTS|TLS_(CA|CERT|KEY)|LOCK|FENCE|GOES_ON|CHAOS_.*|OTHER_PYTHON|REGENERATE"
     r"|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
 )
-"""Known variables that are no option of a node."""
+"""Known KVRAFT_ variables that are not node settings."""
 CLIENTS_TLS = ("KVRAFT_TLS_CA", "KVRAFT_TLS_CERT", "KVRAFT_TLS_KEY")
-"""Variables of clients, which people also give to a node."""
+"""Client variables that users sometimes set for a node by mistake."""
 TYPO_SIMILARITY = 0.8
-"""Similarity from which one name was surely meant to be the other."""
+"""Similarity above which an unknown variable is rejected as a misspelt setting."""
 _UNSEEN = r"\x00-\x1f\x7f\u200b-\u200f\u2028\u2029\u2060\ufeff"
 AROUND = re.compile(rf"^[\s{_UNSEEN}]+|[\s{_UNSEEN}]+$")
-"""Blanks, line ends and byte-order marks, which files of variables leave around a value."""
+"""Whitespace and invisible characters that env files leave around a value."""
 QUOTED = re.compile(r"""(?:(["'])|[“„‘])(?P<text>.*)(?:\1|[“”’])""", re.DOTALL)  # noqa: RUF001
 VARIABLE = re.compile(r"\$[A-Za-z_{(]|%\w+%|`.+`|\{\{")
-"""Text that a shell or a template should have replaced."""
+"""Matches a placeholder that a shell or a template should have expanded."""
 HOST_NAME = re.compile(r"[\w.-]+")
 NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
-"""Text that is no path here, such as a comment, a URL or a Windows path: it would name a folder
-somewhere else."""
+"""Matches a comment, URL or Windows path, which would create an unintended directory."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
-"""The content of a file, given instead of its path."""
+"""Matches the content of a file that was given instead of its path."""
 Values = Mapping[str, Any]
-"""Unvalidated values by the name of their setting."""
+"""Unvalidated values by setting name."""
 
 
 class ConfigError(ValueError):
-    """An invalid setting; the text is one line that names it, and repeats no private key."""
+    """An invalid setting. The message is one line, with any private key redacted."""
 
     def __init__(self, text: str) -> None:
         super().__init__(printable(without_keys(text)))
@@ -77,15 +75,15 @@ class ConfigError(ValueError):
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        """End the process, without repeating a private key."""
+        """Print the usage error with any private key redacted, and exit."""
         super().error(without_keys(message))
 
 
-# -- Types of values. A reader converts a value, or raises a ConfigError that names `option`.
+# -- Value types. Each parser converts a value, or raises a ConfigError that names `option`.
 
 
 def parse_address(text: object, *, option: str) -> Address:
-    """Read HOST:PORT, with an IPv6 host in brackets."""
+    """Parse HOST:PORT, with an IPv6 host in brackets."""
     try:
         return read_address(str(text))
     except ValueError as error:
@@ -93,12 +91,12 @@ def parse_address(text: object, *, option: str) -> Address:
 
 
 def _listener(value: object, *, option: str) -> Address:
-    """Read the address of a listener, whose host may be `*`."""
+    """Parse a listener's address, whose host may be `*`."""
     return parse_address(re.sub(r"^\*:", f"{EVERY_ADDRESS[0]}:", str(value)), option=option)
 
 
 def parse_peers(given: object, *, option: str) -> dict[str, Address]:
-    """Read NAME=HOST:PORT items: a comma-separated text, a list of such, or a TOML table."""
+    """Parse NAME=HOST:PORT items from a comma-separated string, a list or a TOML table."""
     if isinstance(given, Mapping):
         pairs = [(str(key).strip(), str(value)) for key, value in given.items()]
     else:
@@ -164,11 +162,11 @@ class ValueType(NamedTuple):
 
     name: str
     read: Callable[..., Any] | None
-    """None: a path, which `_path` validates as soon as it is found."""
+    """The value's parser, or None for a path, which `_path` validates earlier."""
     argument: Mapping[str, Any]
     """The options of `ArgumentParser.add_argument`."""
     reads_empty: bool = False
-    """Whether an empty value reaches the reader; otherwise it counts as unset."""
+    """Whether an empty value is passed to `read`; otherwise it counts as unset."""
 
 
 NODE_NAME = ValueType("name", _node_name, {"metavar": "NAME"})
@@ -199,18 +197,16 @@ class Setting(NamedTuple):
     description: str
     default: str | None = None
     fallback: str = ""
-    """Describes the effect of leaving out a setting that has no fixed `default`."""
+    """Describes the behaviour when the setting is unset and has no fixed `default`."""
     required: bool = False
-    """Whether it is an error to read the setting while it is unset."""
+    """Whether reading the setting while it is unset raises ConfigError."""
 
     @property
     def flag(self) -> str:
-        """The command-line flag."""
         return f"--{self.name.replace('_', '-')}"
 
     @property
     def variable(self) -> str:
-        """The environment variable."""
         return PREFIX + self.name.upper()
 
 
@@ -296,47 +292,46 @@ def _value(given: Values, name: str) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class ServerConfig:
-    """One node's settings."""
+    """One node's validated settings."""
 
     name: str
     data_dir: Path
     listen: Address
     peer_listen: Address | None
-    """None: a store of one node that opens no port for peers."""
+    """None for a single node without a peer listener."""
     peers: Mapping[str, Address]
-    """The members to start from, this one included; empty with `--single`, or `--join` alone."""
+    """The initial members, including this node. Empty with `--single`, or with only `--join`."""
     dial: Mapping[str, Address]
-    """Address to dial for a peer instead of its own, such as a proxy's."""
+    """Addresses that override the peers' own addresses when connecting, such as a proxy's."""
     advertise: str
     """This node's address for clients."""
     cluster: str
-    """The cluster's name; empty: none is set here."""
+    """The cluster name, or an empty string if unset."""
     rejoin: bool | None
-    """None: the settings do not say it, as those of older versions."""
+    """None if unset, as in configurations written for older versions."""
     restore: Path | None
     client_tls: TlsFiles | None
     peer_tls: TlsFiles | None
     peer_tls_optional: bool
     state_mib: int
-    """Soft limit on the size of keys and values."""
     http_listen: Address | None
     metrics_listen: Address | None
-    """For monitoring and probes only, which need no certificate there."""
+    """The listener for metrics and health probes, which requires no client certificate."""
     http_hosts: frozenset[str]
-    """Host names under which HTTP clients may reach this node."""
+    """Host names that HTTP clients may use for this node."""
     join: Address | None
-    """The peer port of a member of the cluster that this node joins."""
+    """The peer address of a member of the cluster that this node joins."""
     peer_advertise: Address | None
-    """Where other nodes reach this one; None: unknown."""
+    """The address at which peers reach this node, or None if unknown."""
 
     @property
     def is_single(self) -> bool:
-        """Whether this node begins as the whole cluster."""
+        """Whether this node starts as a single-node cluster."""
         return not self.peers and self.join is None
 
     @property
     def addresses(self) -> Addresses:
-        """The addresses of the peer plane."""
+        """The addresses for the peer transport."""
         return Addresses(
             own=str(self.peer_advertise or ""),
             peers={name: str(at) for name, at in self.peers.items() if name != self.name},
@@ -349,7 +344,6 @@ class ServerConfig:
 
 
 def parser() -> argparse.ArgumentParser:
-    """Return the parser of `kvraft serve`."""
     result = _Parser(
         prog="kvraft serve",
         description="Run one node in the foreground. Each option can also be set as an environment "
@@ -367,7 +361,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> ServerConfig:
-    """Return the settings of one server; `ConfigError` names what is wrong."""
+    """Return a node's settings, or raise ConfigError."""
     flags = _flags(arguments)
     _refuse_misspelt(environment, flags)
     path = _toml_path(flags, environment)
@@ -376,13 +370,13 @@ def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
         if setting.variable in environment and name != "config":
             given[name] = environment[setting.variable]
     if "restore" in flags:
-        given.pop("rejoin", None)  # a restore overrides it, as --rejoin may be set permanently
+        given.pop("rejoin", None)  # the flag --restore overrides a permanent `rejoin` setting
     given |= {name: value for name, value in flags.items() if name != "config"}
     return _build({name: _plain(SETTINGS[name], value) for name, value in given.items()})
 
 
 def are_piped(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) -> bool:
-    """Return whether the settings come through a pipe, which can be read only once."""
+    """Return whether the configuration file is a pipe, which can be read only once."""
     path = _toml_path(_flags(arguments), environment)
     return path is not None and path.is_fifo()
 
@@ -393,7 +387,7 @@ def _toml_path(flags: Values, environment: Mapping[str, str]) -> Path | None:
 
 
 def misspelt(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning about each variable that looks like an option but is none."""
+    """Yield a warning for each unknown KVRAFT_ variable."""
     for name, meant in _unknown_variables(environment):
         yield f"ignoring unknown setting {name}{_did_you_mean(meant, PREFIX)}"
 
@@ -410,7 +404,7 @@ def unused_tls(environment: Mapping[str, str], config: ServerConfig) -> Iterator
 
 
 def _unknown_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, str | None]]:
-    """Yield each such variable, and the option that was probably meant, in capitals."""
+    """Yield each unknown KVRAFT_ variable, with the closest setting name in upper case."""
     options = [name.upper() for name in SETTINGS]
     for name in sorted(environment):
         start, option = name[: len(PREFIX)], name[len(PREFIX) :]
@@ -420,7 +414,7 @@ def _unknown_variables(environment: Mapping[str, str]) -> Iterator[tuple[str, st
 
 
 def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
-    """Refuse a misspelt variable if its option is not set otherwise."""
+    """Reject a misspelt variable, unless a flag or the correct variable sets the same setting."""
     for name, meant in _unknown_variables(environment):
         if (
             meant is not None
@@ -432,14 +426,14 @@ def _refuse_misspelt(environment: Mapping[str, str], flags: Values) -> None:
 
 
 def _flags(arguments: Sequence[str]) -> dict[str, Any]:
-    """Return the settings on the command line; an unknown flag ends the process."""
+    """Return the settings given as flags. An unknown flag exits the process."""
     reader = parser()
     found, unknown = reader.parse_known_args(arguments)
     if unknown:
         meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
     for name, value in vars(found).items():
-        if value == "" and not SETTINGS[name].required:  # a required one is reported as missing
+        if value == "" and not SETTINGS[name].required:  # a required flag is reported as missing
             raise ConfigError(f"{SETTINGS[name].flag}: the value is empty")
     return {name: value for name, value in vars(found).items() if value is not None}
 
@@ -453,7 +447,7 @@ def _did_you_mean(meant: str | None, prefix: str = "") -> str:
 
 
 def _plain(setting: Setting, value: Any) -> Any:
-    """Return a value without surrounding blanks or quotes; ConfigError if a quote is not closed."""
+    """Strip whitespace and quotes from a value, and validate paths."""
     if not isinstance(value, str):
         return value
     text, flag = AROUND.sub("", value), setting.flag
@@ -464,7 +458,7 @@ def _plain(setting: Setting, value: Any) -> Any:
     if setting.type.read is not None or not text:
         return text
     path = _path(text, flag)
-    old = Path(value, "identity")  # where versions that kept quotes and `~` had their data
+    old = Path(value, "identity")  # older versions took quotes and `~` literally
     if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
             f"{flag}: {value} now means {path}, but an older version stored this node's data in "
@@ -474,7 +468,7 @@ def _plain(setting: Setting, value: Any) -> Any:
 
 
 def _path(text: str, flag: str) -> str:
-    """Return a path without `~`; ConfigError if it would name another folder than was meant."""
+    """Return a path with `~` expanded, or raise ConfigError if the text is not a plain path."""
     if CONTENT.search(text):
         raise ConfigError(f"{flag}: expected the path of a file, got its content")
     try:
@@ -497,7 +491,7 @@ def _path(text: str, flag: str) -> str:
 
 
 def _is_there(path: Path, flag: str) -> bool:
-    """Return whether a path exists; ConfigError if this user cannot know that."""
+    """Return whether a path exists, or raise ConfigError if it cannot be accessed."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError, ValueError):
@@ -539,7 +533,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
             if isinstance(value, dict | list):
                 raise ConfigError(f"--config: {path}: {option} takes a single value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
-            # Two additional addresses would make a cluster of five from three members.
+            # Two misplaced address settings would turn three members into a cluster of five.
             names = ", ".join(sorted(strayed))
             raise ConfigError(f"--config: {path}: move {names} above the line [{option}]")
     return settings
@@ -580,9 +574,9 @@ def _check_single(settings: Values) -> None:
 
 
 def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None, Address | None]:
-    """Return where this node listens for peers, and where they reach it.
+    """Return the peer listener's address and the advertised peer address.
 
-    `listed`: its address in `--peers`.
+    `listed` is this node's address in `--peers`.
     """
     listen = _value(settings, "peer_listen") or listed
     if listen is None and settings.get("join"):
@@ -602,7 +596,7 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
 
 
 def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Address | None]:
-    """Return `--rejoin`, which `--join` implies, and `--join`."""
+    """Return the values of `--rejoin` and `--join`. Joining implies `--rejoin`."""
     rejoin, join, restore = (_value(settings, name) for name in ("rejoin", "join", "restore"))
     if join is not None and (restore or rejoin is False):
         other = "--restore" if restore else "--rejoin false"
@@ -659,9 +653,9 @@ def _build(settings: Values) -> ServerConfig:
 
 
 def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
-    """Return where this node listens for clients, and where they reach it.
+    """Return the client listener's address and the advertised client address.
 
-    `own_host` is where peers reach it, which holds for clients too if it listens on all addresses.
+    If the node listens on all interfaces, it advertises `own_host`, the host that peers use.
     """
     listen = _value(settings, "listen")
     usual = listen if listen.host not in EVERY_ADDRESS else Address(own_host, listen.port)
@@ -677,7 +671,7 @@ def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
 
 
 def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
-    """Refuse one port for two purposes; otherwise it would seem that another program has it."""
+    """Reject two listeners on one port, which would otherwise look like another program's port."""
     given = [(SETTINGS[name].flag, at) for name, at in listeners.items() if at is not None]
     for (option, one), (other, two) in combinations(given, 2):
         if one.port == two.port and _overlap(one.host, two.host):
@@ -687,7 +681,7 @@ def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
 
 
 def _overlap(one: str, two: str) -> bool:
-    """Whether two hosts stand for one address; `0.0.0.0` does for none of IPv6."""
+    """Return whether two hosts can be the same address. `0.0.0.0` covers no IPv6 address."""
     every_4, every_6 = EVERY_ADDRESS
     pair = {one, two}
     return len(pair) == 1 or every_6 in pair or (every_4 in pair and ":" not in one + two)

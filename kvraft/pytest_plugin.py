@@ -1,6 +1,6 @@
-"""Fixtures for users' own tests. pytest loads this module in every run, so it imports nothing.
+"""pytest fixtures for applications that use kvraft.
 
-It is not in `kvraft_client.testing`, because that would load gRPC.
+pytest loads this module in every run, so it stays out of `kvraft_client`, which would load gRPC.
 """
 
 import os
@@ -16,27 +16,24 @@ if TYPE_CHECKING:
 SCOPE = "kvraft_cluster_scope"
 ENDPOINTS = "KVRAFT_ENDPOINTS"
 _OUTER_ENDPOINTS = pytest.StashKey[list[str]]()
-"""The values of that variable before the first test: the shell's, and those set during imports."""
+"""The values of KVRAFT_ENDPOINTS before the first test, from the shell or set during imports."""
 
 is_collecting = False
-"""Whether pytest is importing tests. Without endpoints, the client then uses a store in memory."""
+"""Whether pytest is importing tests. A client without endpoints then uses an in-memory store."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option of the ini file."""
     text = "scope of the kvraft_cluster fixture: function (default), module or session"
     parser.addini(SCOPE, text, default="function")
 
 
-@pytest.hookimpl(tryfirst=True)  # other plugins import the program in this hook
+@pytest.hookimpl(tryfirst=True)  # other plugins import the application in this hook
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Note the start of the imports."""
     _set_collecting(early_config, on=True)
     early_config.add_cleanup(lambda: _set_collecting(early_config, on=False))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Note the end of the imports."""
     _set_collecting(session.config, on=False)
 
 
@@ -65,10 +62,10 @@ def _testing(name: str) -> Any:
 def kvraft_store(
     monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
 ) -> Iterator["MemoryStore"]:
-    """A new store in memory for each test, which replaces the program's cluster.
+    """A new in-memory store for each test, which replaces the application's cluster.
 
-    `Client("memory:")` and $KVRAFT_ENDPOINTS lead to it. So do clients that the program has kept
-    from an earlier test, and clients of the cluster that the shell's $KVRAFT_ENDPOINTS names.
+    `Client("memory:")` and $KVRAFT_ENDPOINTS point to this store. Clients kept from an earlier
+    test, and clients of the cluster in the shell's $KVRAFT_ENDPOINTS, are redirected to it too.
     """
     with _testing("MemoryStore")() as store:
         for name in import_module("kvraft_client.variables").VARIABLES.values():
@@ -90,13 +87,13 @@ def _kvraft_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
 def kvraft_cluster(
     _kvraft_nodes: "LocalCluster", request: pytest.FixtureRequest
 ) -> Iterator["LocalCluster"]:
-    """Three nodes of a cluster on this machine, and what can go wrong with them.
+    """A local three-node cluster with fault injection.
 
-    They are started for each test, unless the ini file says `kvraft_cluster_scope = session`; then
-    a test finds everything healed, and the data of those before it.
+    Each test gets a new cluster, unless the ini file sets `kvraft_cluster_scope = session`. A
+    shared cluster is healed after each test, and keeps its data.
     """
     yield _kvraft_nodes
-    # pytest shows it if the test failed
+    # pytest shows this output if the test fails.
     print(f"logs of the kvraft nodes: {_kvraft_nodes.folder}/*.log")  # noqa: T201
     if request.config.getini(SCOPE) != "function":
         _kvraft_nodes.heal()
@@ -104,7 +101,9 @@ def kvraft_cluster(
 
 @pytest.fixture
 def kvraft_history(tmp_path_factory: pytest.TempPathFactory) -> Iterator["History"]:
-    """A recorder for the calls of the program under test; `history.jsonl` in a temp folder."""
+    """A recorder that writes the application's calls to `history.jsonl` in a temporary
+    directory.
+    """
     history = _testing("History")(tmp_path_factory.mktemp("kvraft") / "history.jsonl")
     yield history
     history.close()

@@ -1,4 +1,4 @@
-"""The entry point of the `kvraft` command. Imports only what a plain installation has."""
+"""Entry point of the `kvraft` command. It imports no optional packages at the top level."""
 
 import codecs
 import os
@@ -9,16 +9,16 @@ from types import FrameType
 
 
 def main() -> None:
-    """Run the command line, or say which package is missing."""
+    """Run the command line, or report which optional package is missing."""
     _hold_closed_streams()
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, _exit_quietly)  # until there is something to interrupt
-    if sys.argv[1:2] == ["serve"]:  # a node needs no typer
+        signal.signal(signal.SIGINT, _exit_quietly)  # no traceback while modules load
+    if sys.argv[1:2] == ["serve"]:  # a node runs without typer
         from kvraft.cli.admin.serve import main as serve  # noqa: PLC0415
 
         sys.exit(serve(sys.argv[2:]))
     _escape_unencodable()
-    # The default for gRPC's log level; otherwise gRPC prints a line for every failed handshake.
+    # At its default log level, gRPC prints a line for every failed handshake.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     try:
         from kvraft.cli.app import app  # noqa: PLC0415 - typer is in an extra
@@ -36,18 +36,18 @@ def main() -> None:
 
 
 def _exit_quietly(_number: int, _frame: FrameType | None) -> None:
-    """End without an exception, because nothing has begun or everything is done."""
+    """Exit without a traceback, before the command has started or after it has finished."""
     os._exit(130)
 
 
 def _hold_closed_streams() -> None:
-    """Discard output to a closed stream (`>&-`).
+    """Redirect closed standard streams (`>&-`) to /dev/null.
 
-    Otherwise the next file opened would get its file descriptor, and with it the output.
+    Otherwise the next opened file would get the stream's descriptor and receive its output.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
-            os.open(os.devnull, os.O_RDWR)  # the lowest free descriptor, which is the closed one
+            os.open(os.devnull, os.O_RDWR)  # takes the closed stream's descriptor
             if number:
                 setattr(sys, name, os.fdopen(number, "w", closefd=False))
 
@@ -57,7 +57,7 @@ def _escape_unencodable() -> None:
 
     def spelled(error: UnicodeError) -> tuple[str, int]:
         assert isinstance(error, UnicodeEncodeError)
-        lacking = error.object[error.start : error.end].replace("─", "-")  # of tables
+        lacking = error.object[error.start : error.end].replace("─", "-")  # table rules
         return lacking.encode("ascii", "backslashreplace").decode(), error.end
 
     codecs.register_error("spelled", spelled)

@@ -1,4 +1,4 @@
-"""`kvraft cluster start|stop|status`: three nodes on this machine."""
+"""`kvraft cluster start|stop|status`: a local cluster."""
 
 import os
 import time
@@ -72,9 +72,9 @@ def start(
             help="Start this node although its data is lost or damaged. Its data directory is "
             "renamed, and the node copies the data from the other nodes. May be repeated.",
         ),
-    ] = [],  # noqa: B006 - how typer is told of a list that may be empty
+    ] = [],  # noqa: B006 - typer needs a list as the default
 ) -> None:
-    """Start all nodes that are not running, and wait until the cluster is ready."""
+    """Start all stopped nodes in the background, and wait until the cluster is ready."""
     from kvraft.cli.admin.readiness import wait_until_ready  # noqa: PLC0415 - loads the client
 
     with _reporting_errors():
@@ -100,7 +100,7 @@ def start(
 
 @app.local_command("stop", "kvraft cluster stop")
 def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
-    """Stop all nodes; keeps their data."""
+    """Stop all nodes and keep their data."""
     with _reporting_errors():
         cluster = _existing(directory)
         with spinner("stopping"):
@@ -110,7 +110,7 @@ def stop(directory: Directory = DEFAULT_DIRECTORY) -> None:
 
 @app.reporting_command("status", "kvraft cluster status -o json")
 def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
-    """Show every node: process, role, term, indexes."""
+    """Show each node's process ID, addresses, role, term and log indexes."""
     with _reporting_errors():
         rows = _rows(_existing(directory))
         if as_json:
@@ -120,7 +120,7 @@ def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
 
 
 def _addresses(cluster: LocalCluster) -> str:
-    """Return where the cluster is, and how other commands find it if they would go elsewhere."""
+    """Return the cluster's addresses, with an `export` line if commands would not find them."""
     told = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
     if os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINTS) == cluster.endpoints:
         return told
@@ -128,7 +128,7 @@ def _addresses(cluster: LocalCluster) -> str:
 
 
 def _http(cluster: LocalCluster) -> str:
-    """Return the address of the first node that serves HTTP, or that none does."""
+    """Return the URL of the first node that serves HTTP, or the reason why no node does."""
     none = f"unavailable: {cluster.nodes[0].http} is in use, or the nodes run without HTTP"
     return next((f"http://{node.http}/" for node in cluster.nodes if node.serves_http()), none)
 
@@ -168,7 +168,7 @@ def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:
 def _reporting_errors() -> Iterator[None]:
     try:
         yield
-    except BrokenPipeError:  # the reader of the output has seen enough: no error
+    except BrokenPipeError:  # the reader closed the pipe, which is not an error
         raise
     except (ClusterError, OSError) as error:
         typer.echo(f"kvraft cluster: {printable(str(error))}", err=True)

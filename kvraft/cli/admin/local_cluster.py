@@ -28,31 +28,27 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.node_metadata import may_have_voted
 
 STOP_WAIT_S = 10.0
-"""How long after SIGTERM a node is killed; it normally ends within a second or two."""
+"""Time between SIGTERM and SIGKILL. A node normally exits within two seconds."""
 POLL_S = 0.02
-"""Time between two checks of a process while waiting for it."""
 HTTP_WAIT_S = 1.0
-"""Longest wait for a node's answer by HTTP."""
 HOST = "127.0.0.1"
 DEFAULT_DIRECTORY = Path(".kvraft")
 DATA_DIR = b"--data-dir"
 LISTENS = (b"--listen", b"--peer-listen", b"--http-listen")
 PROCESSES = Path("/proc")
 RESTORING = "restoring"
-"""The file with the backup of a restore that has not finished."""
+"""Name of the file that holds the backup's path until the restore has finished."""
 KERNEL_THREAD = 0x200000
-"""The flag of a kernel thread in `/proc/PID/stat`: PF_KTHREAD. It has no arguments either."""
+"""PF_KTHREAD in `/proc/PID/stat`. Like a process during exec, a kernel thread has no arguments."""
 PER_NODE_VARIABLES = tuple(
     f"{PREFIX}{option}"
     for option in ("ADVERTISE", "DIAL", "JOIN", "PEER_ADVERTISE", "REJOIN", "RESTORE", "SINGLE")
 )
-"""Settings of the environment that are meant for a single node, elsewhere on this machine: all
-nodes of a local cluster would follow them.
-"""
+"""Environment variables meant for some other node, which the local nodes must not inherit."""
 
 
 class ClusterError(Exception):
-    """The cluster cannot be started or found; the message has one line."""
+    """The local cluster cannot be started or found. The message is a single line."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,21 +62,17 @@ class LocalNode:
 
     @property
     def endpoint(self) -> str:
-        """The address for clients."""
         return f"{HOST}:{self.client_port}"
 
     @property
     def peer(self) -> str:
-        """The address for peers."""
         return f"{HOST}:{self.peer_port}"
 
     @property
     def http(self) -> str:
-        """The address for HTTP, if the node serves it."""
         return f"{HOST}:{self.client_port + HTTP_PORT - CLIENT_PORT}"
 
     def serves_http(self) -> bool:
-        """Return whether it answers there."""
         connection = HTTPConnection(self.http, timeout=HTTP_WAIT_S)
         try:
             connection.request("GET", "/livez")
@@ -92,26 +84,24 @@ class LocalNode:
 
     @property
     def log(self) -> Path:
-        """The file with its standard error."""
         return self.directory / "log"
 
     @property
     def data(self) -> Path:
-        """Its data directory."""
         return self.directory / "data"
 
     def pid(self) -> int | None:
-        """Return the process ID; None: it is not running."""
+        """Return the process ID, or None if the node is not running."""
         try:
             pid = int((self.directory / "pid").read_text())
-            with contextlib.suppress(PermissionError):  # it runs as another user
+            with contextlib.suppress(PermissionError):  # the node runs as another user
                 os.kill(pid, 0)
         except (OSError, ValueError):
             return None
         return pid if _serves(pid, self.data) else None
 
     def last_log_line(self) -> str:
-        """Return the last line of its log, which says why it ended."""
+        """Return the last line of the node's log, which usually says why the node exited."""
         try:
             lines = self.log.read_text(errors="replace").strip().splitlines()
         except OSError:
@@ -120,16 +110,16 @@ class LocalNode:
 
 
 def _serves(pid: int, data: Path) -> bool:
-    """Whether the process is the node with this data, because process IDs are reused."""
+    """Return whether the process serves this data directory, because process IDs are reused."""
     process = PROCESSES / str(pid)
     try:
         stat = (process / "stat").read_text().rpartition(")")[2].split()
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
-        return not (PROCESSES / "self").exists()  # without /proc, trust the file
+        return not (PROCESSES / "self").exists()  # without /proc, trust the pid file
     if stat[0] == "Z" or int(stat[6]) & KERNEL_THREAD:
         return False
-    if words == [b""]:  # during exec, before its arguments are visible
+    if words == [b""]:  # during exec, the process's arguments are not visible yet
         return True
     given = [os.fsdecode(after) for word, after in itertools.pairwise(words) if word == DATA_DIR]
     return any((process / "cwd" / each).resolve() == data.resolve() for each in given)
@@ -144,12 +134,11 @@ class LocalCluster:
 
     @property
     def endpoints(self) -> str:
-        """The value for the client's constructor."""
         return ",".join(node.endpoint for node in self.nodes)
 
 
 def describe(directory: Path, count: int | None, base_port: int | None) -> LocalCluster:
-    """Return the cluster in `directory`; given options must match an existing description."""
+    """Return the cluster in `directory`. Options must match the stored description, if any."""
     file = directory / "cluster.json"
     if file.exists():
         known = _read_description(file)
@@ -194,14 +183,14 @@ def _read_description(file: Path) -> tuple[int, int]:
 
 @contextlib.contextmanager
 def claimed(cluster: LocalCluster) -> Iterator[None]:
-    """Wait until no other command on this machine starts nodes on the same ports.
+    """Reserve the cluster's ports, waiting for any other `cluster start` that has reserved them.
 
-    Between the check of its ports and the moment when a node listens, another cluster could start
-    there, and nodes from two directories would form one cluster.
+    Otherwise another cluster could start between the port check and the moment when a node listens,
+    and nodes from two directories would form one cluster.
     """
     with contextlib.ExitStack() as claims:
         for node in cluster.nodes:
-            # An abstract socket, which disappears with the process (unix(7)).
+            # The kernel removes an abstract socket when its process exits (unix(7)).
             claim = claims.enter_context(socket.socket(socket.AF_UNIX))
             while not _bound(claim, f"\0kvraft cluster start {node.client_port}"):
                 time.sleep(POLL_S)
@@ -212,7 +201,7 @@ def _bound(claim: socket.socket, name: str) -> bool:
     try:
         claim.bind(name)
     except OSError as error:
-        return error.errno != errno.EADDRINUSE  # otherwise there are no abstract sockets here
+        return error.errno != errno.EADDRINUSE  # other errors mean no abstract sockets
     return True
 
 
@@ -224,11 +213,11 @@ def start(
     backup: Path | None = None,
     http: bool = False,
 ) -> list[LocalNode]:
-    """Start every node that is not running; return them. If one fails, all of them are stopped.
+    """Start all stopped nodes and return them. If any start fails, stop these nodes again.
 
-    `extra` has further options of `kvraft serve`; with `http`, nodes serve HTTP where the port for
-    it is free. Nodes in `rejoin` start without data and get it
-    from the others. A new cluster begins from `backup`, also if that is completed by a later start.
+    `extra` holds further options for `kvraft serve`. With `http`, nodes serve HTTP if their HTTP
+    port is free. Nodes in `rejoin` start empty and copy the other nodes' data. A new cluster is
+    bootstrapped from `backup`; a later call resumes an interrupted restore.
     """
     _check_rejoining(cluster, rejoin)
     if backup is None and unfinished_restore(cluster.directory) is None:
@@ -251,7 +240,7 @@ def start(
 def _startup_options(
     cluster: LocalCluster, node: LocalNode, rejoin: Sequence[str]
 ) -> Sequence[str]:
-    """Return the options of a node that does not start with the data in its directory."""
+    """Return `--rejoin` or `--restore` for a node that must get its data from elsewhere."""
     if node.name in rejoin:
         _set_aside(node)
         return ("--rejoin",)
@@ -283,16 +272,16 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def _check_majority_has_data(cluster: LocalCluster, rejoin: Sequence[str]) -> None:
-    """Refuse a start in which the nodes with data would wait for the others forever.
+    """Refuse to start if most nodes lack data, because the remaining nodes would wait forever.
 
-    A cluster gets its ID by votes, so a majority has voted by then. Nodes of version 0.1 did not
-    record that they had.
+    The cluster ID is committed by an elected leader, so a majority has voted once the ID exists.
+    Nodes of version 0.1 did not record their votes.
     """
     members, lacking = [], []
     for node in cluster.nodes:
         path = str(node.data)
         empty = not node.data.is_symlink() and not any(node.data.glob("*"))
-        with contextlib.suppress(StorageError, ValueError):  # the node itself says what is wrong
+        with contextlib.suppress(StorageError, ValueError):  # the node reports such errors
             identity = None if empty or node.name in rejoin else identity_of(OsDisk(), path)
             voted = may_have_voted(OsDisk(), path)
             if identity is None or not (voted or identity.cluster_id):
@@ -311,7 +300,7 @@ def _check_majority_has_data(cluster: LocalCluster, rejoin: Sequence[str]) -> No
 
 
 def _set_aside(node: LocalNode) -> None:
-    """Rename a node's old data, so that it can be inspected."""
+    """Rename a node's old data directory, so that an operator can inspect it."""
     if node.data.exists():
         numbers = itertools.count(1)
         free = (node.directory / f"data.old-{number}" for number in numbers)
@@ -319,10 +308,7 @@ def _set_aside(node: LocalNode) -> None:
 
 
 def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[LocalNode]:
-    """Start a new cluster with the state in `backup`; every node must be new.
-
-    Continues an interrupted restore.
-    """
+    """Start a new cluster from `backup`, or resume an interrupted restore. Nodes must be new."""
     if not backup.is_file():
         raise ClusterError(f"--restore: there is no file {backup}")
     begun = unfinished_restore(cluster.directory)
@@ -336,24 +322,22 @@ def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[
 
 
 def _awaits_restore(node: LocalNode, begun: Path | None) -> bool:
-    """Whether an interrupted restore has not given a node its data yet."""
+    """Return whether an interrupted restore has left this node without data."""
     return begun is not None and node.pid() is None and _needs_backup(node.data)
 
 
-# -- A restore is remembered until all nodes are ready
-#
-# A node that is stopped in the middle of one has no data, and would begin a new, empty cluster.
+# -- A restore is recorded until all nodes are ready. Otherwise a node that is stopped during the
+# restore would have no data, and would bootstrap an empty cluster.
 
 
 def remember_restore(directory: Path, backup: Path) -> None:
-    """Note that this cluster begins from `backup`."""
     new = directory / f"{RESTORING}.new"
     new.write_text(f"{backup.absolute()}\n")
     new.replace(directory / RESTORING)
 
 
 def unfinished_restore(directory: Path) -> Path | None:
-    """Return the backup of an unfinished restore, if there is one."""
+    """Return the backup path of an unfinished restore, or None."""
     try:
         return Path((directory / RESTORING).read_text().removesuffix("\n"))
     except (FileNotFoundError, NotADirectoryError):
@@ -361,14 +345,13 @@ def unfinished_restore(directory: Path) -> Path | None:
 
 
 def forget_restore(directory: Path) -> None:
-    """Note that all nodes have their data."""
     (directory / RESTORING).unlink(missing_ok=True)
 
 
 def _needs_backup(data: Path) -> bool:
-    """Whether the node with this data directory, which is not running, must still be restored.
+    """Return whether a stopped node's data directory still has to be restored.
 
-    Removes what an interrupted restore left, because the node would refuse it.
+    Also removes the snapshot of an interrupted restore, because the node would refuse to start.
     """
     disk, path = OsDisk(), str(data)
     try:
@@ -380,7 +363,7 @@ def _needs_backup(data: Path) -> bool:
             if identity.cluster_id or identity.origin or identity.rejoining:
                 return False
             shutil.rmtree(directory.snapshot_path, ignore_errors=True)
-    except StorageError:  # the node itself reports the problem, if there is one
+    except StorageError:  # the node reports any real problem when it starts
         pass
     return True
 
@@ -419,7 +402,7 @@ def stopped_on_failure(started: list[LocalNode]) -> Iterator[None]:
 
 
 def stop(nodes: list[LocalNode]) -> list[str]:
-    """Stop nodes, gently first; return the names of those that were running."""
+    """Stop nodes with SIGTERM, then SIGKILL. Return the names of the nodes that were running."""
     running = [(node, pid) for node in nodes if (pid := node.pid()) is not None]
     for _, pid in running:
         _signal(pid, signal.SIGTERM)
@@ -431,7 +414,7 @@ def stop(nodes: list[LocalNode]) -> list[str]:
             with contextlib.suppress(ChildProcessError):  # reap the node if it is our child
                 os.waitpid(pid, os.WNOHANG)
             time.sleep(POLL_S)
-        if node.pid() is None:  # otherwise another `start` was faster
+        if node.pid() is None:  # otherwise a concurrent `start` has restarted the node
             (node.directory / "pid").unlink(missing_ok=True)
     return [node.name for node, _ in running]
 
@@ -457,11 +440,11 @@ def _check_ports(nodes: Sequence[LocalNode]) -> None:
 
 
 def _port_owner(port: int) -> str:
-    """Say what uses a port: often a cluster that was started in another folder."""
+    """Describe the process that uses a port, often a node of a cluster in another directory."""
     for process in PROCESSES.glob("[0-9]*/cmdline"):
         try:
             words = process.read_bytes().split(b"\0")
-        except OSError:  # it has ended
+        except OSError:  # the process has exited
             continue
         options = dict(itertools.pairwise(words))
         addresses = (options.get(each, b"") for each in LISTENS)
@@ -475,7 +458,7 @@ def _port_owner(port: int) -> str:
 
 
 def _port_error(port: int) -> OSError | None:
-    """Return why nobody can listen on a port; None: it is free."""
+    """Return the error from binding a port, or None if the port is free."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -486,7 +469,7 @@ def _port_error(port: int) -> OSError | None:
 
 
 def _http(node: LocalNode) -> Sequence[str]:
-    """Return the option for HTTP; none if its port is taken, which is no reason not to start."""
+    """Return the `--http-listen` option. If the port is in use, the node starts without HTTP."""
     port = int(node.http.rpartition(":")[2])
     return () if port >= 1 << 16 or _port_error(port) else ("--http-listen", node.http)
 
@@ -495,13 +478,13 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
-    command += ["--peer-listen", node.peer]  # also a store of one node, so that it can grow
+    command += ["--peer-listen", node.peer]  # a single node needs a peer port to grow
     command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
     command += extra
     environment = {
         name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
     }
-    environment[f"{PREFIX}REJOIN"] = "false"  # this cluster begins by itself
+    environment[f"{PREFIX}REJOIN"] = "false"  # a local cluster bootstraps automatically
     try:
         node.directory.mkdir(parents=True, exist_ok=True)
         with node.log.open("ab") as log, (node.directory / "pid").open("w") as file:
@@ -522,4 +505,4 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
                 raise
     except OSError as error:
         raise ClusterError(f"cannot start {node.name}: {error.strerror}") from error
-    process.returncode = 0  # otherwise Popen would warn, because the node outlives this command
+    process.returncode = 0  # Popen would otherwise warn that the node is still running

@@ -1,4 +1,4 @@
-"""member list, add, remove, replace."""
+"""`kvraft member list|add|remove|replace`."""
 
 import shlex
 import time
@@ -21,15 +21,14 @@ if TYPE_CHECKING:
     from kvraft_client import Client
 
 WAIT_S = 600.0
-"""Default time for learners to become voters: to start their nodes, and to send a full store."""
+"""Default wait for promotion: long enough to start the new nodes and send them a full store."""
 POLL_S = 0.2
-"""Pause between two looks at the learners."""
 CONFIRM_S = 2.0
-"""How long a list waits for a majority, unless --timeout is given: a few elections."""
+"""Default time that `member list` waits for a quorum: enough for a few elections."""
 
 
 def _seconds(given: float) -> float:
-    if not given >= 0:  # also true of nan
+    if not given >= 0:  # this form also rejects NaN
         raise typer.BadParameter(f"expected 0 or more seconds, got {given:g}")
     return given
 
@@ -44,10 +43,9 @@ Wait = Annotated[
 
 
 class _Group(Group):
-    """Explains the commands of other stores that are not needed here."""
+    """Explains why `member promote` and `member update`, known from etcd, are not needed."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Find the command named by the first word."""
         if args[0] in NO_MEMBER_COMMANDS and not ctx.resilient_parsing:
             ctx.fail(f"No such command {args[0]!r}: {NO_MEMBER_COMMANDS[args[0]]}")
         return super().resolve_command(ctx, args)
@@ -58,10 +56,10 @@ app = Commands(name="member", cls=_Group, help="List, add, remove and replace cl
 
 @app.client_command("list", "kvraft member list")
 def list_members(settings: Settings) -> None:
-    """List the voters and learners, also without a majority.
+    """List the voters and learners, even if the cluster has no quorum.
 
-    `-o json` prints {"members": [...], "confirmed": true}; false if no majority has answered. Only
-    the leader tells what a learner waits for, so have it among the endpoints.
+    `-o json` prints {"members": [...], "confirmed": true}; `confirmed` is false without a quorum.
+    Only the leader knows what a learner waits for, so include it in the endpoints.
     """
     with settings.client() as kv:
         try:
@@ -96,9 +94,9 @@ def add_members(
 ) -> None:
     """Add members, and wait until they are voters.
 
-    They begin as learners, which count for no majority. Start their nodes with `kvraft serve
-    --join`; the leader makes each a voter once it has caught up. Exit status 1 if that takes longer
-    than --wait: they stay learners, and the command can be run again.
+    New members start as learners, which do not count towards a quorum. Start their nodes with
+    `kvraft serve --join`; the leader promotes each learner once it has caught up. The exit status
+    is 1 if --wait expires first. The members then stay learners, and you can run the command again.
     """
     new = _addresses(members)
     with settings.client() as kv:
@@ -117,9 +115,10 @@ def remove_member(
         bool, typer.Option("--single", help="Allow the removal even if only one voter remains.")
     ] = False,
 ) -> None:
-    """Remove a member; its node ends by itself.
+    """Remove a member, whose node then exits.
 
-    A leader hands over first. It is refused if the other voters would have no working majority.
+    A leader transfers leadership first. The removal is refused if the remaining voters would have
+    no working quorum.
     """
     with settings.client() as kv:
         found = _members(kv)
@@ -140,10 +139,10 @@ def replace_member(
     *,
     wait: Wait = WAIT_S,
 ) -> None:
-    """Add a member, wait until it is a voter, then remove another.
+    """Add a member, wait until it is a voter, then remove the old member.
 
-    If NEW has the name or the address of OLD, or OLD is a learner, OLD is removed first. After an
-    interruption, run it again.
+    OLD is removed first if it is a learner, or if NEW has the same name or address. If the command
+    is interrupted, run it again.
     """
     wanted = _addresses([new])
     if len(wanted) > 1:
@@ -176,11 +175,11 @@ def replace_member(
         )
 
 
-# -- What is refused before anything is changed
+# -- Validation
 
 
 def _addresses(texts: list[str]) -> dict[str, str]:
-    from kvraft.config import ConfigError, parse_peers  # noqa: PLC0415 - the server's
+    from kvraft.config import ConfigError, parse_peers  # noqa: PLC0415 - server code
     from kvraft.consensus.membership.names import NODE_NAME_RULE, is_node_name  # noqa: PLC0415
     from kvraft.consensus.transport.framing import EVERY_ADDRESS  # noqa: PLC0415
 
@@ -203,12 +202,12 @@ def _no_member(name: str, found: Members) -> str:
 
 
 def _goes_first(old: Member, name: str, address: str) -> bool:
-    """Whether the old member is in the way of the new one, or of no use meanwhile."""
+    """Return whether to remove the old member first: it is a learner, or conflicts with the new."""
     return old.is_learner or old.name == name or old.peer_address == address
 
 
 def _check_replacement(found: Members, old: str, name: str, address: str) -> None:
-    """Refuse a replacement that would get stuck half-way."""
+    """Refuse a replacement that could not be completed."""
     for each in found.values():
         if each.name != old and (each.name == name) != (each.peer_address == address):
             raise InvalidRequest(f"{each.name} is already a member, at {each.peer_address}")
@@ -241,7 +240,7 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
         )
 
 
-# -- Steps; each returns the members after it
+# -- Steps of a change; each returns the resulting members
 
 
 def _members(kv: "Client") -> Members:
@@ -251,10 +250,10 @@ def _members(kv: "Client") -> Members:
 def _add(
     settings: Settings, kv: "Client", new: Mapping[str, str], found: Members, leaving: str = ""
 ) -> Members:
-    """Add learners, and say how to start those that have not come yet."""
+    """Add learners, and print the `kvraft serve` command for each that has not connected yet."""
     with asking(kv, f"member list{settings.cluster_options}"):
         kv.add_members(new)
-    if not any(each.peer_address for each in found.values()):  # a new cluster had none recorded
+    if not any(each.peer_address for each in found.values()):  # new clusters record no addresses
         found = _members(kv)
     added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
     found = {**added, **found}
@@ -268,7 +267,7 @@ def _add(
 def _remove(
     settings: Settings, kv: "Client", name: str, found: Members, *, single: bool = False
 ) -> Members:
-    """Remove a member. Nothing is asked afterwards: its node may be the only endpoint."""
+    """Remove a member. No request follows, because its node may have been the only endpoint."""
     with asking(kv, f"member list{settings.cluster_options}"):
         try:
             kv.remove_member(name, allow_single=single)
@@ -280,7 +279,7 @@ def _remove(
 
 
 def _confirm_removal(kv: "Client", name: str, *, single: bool) -> bool:
-    """Settle a removal without an answer, as from a node that was the one to end."""
+    """Confirm a removal whose response was lost, for example because the removed node exited."""
     with suppress(KvraftError):
         kv.remove_member(name, allow_single=single)
         return True
@@ -298,7 +297,7 @@ def _await_voters(
     *,
     also: str = "",
 ) -> Members:
-    """Wait until they are voters, and tell what they wait for whenever that changes."""
+    """Wait until the new members are voters, and print each new reason for the delay."""
     end, told, trouble = time.monotonic() + wait_s, dict[str, str](), ""
     try:
         while True:
@@ -325,7 +324,7 @@ def _await_voters(
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
-    """Refuse to go on waiting for a member that is gone, or is another node than was meant."""
+    """Stop waiting if a new member was removed, or has joined from an unexpected address."""
     for name, address in new.items():
         if name not in found:
             raise InvalidRequest(f"another client has removed {name} in the meantime{also}")
@@ -337,7 +336,7 @@ def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
             )
 
 
-# -- What is told
+# -- Output
 
 
 def _role(member: Member) -> str:
@@ -349,7 +348,7 @@ def _voters(found: Members) -> list[str]:
 
 
 def _has_lone_learner(found: Members) -> bool:
-    """Whether one voter has one learner, which it does not promote: two are worse than one."""
+    """Return whether one voter has one learner, which is not promoted: two voters are less safe."""
     return len(found) == 2 and len(_voters(found)) == 1
 
 
@@ -375,7 +374,7 @@ def _add_command(settings: Settings, new: Mapping[str, str]) -> str:
 
 
 def _serve_command(settings: Settings, found: Members, name: str, leaving: str) -> str:
-    """Return how to start a learner. It joins by a voter that stays, and is known to be there."""
+    """Return the command that starts a learner, preferably joining through a remaining voter."""
     voters = [found[each] for each in _voters(found)]
     best = min(voters, key=lambda each: (each.name == leaving, not each.endpoint))
     words = ["--name", name, "--data-dir", "DIR", "--listen", "HOST:PORT"]
@@ -386,7 +385,7 @@ def _serve_command(settings: Settings, found: Members, name: str, leaving: str) 
 
 
 def _print_result(settings: Settings, done: str, found: Members) -> None:
-    """Print what was done, and what the number of members means."""
+    """Print the result, and warn if the number of voters is even."""
     voters = _voters(found)
     print_done(settings, done, {"voters": voters, "learners": sorted(found.keys() - voters)})
     count = len(found)

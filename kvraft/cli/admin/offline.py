@@ -1,4 +1,4 @@
-"""What commands share that read the data directory of a stopped node."""
+"""Options and helpers for commands that read the data directory of a stopped node."""
 
 import shlex
 from collections.abc import Sequence
@@ -40,11 +40,11 @@ ANOTHER = (
 def read_directories(
     data_dirs: Sequence[Path], before: int | None = None, *, only_whole: bool = False
 ) -> "StoredState":
-    """Return what directories hold; BadParameter says why they cannot be read.
+    """Return the state stored in data directories, or raise BadParameter.
 
-    `only_whole`: read one directory as its node would, which refuses any damage.
+    With `only_whole`, read a single directory as its node would, and reject any damage.
     """
-    from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - the server's
+    from kvraft.consensus.interface import ApplyError  # noqa: PLC0415 - server code
     from kvraft.datadir.offline import CANNOT_READ, salvaged_state, stored_state  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import AdvisedError  # noqa: PLC0415

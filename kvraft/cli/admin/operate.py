@@ -22,10 +22,11 @@ app = Commands()
 
 @app.client_command("hash", "kvraft hash")
 def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
-    """Compare the state of all nodes by its hash at one log index.
+    """Compare the nodes' state hashes at the same log index.
 
-    Exit status 1 if they differ, 3 if a node did not answer. Names endpoints of another cluster.
-    With --data-dir, it shows the hash that a stopped node comes to if this kvraft runs it.
+    Warns about endpoints of another cluster. With --data-dir, prints the hash that a stopped node
+    would reach with this version of kvraft. Exit status: 1 if the hashes differ, 3 if a node did
+    not respond.
     """
     if data_dir is not None:
         result = _stored_hash(data_dir)
@@ -57,7 +58,7 @@ def state_hash(settings: Settings, *, data_dir: DataDir = None) -> None:
 
 
 def _stored_hash(data_dir: Path) -> StateHash:
-    from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - the server's
+    from kvraft.core.frozen import state_hash as steps  # noqa: PLC0415 - server code
 
     stored = read_directories([data_dir], only_whole=True)
     machine = stored.machine
@@ -93,13 +94,14 @@ def bootstrap(
         ),
     ] = None,
 ) -> None:
-    """Begin a new, empty store: the first step after its nodes have started.
+    """Bootstrap a new, empty cluster from nodes that are waiting for data.
 
-    Never do so if there was data before. This cannot be undone: data that turns up later, on a
-    volume that was not mounted for example, has no place in the new cluster. So look for it first.
-    It is for nodes that wait, as `kvraft status` shows; ask one of them. It is refused while a
-    member that can be heard has data, or one is missing that --without does not name. That one
-    joins later, with an empty directory.
+    Never bootstrap a cluster that had data before. This cannot be undone: data that turns up later,
+    for example on an unmounted volume, cannot rejoin the new cluster.
+
+    Send the command to a node that `kvraft status` shows as waiting. The node refuses if a
+    reachable member has data, or if a member is absent and not listed in --without. Absent members
+    can join later with an empty data directory. `kvraft begin` is an alias.
     """
     with settings.client() as kv:
         _refuse_second_store(kv.status())
@@ -112,7 +114,7 @@ def bootstrap(
 
 
 def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
-    """Refuse to begin with empty nodes beside a store that has removed or never had them."""
+    """Refuse to bootstrap if the endpoints mix an existing cluster with empty non-members."""
     full = [each for each in statuses if each.cluster_id]
     members = {name for each in full for name in (*each.voters, *each.learners)}
     strangers = [each.name for each in statuses if each.name and each.name not in members]
@@ -131,14 +133,15 @@ def resume(
         typer.Option(help="The data directory of the stopped node.", metavar="DIR", parser=path_of),
     ],
 ) -> None:
-    """Let a node start again that stopped to protect its data.
+    """Allow a node to start again after it stopped to protect its data.
 
-    It stopped because other nodes have another history, and its data may be the only good copy.
-    Decide first which data to keep. Where it is this node's, correct what led the others astray (a
-    wrong address, an old copy of a directory), then resume. Where it is the others', leave this
-    directory as it is, and start the node on an empty one with --rejoin.
+    The node stopped because other nodes have a conflicting history, and its data may be the only
+    good copy. Decide first which data to keep. To keep this node's data, fix the cause on the other
+    nodes (a wrong address, an old copy of a data directory), then run this command. To keep the
+    other nodes' data, leave this directory untouched, and start the node on an empty directory with
+    --rejoin.
     """
-    from kvraft.datadir.open_disk import resume as resume_directory  # noqa: PLC0415 - the server's
+    from kvraft.datadir.open_disk import resume as resume_directory  # noqa: PLC0415 - server code
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
 
     try:
@@ -160,7 +163,10 @@ def limits(
         ),
     ] = None,
 ) -> None:
-    """Show the limits of the store, or change some of them for all nodes at once."""
+    """Show the store's limits, or change them for the whole cluster.
+
+    The columns usual, least and most are each limit's default, minimum and maximum.
+    """
     changes = _changes(words or [])
     with settings.client() as kv:
         found = kv.set_limits(changes) if changes else kv.limits()
@@ -191,8 +197,6 @@ def _changes(words: list[str]) -> dict[str, int]:
 
 
 class Step(StrEnum):
-    """What an operator wants of an upgrade."""
-
     HOLD = "hold"
     GO = "go"
 
@@ -207,10 +211,10 @@ def upgrade(
         ),
     ] = None,
 ) -> None:
-    """Show which version the cluster uses, hold its upgrade, or let it go on.
+    """Show the cluster's data format version, or hold or release its upgrade.
 
-    A cluster uses a newer version within seconds once all nodes know it. Until then, nodes can go
-    back to the older kvraft.
+    The cluster switches to a newer version within seconds once all nodes support it, unless the
+    upgrade is held. Until then, you can downgrade nodes to the older kvraft.
     """
     with settings.client() as kv:
         if step is not None:

@@ -1,4 +1,4 @@
-"""Waits until a local cluster answers, and identifies the nodes that failed."""
+"""Waits until a local cluster serves requests, and identifies the nodes that failed to start."""
 
 import os
 import time
@@ -23,9 +23,8 @@ from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
 from kvraft_client import Client, NodeStatus
 
 START_WAIT_S = 30.0
-"""Longest wait without progress. New nodes take a second, those with much data take minutes."""
+"""Longest wait without progress. New nodes start in a second, nodes with much data in minutes."""
 PROBE_S = 1.0
-"""Longest wait for one node's answer."""
 STEPS = {"busy": 1.0, "received": 1 << 20}
 """Growth that counts as progress: CPU seconds of a node that is still loading its data, and bytes
 received from peers (a snapshot, not only heartbeats). An index counts whenever it grows.
@@ -35,11 +34,10 @@ received from peers (a snapshot, not only heartbeats). An index counts whenever 
 def wait_until_ready(
     cluster: LocalCluster, started: list[LocalNode], timeout_s: float = START_WAIT_S
 ) -> None:
-    """Wait until every node counts and a linearizable read is answered; otherwise say why not.
+    """Wait until all nodes have a quorum and a linearizable read succeeds, or raise ClusterError.
 
-    The time limit applies to time without progress, because a node with much data takes minutes. If
-    the cluster works without the failed nodes, only these are stopped, otherwise all that were
-    started.
+    The timeout restarts whenever a node makes progress. If the cluster works without the failed
+    nodes, only those nodes are stopped; otherwise all nodes in `started` are stopped.
     """
     patience = ProgressTimeout(timeout_s)
     with stopped_on_failure(started):
@@ -66,24 +64,22 @@ def wait_until_ready(
 
 
 def statuses(cluster: LocalCluster) -> list[NodeStatus]:
-    """Return the status of every node, in order."""
     with Client(cluster.endpoints) as client:
         return client.status(timeout=PROBE_S)
 
 
 def _is_ready(answer: NodeStatus) -> bool:
-    """Whether the node is a member in contact with a majority."""
     return answer.quorum_reachable and answer.cluster_id != 0
 
 
 def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
-    """Return the disk that the cluster knows for each name; None: no read was answered."""
+    """Return each member's disk ID as the cluster knows it, or None if no read succeeded."""
     for node in members:
         with grpc.insecure_channel(node.endpoint, (("grpc.enable_http_proxy", 0),)) as channel:
             kv = kv_pb2_grpc.KVServiceStub(channel)
             cluster = cluster_pb2_grpc.ClusterServiceStub(channel)
             try:
-                # Linearizable, so that this node's member table is current afterwards.
+                # After a linearizable read, this node's member table is up to date.
                 kv.Get(kv_pb2.GetRequest(key=b"kvraft/ready"), timeout=PROBE_S)
                 known = cluster.Members(cluster_pb2.MembersRequest(), timeout=PROBE_S)
             except grpc.RpcError:
@@ -95,7 +91,7 @@ def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
 def _failure(
     node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None, *, late: bool
 ) -> str | None:
-    """Return why a node will not count; None: it may still do so."""
+    """Return why a node failed to become ready, or None if it may still become ready."""
     if node.pid() is None:
         return f"{node.name} exited: {node.last_log_line()}"
     if _needs_rejoin(node, answer, disks):
@@ -124,16 +120,15 @@ def _partial_failure(
 
 
 class ProgressTimeout:
-    """Ends the wait once no node has made progress for some time."""
+    """A timeout that restarts whenever a node makes progress."""
 
     def __init__(self, limit_s: float) -> None:
-        """The wait starts with the first call of `is_over`."""
         self._limit_s = limit_s
         self._end = time.monotonic() + limit_s
         self._seen: dict[str, Mapping[str, float]] = {}
 
     def is_over(self, awaited: Mapping[LocalNode, NodeStatus]) -> bool:
-        """Check the progress of these nodes; return whether to give up."""
+        """Record the nodes' progress, and return whether the timeout has expired."""
         now = time.monotonic()
         for node, answer in awaited.items():
             work, before = _work(node, answer), self._seen.get(node.name, {})
@@ -146,7 +141,7 @@ class ProgressTimeout:
 
 
 def _work(node: LocalNode, answer: NodeStatus) -> Mapping[str, float]:
-    """Return values that only grow while a node makes progress."""
+    """Return counters that grow only while a node makes progress."""
     if answer.error is not None:
         return {"busy": _processor_s(node.pid())}
     return {
@@ -158,7 +153,7 @@ def _work(node: LocalNode, answer: NodeStatus) -> Mapping[str, float]:
 
 
 def _processor_s(pid: int | None) -> float:
-    """Return a process's processor time; 0 if the system does not provide it."""
+    """Return a process's CPU time in seconds, or 0 if the system does not provide it."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     except OSError:

@@ -1,6 +1,6 @@
 """`kvraft serve`: run one node in the foreground.
 
-Imports only the standard library before the server, because a node does not need the extra `cli`.
+This module does not import typer, because a node must run without the `cli` extra.
 """
 
 import logging
@@ -13,8 +13,8 @@ from types import FrameType
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run one node until it is told to stop; if it cannot start, print one line and return 1."""
-    for number in (signal.SIGTERM, signal.SIGINT):  # until the event loop handles them
+    """Run one node until a signal stops it. If it cannot start, print one line and return 1."""
+    for number in (signal.SIGTERM, signal.SIGINT):  # until the event loop takes over
         signal.signal(number, _stop_before_serving)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # ignored under `nohup`
         signal.signal(signal.SIGHUP, _stop_before_serving)
@@ -28,7 +28,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     try:
         choose_polling()
-        from kvraft.node.server import run  # noqa: PLC0415 - the option errors need no server extra
+        from kvraft.node.server import run  # noqa: PLC0415 - needs the `server` extra
     except ModuleNotFoundError as error:
         text = f"kvraft serve: {error.name} is not installed: pip install 'kvraft[server]'"
         print(text, file=sys.stderr)  # noqa: T201
@@ -41,9 +41,9 @@ def main(arguments: Sequence[str]) -> int:
 
 
 class _DataDirectoryLogger(logging.Handler):
-    """Logs the data directory before the node's first log line.
+    """Logs the path of the data directory before the node's first INFO line.
 
-    A node that cannot start only logs one line with the reason.
+    The path is logged lazily, so that a node that fails to start prints only its error.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -51,16 +51,15 @@ class _DataDirectoryLogger(logging.Handler):
         self._data_dir: Path | None = data_dir.absolute()
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Log it once."""
         if self._data_dir is not None and record.levelno == logging.INFO:
             where, self._data_dir = self._data_dir, None
             logging.getLogger(record.name).info("data directory: %s", where)
 
 
 def _stop_before_serving(_number: int, _frame: FrameType | None) -> None:
-    """End at once: during the start nothing was promised yet, so this is as safe as a crash.
+    """Exit immediately. No write has been acknowledged during startup, so exiting is safe.
 
-    An exception could be lost in a finaliser or an import.
+    Raising an exception would be unreliable, because a finaliser or an import could swallow it.
     """
     print("kvraft serve: stopped by a signal during startup", file=sys.stderr, flush=True)  # noqa: T201
     os._exit(0)

@@ -1,4 +1,4 @@
-"""snapshot save, check: backups."""
+"""`kvraft snapshot save|check`: backups."""
 
 import sys
 from pathlib import Path
@@ -30,7 +30,7 @@ app = Commands(name="snapshot", help="Save and check backups.")
 
 
 def backup_target(name: str) -> "Path | BinaryIO":
-    """Return where a backup goes; refuse what other programs would not take for a file's name."""
+    """Return the backup's file or stdout. Reject a directory name, and a terminal as stdout."""
     if name.endswith("/"):
         raise typer.BadParameter(f"{name} is a directory; give a file name for the backup")
     if name != "-":
@@ -69,8 +69,8 @@ def save(
 ) -> None:
     """Back up the current state to a file, for `kvraft serve --restore`.
 
-    Without a majority it ends within 5 seconds; else it may take 5 minutes. --timeout replaces both
-    limits.
+    The command fails within 5 seconds if the cluster has no quorum, and allows 5 minutes for the
+    transfer. --timeout replaces both limits.
     """
     with spinner("saving a snapshot ..."):
         if data_dirs:
@@ -94,11 +94,12 @@ def check(
     *,
     as_json: bool,
 ) -> None:
-    """Read a backup whole, as a restore does, and show what is in it. Nothing is started.
+    """Verify a backup by reading all of it, and print a summary.
 
-    Exit status 1 if it is damaged, cut off, or no backup. It takes as much memory as a node does.
+    The check needs as much memory as a node. Exit status 1 if the file is damaged, truncated or not
+    a backup.
     """
-    from kvraft.core.versions import RELEASES  # noqa: PLC0415 - the server's
+    from kvraft.core.versions import RELEASES  # noqa: PLC0415 - server code
     from kvraft.datadir.open_disk import read_backup  # noqa: PLC0415
     from kvraft.storage.disk import OsDisk  # noqa: PLC0415
     from kvraft.storage.errors import StorageError  # noqa: PLC0415
@@ -122,7 +123,7 @@ def check(
 
 
 def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> SnapshotInfo:
-    """Save what the cluster has, or one of its nodes."""
+    """Download a backup from the cluster, or from one node if `serializable`."""
     from kvraft_client.config import SNAPSHOT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
     with settings.client() as kv:
@@ -139,7 +140,7 @@ def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> 
 
 
 def _require_majority(kv: "Client") -> None:
-    """Raise NoQuorum within the usual time limit if there is no majority."""
+    """Raise NoQuorum within the default timeout, which is much shorter than a backup's."""
     from kvraft_client.errors import NoQuorum  # noqa: PLC0415
 
     try:
@@ -150,8 +151,8 @@ def _require_majority(kv: "Client") -> None:
 
 
 def _salvage(data_dirs: list[Path], before: int | None, file: "Path | BinaryIO") -> SnapshotInfo:
-    """Save the data in directories without a running node, and describe it."""
-    from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - the server's
+    """Write a backup from the data directories of stopped nodes, and warn about missing data."""
+    from kvraft.datadir.offline import as_backup  # noqa: PLC0415 - server code
     from kvraft_client.environment import target_of  # noqa: PLC0415
 
     stored = read_directories(data_dirs, before)

@@ -1,4 +1,4 @@
-"""status: the nodes of a cluster, and what is wrong with them."""
+"""`kvraft status`: the nodes of a cluster, and their warnings."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,19 +20,19 @@ COLUMNS = (
     "name", "endpoint", "role", "term", "commit", "revision", "keys", "store", "disk free",
     "TLS until", "note",
 )  # fmt: skip
-"""Columns that fit into `WIDE` even with TLS; `-o json` has all values."""
+"""The table's columns, which fit the default width even with TLS. `-o json` has all values."""
 LEFT_OUT = ("commit", "revision", "term", "keys")
-"""Those that a narrow terminal goes without, in this order."""
+"""Columns that are dropped, in this order, when the terminal is too narrow."""
 
 app = Commands()
 
 
 @app.client_command("status", "kvraft status -o json", asks_each=True)
 def status(settings: Settings) -> None:
-    """Show each node's role, progress and free room, and warn of nodes that take no part.
+    """Show each node's role, log position, free space and warnings.
 
-    Exit status 1 if none answers. `-o json` prints {"nodes": [...]}; a node that does not answer
-    has `error`, and no figures. Each of a node's `warnings` has a `code` for scripts.
+    `-o json` prints {"nodes": [...]}. Each of a node's `warnings` has a `code` for scripts; an
+    unreachable node has an `error` instead. Exit status 1 if no node responds.
     """
     with settings.client() as kv:
         nodes = kv.status() if settings.timeout is None else kv.status(timeout=settings.timeout)
@@ -54,7 +54,7 @@ def require_answer(nodes: Sequence[NodeStatus]) -> None:
 
 
 def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
-    """Return the node that knows the members best; None: none knows them."""
+    """Return the node with the most recent member list, or None if no node has a list."""
     knowing = (node for node in nodes if node.voters)
     return max(
         knowing, key=lambda node: (node.quorum_reachable, node.term, node.last_index), default=None
@@ -62,7 +62,7 @@ def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
 
 
 def _tell_members(nodes: Iterable[NodeStatus]) -> None:
-    """Name the members while a change is unfinished: the endpoints may lack the new ones."""
+    """Print the members during a membership change, as new members may not be in the endpoints."""
     node = members_told(nodes)
     if node is None:
         return
@@ -77,7 +77,7 @@ def _tell_members(nodes: Iterable[NodeStatus]) -> None:
 
 
 def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
-    """Tell which version is in use, where a newer one waits."""
+    """Print the version in use, if an upgrade is pending."""
     waiting = [node for node in nodes if node.upgrade_waits_for]
     if waiting:
         lines = dict.fromkeys(line for node in waiting for line in node.upgrade_waits_for)
@@ -86,9 +86,9 @@ def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
 
 
 def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
-    """Yield each problem once, with the nodes that have it if the text does not name one.
+    """Yield each warning once, prefixed with the reporting nodes unless its text names one.
 
-    Of a node that did not answer, the others know what it says: perhaps why no client reaches it.
+    An unreachable node's warnings come from its peers, and may explain why it is unreachable.
     """
     said = [(node.name or node.endpoint, node.problems) for node in nodes]
     answered = {node.name for node in nodes}
@@ -104,13 +104,12 @@ def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
 
 
 def warn(problems: Iterable[str]) -> None:
-    """Print each problem once, as text."""
     for problem in dict.fromkeys(problems):
         tell(f"warning: {problem}")
 
 
 def node_json(node: NodeStatus) -> dict[str, Any]:
-    """Return a node's status as JSON; one that did not answer only has `error`."""
+    """Return a node's status as JSON. An unreachable node has an `error` and no figures."""
     identity = {"name": node.name, "endpoint": node.endpoint, "role": node.role}
     if node.error is not None:
         figures = ("leader", "term", "commit", "applied", "revision")
@@ -160,7 +159,7 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
 
 
 def print_nodes(nodes: Sequence[NodeStatus]) -> None:
-    """Print a table of nodes without empty columns, then the errors of those without an answer."""
+    """Print a table of nodes without empty columns, then the errors of unreachable nodes."""
     columns = zip(COLUMNS, *map(_node_row, nodes), strict=True)
     shown = [each for each in columns if any(cell is not None for cell in each[1:])]
     for name in LEFT_OUT:
@@ -193,10 +192,10 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
 
 
 def _note_cell(node: NodeStatus) -> str | None:
-    """Return why the node takes no part; one without a vote has no quorum to lose."""
+    """Return why the node does not vote or has no quorum, or None if the node is healthy."""
     if node.name in node.learners:
         return "no vote yet"
-    # Nodes of older versions tell no voters either, but have peers from the start.
+    # Nodes of older versions also report no voters, but unlike joining nodes they have peers.
     is_joining = node.role == "rejoining" and not node.voters and not node.peers
     if is_joining or (node.voters and node.name not in node.voters):
         return "no member yet"

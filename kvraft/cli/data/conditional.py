@@ -1,4 +1,4 @@
-"""`--if CONDITION`: parses the condition, and quotes the clause that was false."""
+"""`--if CONDITION`: parses conditions, and prints the clause that was false."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -22,7 +22,7 @@ from kvraft_client.values import Replayable, Unmet
 def condition_of(
     texts: Sequence[str], key: str | None = None, values: Values | None = None
 ) -> Condition | None:
-    """Parse the values of `--if`, which must all be true; a target without a key means `key`."""
+    """Combine all `--if` values with AND. A clause that names no key refers to `key`."""
     if not texts:
         return None
     from kvraft_client.text import parse_condition  # noqa: PLC0415 - loads the parser
@@ -36,7 +36,7 @@ def condition_of(
 
 @contextmanager
 def naming_option(option: str) -> Iterator[None]:
-    """Add the name of the option to errors in its text."""
+    """Prefix the option's name to the message of an InvalidRequest."""
     try:
         yield
     except InvalidRequest as error:
@@ -62,13 +62,13 @@ def reporting_false_condition(
 
 
 def note_if_earlier(answer: Replayable | Conflict) -> None:
-    """Say that a result is the earlier answer to the idempotency key: nothing was done now."""
+    """Print a note if the result was replayed for an idempotency key, so nothing was written."""
     if answer.replayed:
         note(EARLIER)
 
 
 def clauses_of(condition: Condition | None) -> list[Clause]:
-    """Return the clauses in reading order, as the store numbers them."""
+    """Return the clauses from left to right, which is how the store numbers them."""
     match condition:
         case Clause():
             return [condition]
@@ -80,7 +80,7 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
 
 
 def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | None:
-    """Return a clause as text; None: the condition is not known here."""
+    """Return a clause as text, or None if the command does not know the condition."""
     if index >= len(clauses):
         return None
     from kvraft_client.text import format_condition  # noqa: PLC0415 - loads the parser
@@ -89,7 +89,7 @@ def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | Non
 
 
 def unmet_json(unmet: Unmet, when: Condition | None, key: str | None) -> dict[str, Any]:
-    """Return why a condition was false as JSON; clauses are numbered from 0."""
+    """Describe a false condition as JSON. Clauses are numbered from 0."""
     shown: dict[str, Any] = {
         "clause": unmet.clause,
         "text": clause_text(clauses_of(when), unmet.clause, key),

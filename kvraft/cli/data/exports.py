@@ -1,6 +1,4 @@
-"""Reads the files of keys that `consul kv export`, `etcdctl get -w json` and `kvraft list -o json`
-write, and the answers of their HTTP interfaces.
-"""
+"""Parses key exports of Consul, etcd and kvraft, from their command lines or HTTP APIs."""
 
 import binascii
 import json
@@ -19,56 +17,54 @@ from kvraft.formats.text_file import is_compressed, opened
 FORMS = "`consul kv export`, `etcdctl get --prefix P -w json` and `kvraft list -o json`"
 _BLANKS = re.compile(r"[\s\x00]*")
 _LISTS = ("kvs", "entries", "keys")
-"""Where a file has its keys: etcd's, kvraft's, and those of kvraft's HTTP interface."""
+"""The field that lists the keys in etcd's output, kvraft's CLI output and kvraft's HTTP API."""
 _LIMITS = RequestLimits()
 _LEASES = ("lease", "lease_id", "leaseid", "session")
-"""Fields that tie a key to a lease, or to a session of Consul."""
+"""Fields that attach a key to a lease or a Consul session."""
 _UNSET = (None, 0, "0", "")
-"""Values of a field that is not set; protobuf's JSON writes 64-bit integers as strings."""
+"""Values that mean "unset". Protobuf's JSON writes 64-bit integers as strings."""
 _SHOWN = 60
-"""Characters of a wrong file's text in its error."""
+"""Maximum number of characters that an error quotes from the file."""
 
 
 class ExportError(ValueError):
-    """The file cannot be loaded; the text is one line that says why."""
+    """The file cannot be imported. The message is a single line."""
 
 
 class _Form(Enum):
-    """How an entry has its key and its value."""
+    """The encoding of an entry's key and value."""
 
     CONSUL = auto()
-    """The key as text, the value in base64 or null."""
+    """The key is text; the value is base64 or null."""
     ETCD = auto()
-    """Both in base64; what is empty is left out. Protobuf's JSON of kvraft too."""
+    """Key and value are base64, and omitted if empty. kvraft's protobuf JSON is the same."""
     KVRAFT = auto()
-    """Both as text, or as `key_base64` and `value_base64`."""
+    """Key and value are text, or base64 in `key_base64` and `value_base64`."""
 
 
 class _Entry(NamedTuple):
-    """A key that was read."""
-
     key: bytes
     may_lack_value: bool
-    """Whether its value may have been left out: etcd writes an empty value in the same way."""
+    """Whether the value may have been omitted: etcd writes an empty value in the same way."""
 
 
 @dataclass
 class Export:
-    """The keys of a file, and what is noteworthy about it."""
+    """The keys of an exported file, and details that the import must warn about."""
 
     values: dict[bytes, bytes] = field(default_factory=dict)
     leased: int = 0
-    """Keys that had a lease."""
+    """Number of keys that had a lease."""
     flagged: int = 0
-    """Keys that had flags, as Consul has them."""
+    """Number of keys that had Consul flags."""
     is_partial: bool = False
-    """Whether there were more keys than the file has."""
+    """Whether the source had more keys than the file contains."""
     valueless: set[bytes] = field(default_factory=set)
-    """Keys that may come from `etcdctl get --keys-only`; `values` has them as empty."""
+    """Keys that may come from `etcdctl get --keys-only`. Their `values` are empty."""
 
 
 def read(path: Path) -> Export:
-    """Read a file; ExportError names what is wrong with it."""
+    """Parse an exported file, or raise ExportError."""
     with opened(path) as file:
         if is_compressed(file):
             raise ExportError(
@@ -84,7 +80,7 @@ def read(path: Path) -> Export:
     export = Export()
     listings = [_add_all(export, document) for document in _documents(text)]
     whole_file = [entry for listing in listings for entry in listing]
-    # A single value shows that a listing includes values. A listing of one key cannot show that,
+    # One non-empty value proves that a listing includes values. A listing of one key proves little,
     # so it is judged together with the rest of the file.
     for listing in (whole_file, *(each for each in listings if len(each) > 1)):
         if all(entry.may_lack_value for entry in listing):
@@ -93,7 +89,7 @@ def read(path: Path) -> Export:
 
 
 def _documents(text: str) -> Iterator[Any]:
-    """Yield each value of a text of JSON, which may have several in a row."""
+    """Yield each JSON document in a text, which may contain several in a row."""
     decoder, at = json.JSONDecoder(), 0
     while (at := _BLANKS.match(text, at).end()) < len(text):  # type: ignore[union-attr]
         try:
@@ -107,7 +103,7 @@ def _documents(text: str) -> Iterator[Any]:
 
 
 def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
-    """Take the keys of one document: a list of entries, a list within an object, or an entry."""
+    """Add the keys of one document: a list of entries, an object with such a list, or one entry."""
     within = None
     entries = document
     if isinstance(document, dict):
@@ -150,7 +146,7 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
 
 
 def _form_of(entry: Any, within: str | None) -> _Form | None:
-    """Return the form of an entry; None: it is none of these."""
+    """Return the entry's encoding, or None if the encoding is unknown."""
     if not isinstance(entry, dict):
         return None
     if {"flags", "Flags"} & entry.keys():
@@ -186,7 +182,7 @@ def _decoded(what: str, given: Any) -> bytes:
 
 
 def _check_size(key: bytes, value: bytes) -> None:
-    """Refuse what the store would refuse, before anything is loaded."""
+    """Reject oversized keys and values before any key is loaded."""
     for what, size, most in (
         (f"the key {_quoted(printable(key))}", len(key), _LIMITS.key_bytes),
         (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),

@@ -1,4 +1,4 @@
-"""import: load the keys of a file that another store, or this one, has written."""
+"""`kvraft import`: load keys that were exported from Consul, etcd or kvraft."""
 
 import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 STDIN = Path("/dev/stdin")
 OPERATIONS = 256
-"""Most keys in a transaction, which is the store's limit."""
+"""Maximum keys per transaction, which is the store's limit."""
 BYTES = 1 << 20
-"""Most bytes in a transaction, unless one key has more: a request may have half as much again."""
+"""Maximum bytes per transaction, unless a single key is larger. The request limit is 1.5 MiB."""
 PAGE = 1_000
-"""Keys that are read at a time to compare them. A larger gap between two keys is skipped unread."""
+"""Page size when existing keys are compared. Each page starts at the next key to import."""
 SHOWN = 5
-"""Most keys that a message names; `-o json` has all."""
+"""Maximum number of keys that a message lists. `-o json` lists all keys."""
 
 File = Annotated[
     str, typer.Argument(help="The exported JSON file, or - for stdin.", metavar="FILE")
@@ -59,13 +59,13 @@ def import_keys(
     overwrite: Overwrite = False,
     skip_existing: SkipExisting = False,
     allow_empty: AllowEmpty = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
 ) -> None:
-    """Load the keys of a file that Consul, etcd or kvraft has written.
+    """Load keys that were exported from Consul, etcd or kvraft.
 
-    The file is the output of `consul kv export`, `etcdctl get --prefix P -w json` or `kvraft list
-    -o json`. If a key has another value here, nothing is loaded, and the exit status is 2. After an
-    interruption, the same command loads the rest.
+    FILE is the output of `consul kv export`, `etcdctl get --prefix P -w json` or `kvraft list -o
+    json`. By default, if any key already exists with a different value, nothing is loaded and the
+    exit status is 2. After an interruption, run the command again to load the rest.
     """
     if overwrite and skip_existing:
         raise typer.BadParameter("give --overwrite or --skip-existing, not both")
@@ -90,7 +90,7 @@ def import_keys(
 
 
 class Importer:
-    """Compares the keys of a file with those of the store, and writes what the store lacks."""
+    """Compares a file's keys with the store, and writes the missing keys."""
 
     def __init__(
         self,
@@ -105,20 +105,19 @@ class Importer:
         self._overwrite, self._skips = overwrite, skips
         self.loaded = self.same = 0
         self.new, self.different = self._compared(sorted(values))
-        """Keys that the store lacks, and those that have another value there."""
+        """Keys that the store lacks, and keys that have a different value in the store."""
 
     @property
     def is_refused(self) -> bool:
-        """Whether keys are different, and nobody has said what to do with them."""
+        """Whether some values differ, and neither --overwrite nor --skip-existing was given."""
         return bool(self.different) and not (self._overwrite or self._skips)
 
     @property
     def writes(self) -> list[bytes]:
-        """The keys to write, in order."""
         return sorted(self.new + self.different) if self._overwrite else self.new
 
     def load(self, advance: Callable[[int, str], None]) -> None:
-        """Write them, in transactions of many keys."""
+        """Write the keys in batched transactions, and call `advance` after each batch."""
         for keys in self._chunks():
             self._write(keys)
             if self.is_refused:
@@ -129,7 +128,7 @@ class Importer:
         chunk: list[bytes] = []
         size = 0
         for key in self.writes:
-            more = 2 * len(key) + len(self._values[key])  # the condition names it too
+            more = 2 * len(key) + len(self._values[key])  # the key is also in the condition
             if chunk and (len(chunk) == OPERATIONS or size + more > BYTES):
                 yield chunk
                 chunk, size = [], 0
@@ -139,7 +138,7 @@ class Importer:
             yield chunk
 
     def _write(self, keys: Sequence[bytes]) -> None:
-        """Write keys if they are still absent; else compare them again, as somebody wrote one."""
+        """Write keys if they are still absent. If another client wrote one, compare again."""
         from kvraft_client.operations import put  # noqa: PLC0415 - loads gRPC
 
         while keys:
@@ -154,7 +153,7 @@ class Importer:
                 return
 
     def _compared(self, keys: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Return which of these keys, in order, are absent and which have another value."""
+        """Return the absent keys and the keys with a different value. `keys` must be sorted."""
         new, different, at = [], [], 0
         while at < len(keys):
             found, last, count = {}, keys[-1], 0
@@ -177,7 +176,6 @@ class Importer:
 
 
 def _read(file: str) -> Export:
-    """Read the file, or standard input for `-`."""
     if file == "-" and sys.stdin is not None and sys.stdin.isatty():
         note("paste the keys, then press Ctrl-D")
     try:
@@ -187,7 +185,7 @@ def _read(file: str) -> Export:
 
 
 def _no_values(file: str, keys: Collection[bytes]) -> str:
-    """Return the error message for keys whose values may have been left out of the file."""
+    """Return the error message for keys whose values the export may have omitted."""
     subject = f"{len(keys)} keys have" if len(keys) > 1 else f"{printable(min(keys))} has"
     return (
         f"{file}: {subject} no value, as in the output of `etcdctl get --keys-only`: "
@@ -196,7 +194,7 @@ def _no_values(file: str, keys: Collection[bytes]) -> str:
 
 
 def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> None:
-    """Report what the file lacks, and what cannot be carried over."""
+    """Warn about missing keys and values, and about leases and flags that are not imported."""
     for key in valueless:
         note(
             f"{printable(key)} has no value in {file}: it is empty, or was exported with "
@@ -215,7 +213,7 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
 
 @contextmanager
 def _resumable(importer: Importer) -> Iterator[None]:
-    """If loading ends early, say how far it came, and that it can be repeated."""
+    """If the import fails or is interrupted, print its progress and how to resume."""
     try:
         yield
     except (KvraftError, KeyboardInterrupt) as error:
@@ -228,7 +226,6 @@ def _resumable(importer: Importer) -> Iterator[None]:
 
 
 def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> None:
-    """Print what was done, or would be."""
     if settings.as_json:
         different = [bytes_json("key", key) for key in importer.different]
         counts = {"loaded": importer.loaded, "new": len(importer.new), "same": importer.same}

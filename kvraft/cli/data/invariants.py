@@ -1,4 +1,4 @@
-"""invariant set, list, remove."""
+"""`kvraft invariant set|list|remove`."""
 
 from typing import Annotated, Any
 
@@ -52,12 +52,12 @@ def set_invariant(
     minimum: Min = None,
     maximum: Max = None,
     immutable: Immutable = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Set a rule that every later write must keep, for a key or for all keys with a prefix.
+    """Set a rule that all later writes to a key or a prefix must satisfy.
 
-    Replaces the previous invariant there. Existing values are not checked.
+    The rule replaces any earlier invariant of that key or prefix. Existing values are not checked.
     """
     one_target(key, prefix)
     key, prefix = _named(key, prefix)
@@ -86,7 +86,7 @@ def remove_invariant(
     fence: Fences = [],  # noqa: B006
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Remove the invariant of a key or a prefix. Succeeds even if there is none, and says so."""
+    """Remove the invariant of a key or a prefix. Succeeds even if there is none."""
     one_target(key, prefix)
     with settings.client() as kv:
         known = {(each.key, each.is_prefix) for each in kv.invariants()}
@@ -121,7 +121,6 @@ def list_invariants(settings: Settings) -> None:
 
 
 def invariant_json(invariant: Invariant) -> dict[str, Any]:
-    """Return an invariant as JSON, with `key` or `prefix`."""
     return {
         **bytes_json("prefix" if invariant.is_prefix else "key", invariant.key),
         "min": invariant.minimum,
@@ -131,7 +130,7 @@ def invariant_json(invariant: Invariant) -> dict[str, Any]:
 
 
 def _named(key: str | None, prefix: str | None) -> tuple[str | None, str | None]:
-    """Treat a name that ends in `*`, as the list shows it, as a prefix."""
+    """Treat a name that ends in `*` as a prefix, because `invariant list` prints prefixes so."""
     if key is not None and key.endswith("*"):
         return None, prefix_of(key)
     return key, None if prefix is None else prefix_of(prefix)

@@ -1,4 +1,4 @@
-"""lease grant, keepalive, revoke, show, list."""
+"""`kvraft lease grant|keepalive|revoke|show|list`."""
 
 from typing import Annotated
 
@@ -24,10 +24,10 @@ def grant(
         float, typer.Argument(help="Time to live in seconds, 1 to 86400.", metavar="TTL")
     ],
     *,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Grant a lease. It is not renewed automatically: see `lease keepalive`."""
+    """Grant a lease, which expires unless `kvraft lease keepalive` renews it."""
     with settings.client() as kv:
         granted = kv.leases.grant(ttl, fence=fences_in(fence), idempotency_key=idempotency_key)
     _print_grant(settings, granted, "granted")
@@ -35,7 +35,7 @@ def grant(
 
 @app.client_command("keepalive", "kvraft lease keepalive 17")
 def keepalive(settings: Settings, lease_id: LeaseId) -> None:
-    """Renew a lease once, for its full TTL. Exit status 1 if it has ended."""
+    """Renew a lease once, for its full TTL. Exit status 1 if it has expired or was revoked."""
     question = f"lease show {lease_id}{settings.cluster_options}"
     with settings.client() as kv, asking(kv, question):
         renewed = kv.leases.keep_alive(lease_id)
@@ -55,7 +55,7 @@ def revoke(
     fence: Fences = [],  # noqa: B006
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """End a lease and delete its keys."""
+    """Revoke a lease and delete its keys."""
     with settings.client() as kv:
         deleted = kv.leases.revoke(
             lease_id, fence=fences_in(fence), idempotency_key=idempotency_key

@@ -1,4 +1,4 @@
-"""Parses operations of a transaction: `put KEY VALUE`, quoted as in a shell."""
+"""Parses the operations of `kvraft txn`, such as `put KEY VALUE`, with shell quoting."""
 
 import io
 import json
@@ -24,9 +24,9 @@ _KEPT, _DETACHED = {"keep_lease": True}, {"keep_lease": False}
 
 
 def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operation:
-    """Return the operation; InvalidRequest names the valid `forms`.
+    """Parse an operation, or raise an InvalidRequest that lists the valid `forms`.
 
-    A key or value `:name` is one of `values`, if that has one of this name.
+    A key or value `:name` is replaced by `values[name]`, if that exists.
     """
     words = words_of(text)
     operation = _Parser(values).operation(words)
@@ -40,13 +40,11 @@ def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operatio
 
 
 class _Parser:
-    """Converts the words of one operation."""
-
     def __init__(self, values: Values) -> None:
         self._values = values
 
     def operation(self, words: list[str]) -> Operation | None:
-        """Return the operation; None: it has another form."""
+        """Return the operation, or None if the words match no valid form."""
         match words:
             case ["put" | "update", _, _, *_]:
                 return self._write(words)
@@ -83,7 +81,7 @@ class _Parser:
         return None
 
     def _attachment(self, words: list[str]) -> dict[str, Any] | None:
-        """Return the lease or TTL in these words; None: they are not such an option."""
+        """Return the lease options in these words as keyword arguments, or None if invalid."""
         match words:
             case []:
                 return {}
@@ -117,7 +115,7 @@ def _number(kind: type[int] | type[float], word: str) -> float:
         raise InvalidRequest(f"{word!r} is not {what}") from error
 
 
-# -- Words, as a shell reads them
+# -- Splitting into words
 
 
 _QUOTED = re.compile(r"""(?:'[^']*'|"(?:[^"\\]|\\.)*"|\\[\s'"])+""", re.DOTALL)
@@ -127,10 +125,10 @@ _PLAIN = re.compile(r"""(?:[^\s'"\\]|\\[\s'"])+""")
 
 
 def words_of(text: str) -> list[str]:
-    """Split a text into words. InvalidRequest: a word is ambiguous.
+    """Split a text into words, or raise InvalidRequest if a word is ambiguous.
 
     Within an unquoted word, a shell drops quotes and backslashes: `{"a":1}` becomes `{a:1}`. JSON
-    is accepted as written; anything else with quotes inside must be quoted as a whole.
+    is accepted as written; any other word with quotes inside must be quoted as a whole.
     """
     stream = io.StringIO(text)
     lexer = shlex.shlex(stream, posix=True)
@@ -151,7 +149,7 @@ def _next(lexer: shlex.shlex, text: str) -> str | None:
 
 
 def _intended_word(written: str, read: str) -> str:
-    """Return the intended word, given its text and how a shell reads it."""
+    """Return the intended word, given its original text and the result of shell parsing."""
     if _QUOTED.fullmatch(written) or _PLAIN.fullmatch(written):
         return read
     if _is_json(written):

@@ -1,4 +1,4 @@
-"""outcome: ask whether a command was applied."""
+"""`kvraft outcome`: find out whether a command was applied."""
 
 from typing import Annotated, Any
 
@@ -14,7 +14,7 @@ from kvraft_client.answers import Applied, Fate, Refused
 from kvraft_client.policy.identity import Identity, SessionIdentity
 
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
-"""Reasons of a refusal because a condition was false."""
+"""Error reasons that mean that a condition was false."""
 
 IdempotencyKey = Annotated[
     str | None, typer.Option(help="The idempotency key that the command used.", metavar="K")
@@ -39,11 +39,11 @@ def outcome(
     session: Session = None,
     sequence: Sequence = None,
 ) -> None:
-    """Find out, for good, whether a command with an unknown outcome (exit status 3) was applied.
+    """Determine whether a command with an unknown outcome (exit status 3) was applied.
 
-    Exit status: 0 applied, 2 its condition was false, 1 refused or never applied. If the store has
-    never received the command, it will refuse any late copy. Ask within ten minutes, because the
-    store then forgets idempotency keys.
+    The result is final: if the store has not received the command, it will reject any delayed copy.
+    Ask within ten minutes, because the store then forgets idempotency keys. Exit status: 0 applied,
+    2 condition false, 1 refused or never applied.
     """
     identity = _identity(idempotency_key, session, sequence)
     with settings.client() as kv:
@@ -68,7 +68,6 @@ def _identity(key: str | None, session: int | None, sequence: int | None) -> Ide
 
 
 def fate_json(fate: Fate) -> dict[str, Any]:
-    """Return an outcome as JSON."""
     if isinstance(fate, Applied):
         return {
             "outcome": "applied",

@@ -1,4 +1,4 @@
-"""get, list: read keys."""
+"""`kvraft get` and `kvraft list`."""
 
 import itertools
 import sys
@@ -78,9 +78,9 @@ def list_entries(
     min_revision: MinRevision = None,
     max_age: MaxAge = None,
 ) -> None:
-    """List all keys, or those with a prefix or in a range, in order and as of one revision.
+    """List all keys, or the keys with a prefix or in a range.
 
-    `-o json` prints {"entries": [...]}.
+    Keys are sorted and come from a single revision. `-o json` prints {"entries": [...]}.
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):

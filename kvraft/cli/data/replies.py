@@ -1,4 +1,4 @@
-"""Results of `update`, `txn` and `outcome`, as JSON and as text."""
+"""Formats the results of `update`, `txn` and `outcome` as JSON and as text."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -20,7 +20,6 @@ from kvraft_client.values import CasResult, Entry, LeaseGrant
 
 
 def update_json(result: UpdateResult) -> dict[str, Any]:
-    """Return an update: whether it wrote anything, and the entry after and before it."""
     return {
         "applied": result.applied,
         "entry": entry_json(result.entry),
@@ -29,7 +28,6 @@ def update_json(result: UpdateResult) -> dict[str, Any]:
 
 
 def txn_json(result: TxnResult, when: Condition | None) -> dict[str, Any]:
-    """Return a transaction, with one result for each operation that was applied."""
     shown: dict[str, Any] = {
         "succeeded": result.succeeded,
         "revision": result.revision,
@@ -57,7 +55,7 @@ def _operation_json(result: OperationResult) -> dict[str, Any]:
 
 
 def operation_lines(result: OperationResult) -> Iterator[str]:
-    """Yield lines of text about one operation of a transaction."""
+    """Yield the text lines for the result of one operation in a transaction."""
     match result:
         case ListResult():
             yield from map(entry_line, result.entries)
@@ -73,7 +71,6 @@ def operation_lines(result: OperationResult) -> Iterator[str]:
 
 
 def entry_line(entry: Entry | None) -> str:
-    """Return an entry as one line."""
     if entry is None:
         return "absent"
     value = "(omitted)" if entry.value_omitted else printable(entry.value)
@@ -82,7 +79,7 @@ def entry_line(entry: Entry | None) -> str:
 
 
 def reply_json(reply: Reply | None) -> Any:
-    """Return any mutation's result, as its own command would have printed it."""
+    """Return a mutation's result as JSON, in the format of the command that made it."""
     match reply:
         case Entry():
             return entry_json(reply)

@@ -1,4 +1,4 @@
-"""txn: run a transaction."""
+"""`kvraft txn`: run a transaction."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -61,12 +61,12 @@ app = Commands()
 def txn(
     settings: Settings,
     *,
-    condition: Condition = [],  # noqa: B006 - how typer is told of a list that may be empty
+    condition: Condition = [],  # noqa: B006 - typer needs a list as the default
     text: Texts = [],  # noqa: B006
     number: Numbers = [],  # noqa: B006
     then: Then = [],  # noqa: B006
     otherwise: Else = [],  # noqa: B006
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Run several operations atomically: --then if the condition is true, else --else.

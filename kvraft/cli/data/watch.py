@@ -1,4 +1,4 @@
-"""watch: print changes of keys."""
+"""`kvraft watch`: print changes of keys."""
 
 import io
 import os
@@ -52,7 +52,8 @@ def watch(
 ) -> None:
     """Print changes as they happen, one per line, until Ctrl-C (exit status 0).
 
-    Continues across failovers without gaps or repeats; --timeout limits how long an outage may be.
+    The watch resumes after a failover without gaps or duplicates. --timeout sets the longest outage
+    that it tolerates.
     """
     if current and (from_revision is not None or no_puts):
         raise typer.BadParameter("--current cannot be combined with --from-revision or --no-puts")
@@ -77,7 +78,7 @@ def watch(
             typer.echo(f"watching from revision {begin}", err=True)
             if key is not None:
                 note_of_one_key(key, "watch")
-            with suppress(io.UnsupportedOperation, AttributeError):  # no file, or a closed one
+            with suppress(io.UnsupportedOperation, AttributeError):  # stdout is not an open file
                 Thread(target=_exit_when_unread, args=(sys.stdout.fileno(),), daemon=True).start()
             for event in events:
                 _show(event, as_json=settings.as_json)
@@ -86,30 +87,28 @@ def watch(
 
 
 def _exit_at_once(_number: int, _frame: FrameType | None) -> None:
-    """End at once; every printed line has been flushed.
+    """Exit immediately; every printed line has already been flushed.
 
-    A KeyboardInterrupt may be lost in a finaliser. Inside gRPC's bookkeeping of a call, it can make
-    closing the channel wait for that call forever (seen with gRPC 1.85).
+    A finaliser may swallow a KeyboardInterrupt. Raised inside gRPC's call bookkeeping, the
+    exception can also make closing the channel hang forever (seen with gRPC 1.85).
     """
     os._exit(0)
 
 
 def _exit_when_unread(output: int) -> None:
-    """End once nobody reads the output any more, as in `kvraft watch KEY | head -1`.
+    """Exit when the reader closes the output, as in `kvraft watch KEY | head -1`.
 
-    Writing would only fail with the next change, which may never come.
+    A write would fail only at the next change, which may never come.
     """
     poll = select.poll()
     poll.register(output, 0)
-    gone = select.POLLERR | select.POLLHUP  # of a pipe, and of a socket, as Node.js gives it
+    gone = select.POLLERR | select.POLLHUP  # pipes report POLLERR, Node.js's sockets POLLHUP
     if any(state & gone for _, state in poll.poll()):
         os._exit(1)
 
 
 def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None) -> int:
-    """Return the first revision to watch once a node has answered, because a watch itself would
-    wait forever.
-    """
+    """Return the first revision to watch. Fail if no node responds, as the watch would hang."""
     from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
     patience_s = settings.timeout or DEFAULT_TIMEOUT_S
@@ -119,7 +118,6 @@ def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None
 
 
 def _show(event: "Event", *, as_json: bool) -> None:
-    """Print one line; `echo` flushes it."""
     if as_json:
         print_json(event_json(event))
     else:
@@ -127,7 +125,7 @@ def _show(event: "Event", *, as_json: bool) -> None:
 
 
 def event_json(event: "Event") -> dict[str, Any]:
-    """Return a change as JSON; only a put has `value`."""
+    """Return an event as JSON. Only a put has a `value`."""
     is_put = event.type == "put"
     return {
         "type": event.type,
@@ -140,9 +138,7 @@ def event_json(event: "Event") -> dict[str, Any]:
 
 
 def event_line(event: "Event") -> str:
-    """Return a change as text: revision, type, key, value, then its cause and the previous
-    value.
-    """
+    """Format an event as: revision, type, key, value, cause, previous value."""
     value = f" {printable(event.entry.value)}" if event.type == "put" else ""
     cause = "" if event.cause == "request" else f" ({event.cause})"
     before = "" if event.previous is None else f" (was {printable(event.previous.value)})"

@@ -1,4 +1,4 @@
-"""put, delete, cas, update."""
+"""`kvraft put`, `delete`, `update` and `cas`."""
 
 from collections.abc import Callable
 from functools import partial
@@ -90,10 +90,10 @@ ExpectAbsent = Annotated[
 
 
 class DeletePage(Page):
-    """Parses `--prefix P` as a flag and a key, so that the key may also come first."""
+    """Parses `--prefix P` as a flag followed by the key, so that `P --prefix` also works."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the words, including `--prefix=P`."""
+        """Split `--prefix=P` into two words before parsing."""
         end = args.index("--") if "--" in args else len(args)
         words = [
             part
@@ -118,10 +118,13 @@ def put(
     ttl: Ttl = None,
     lease: Lease = None,
     keep_lease: KeepLease = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Write a key. Detaches it from its lease, unless you give --ttl, --lease or --keep-lease."""
+    """Write a key.
+
+    The key is detached from its lease, unless you give --ttl, --lease or --keep-lease.
+    """
     with named_values(text, number) as values:
         when = condition_of(condition, key, values)
     with settings.client() as kv, reporting_false_condition(settings, when, key):
@@ -156,7 +159,7 @@ def delete(
     condition: If = [],  # noqa: B006
     text: Texts = [],  # noqa: B006
     number: Numbers = [],  # noqa: B006
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
     """Delete a key, or all keys with a prefix or in a range. Succeeds even if there are none."""
@@ -169,7 +172,7 @@ def delete(
     with named_values(text, number) as values:
         when = condition_of(condition, named, values)
     with settings.client() as kv, reporting_false_condition(settings, when, named):
-        remove: Callable[..., int]  # for a single key, the result says whether it existed
+        remove: Callable[..., int]  # for a single key, the result is whether the key existed
         if key is None:
             remove = partial(kv.delete_range, start, end)
         else:
@@ -193,12 +196,13 @@ def update(
     ttl: Ttl = None,
     lease: Lease = None,
     detach: Detach = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Change a key's value atomically, if a condition is true. The key keeps its lease.
+    """Modify a key's value atomically on the server.
 
-    Exit status 2 if the condition is false; prints the false clause and the current entry.
+    The key keeps its lease. If the --if condition is false, the command prints the false clause and
+    the current entry, and exits with status 2.
     """
     from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
 
@@ -251,12 +255,13 @@ def cas(
     ttl: Ttl = None,
     lease: Lease = None,
     keep_lease: KeepLease = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Write a key if it is as expected; all that is given must hold.
+    """Compare and set: write a key only if all given expectations hold.
 
-    Exit status 2 if it is not; either way the entry as it is now is printed.
+    The command prints the key's current entry in either case. Exit status 2 if an expectation
+    fails.
     """
     given = (expect_value, expect_revision, expect_version, expect_absent or None)
     if all(each is None for each in given):

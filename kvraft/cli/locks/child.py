@@ -1,4 +1,4 @@
-"""Starts, signals and ends a command that runs under a lock."""
+"""Starts, signals and terminates a command that runs under a lock."""
 
 import os
 import signal
@@ -12,44 +12,42 @@ from types import FrameType
 from kvraft.cli.locks.descendants import ARE_VISIBLE, Descendant, descendants_of
 
 NOT_FOUND, NOT_STARTED = 127, 126
-"""Exit statuses of a shell if a command does not exist, or cannot be started."""
+"""A shell's exit statuses for a command that does not exist or cannot be executed."""
 POLL_S = 0.05
-"""Time between checks whether all descendants of the command have ended, of which there is no
-notification.
-"""
+"""Polling interval for the exit of the command's descendants, which send no notification."""
 TERMINAL_SIGNALS = frozenset({signal.SIGINT, signal.SIGQUIT})
-"""Signals that a terminal sends to all its processes."""
+"""Signals that a terminal sends to all processes in its foreground group."""
 COMMAND_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
-"""Signals for the command alone: most of its descendants do not handle them, and would end."""
+"""Signals forwarded only to the command, because they would kill most of its descendants."""
 FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *COMMAND_SIGNALS)
 
 
 class Child:
-    """A child process.
+    """A child process and its descendants.
 
-    Without a terminal it gets its own process group, which includes its descendants. With a
-    terminal it shares ours, because another group would be stopped when it asks for a password. The
-    terminal itself then sends Ctrl-C and Ctrl-Z to both.
+    Without a terminal, the child gets its own process group. With a terminal, the child shares our
+    group, because a background group would be stopped when it prompts for a password. The terminal
+    then sends Ctrl-C and Ctrl-Z to both processes.
     """
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
-        """Start the command. OSError: it cannot be started."""
+        """Start the command, or raise OSError."""
         has_group = not _has_terminal()
         self._unrelated = frozenset(descendants_of(os.getpid()))
-        """Processes that this one has inherited, as in `service & exec kvraft lock ...`."""
-        self._process = subprocess.Popen(  # noqa: S603 - to run what it is told is its purpose
+        """Children inherited through exec, as in `service & exec kvraft lock ...`."""
+        self._process = subprocess.Popen(  # noqa: S603 - runs the user's command
             command,
             env=environment,
             process_group=0 if has_group else None,
-            close_fds=False,  # as in `kvraft lock NAME -- diff <(a) <(b)`
+            close_fds=False,  # needed for `kvraft lock NAME -- diff <(a) <(b)`
         )
         self._group = self._process.pid if has_group else None
 
     def wait(self) -> int:
-        """Wait for its end; return its exit status, 128 + n if signal n ended it.
+        """Wait for the command to exit, and return its status (128 + n if signal n killed it).
 
-        Signal handlers run in this thread during the wait. A signal that another thread received,
-        or that came just before the wait, would not interrupt it, so a pipe does.
+        Signal handlers run in this thread. A wakeup pipe interrupts the wait even if another thread
+        received the signal, or the signal arrived just before the wait.
         """
         reads, writes = os.pipe()
         os.set_blocking(writes, False)
@@ -64,17 +62,17 @@ class Child:
         return status if status >= 0 else 128 - status
 
     def _tell_end(self, pipe: int) -> None:
-        while True:  # adopted orphans are reaped too, or they would remain as zombies
+        while True:  # also reap adopted orphans, which would otherwise remain zombies
             pid, status = os.wait()
             if pid == self._process.pid:
                 break
         self._process.returncode = os.waitstatus_to_exitcode(status)
-        # The pipe is full of signals, so its reader will check anyway.
+        # If the pipe is full, its reader will wake up anyway.
         with suppress(BlockingIOError):
             os.write(pipe, b"\0")
 
     def signal(self, number: int) -> None:
-        """Pass a signal on, unless the terminal has already sent it."""
+        """Forward a signal, unless the terminal has already sent it to the command."""
         if number in COMMAND_SIGNALS:
             self._send_to_command(number)
         elif self._group is not None:
@@ -83,7 +81,7 @@ class Child:
             self._send_all(number, descendants_of(self._process.pid))
 
     def end(self, left_s: Callable[[], float]) -> None:
-        """Ask the command and its descendants to end, and kill those left when `left_s()` is 0.
+        """Send SIGTERM to the command and its descendants, then SIGKILL when `left_s()` is 0.
 
         Another thread must be in `wait`. Orphans outside the command's process group are found only
         inside `adopting_orphans`.
@@ -92,7 +90,7 @@ class Child:
         self._send_all(signal.SIGTERM, known)
         while (wait_s := min(POLL_S, left_s())) > 0:
             time.sleep(wait_s)
-            if not any(each.is_alive() for each in known):  # a search costs more than this check
+            if not any(each.is_alive() for each in known):  # cheaper than scanning /proc
                 known = self._processes()
                 if not known and not self._may_have_others():
                     break
@@ -103,11 +101,11 @@ class Child:
             killed.update(started)
 
     def _processes(self) -> list[Descendant]:
-        """Return the command and its descendants, as far as they can be found."""
+        """Return the command and all descendants that can be found."""
         return descendants_of(os.getpid(), excluding=self._unrelated)
 
     def _may_have_others(self) -> bool:
-        """Whether the command is running, or a process of its group that cannot be found."""
+        """Return whether the command, or an invisible process in its group, is still running."""
         if self._process.returncode is None:
             return True
         if ARE_VISIBLE or self._group is None:
@@ -116,12 +114,12 @@ class Child:
             os.killpg(self._group, 0)
         except ProcessLookupError:
             return False
-        except PermissionError:  # a process of another user, such as one started with `sudo`
+        except PermissionError:  # another user's process, for example under `sudo`
             return True
         return True
 
     def _send_all(self, number: int, others: Sequence[Descendant]) -> None:
-        """Signal each process once; the command first, because it may start further ones."""
+        """Signal each process once. The command comes first, as it may start more processes."""
         if self._group is None:
             self._send_to_command(number)
         else:
@@ -132,14 +130,14 @@ class Child:
                 each.signal(number, except_in_group=self._group)
 
     def _send_to_command(self, number: int) -> None:
-        # Not `Popen.send_signal`, which could take the exit status away from `_tell_end`.
+        # `Popen.send_signal` could reap the process, and `_tell_end` would lose the exit status.
         if self._process.returncode is None:
-            with suppress(ProcessLookupError, PermissionError):  # the latter: as for `sudo`
+            with suppress(ProcessLookupError, PermissionError):  # the command may run under `sudo`
                 os.kill(self._process.pid, number)
 
 
 def _has_terminal() -> bool:
-    """Whether this process has a terminal, even if its input is redirected."""
+    """Return whether this process has a controlling terminal, even if stdin is redirected."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY))
     except OSError:
@@ -148,9 +146,7 @@ def _has_terminal() -> bool:
 
 
 class Signals:
-    """Handles signals: while waiting for the lock they end this process, later they are passed
-    on.
-    """
+    """A signal exits this process while it waits for the lock, and later goes to the command."""
 
     def __init__(self) -> None:
         self.is_waiting = True
@@ -158,7 +154,7 @@ class Signals:
         self._early: list[int] = []
 
     def take(self, number: int, _frame: FrameType | None) -> None:
-        if self.is_waiting:  # the broken connection gives up the place in the queue; see `watch`
+        if self.is_waiting:  # closing the connection cancels the lock request
             os._exit(128 + number)
         if self._child is None:
             self._early.append(number)
@@ -173,11 +169,11 @@ class Signals:
 
 @contextmanager
 def forwarded_signals() -> Iterator[Signals]:
-    """Handle signals from here on, first for this process and then for the command."""
+    """Install the `Signals` handlers for the duration of the block."""
     signals = Signals()
-    # If whoever started this process ignores it, the system forgets how the command ended.
+    # If SIGCHLD was inherited as ignored, the kernel would discard the command's exit status.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    # Signals that are ignored, as under `nohup`, remain so for the command too.
+    # Ignored signals, as under `nohup`, stay ignored for the command too.
     heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]
     before = {number: signal.signal(number, signals.take) for number in heeded}
     try:

@@ -1,4 +1,4 @@
-"""contention: a live table of contended keys and locks."""
+"""`kvraft contention`: live tables of contended keys and locks."""
 
 import os
 import signal
@@ -44,8 +44,8 @@ def contention(
 ) -> None:
     """Show the keys with the most conflicts, and the locks with the longest waits.
 
-    As seen by the leader since it started. Refreshes until Ctrl-C; prints once if not on a
-    terminal.
+    The current leader has collected these figures since it started. On a terminal, the tables
+    refresh until Ctrl-C; otherwise they are printed once.
     """
     with settings.client() as kv:
         if settings.as_json:
@@ -58,7 +58,6 @@ def contention(
 
 
 def _live(kv: "Client", limit: int, interval_s: float) -> None:
-    """Refresh the tables until Ctrl-C."""
     from rich.live import Live  # noqa: PLC0415
 
     def exit_at_once(*_signal: object) -> None:
@@ -84,7 +83,7 @@ def _tables(seen: Contention) -> Any:
 
 
 def _parts(seen: Contention) -> Iterator[tuple[Sequence[str], list[Sequence[Any]]]]:
-    """Yield the tables: keys, locks with their counts, and who holds or waits for them."""
+    """Yield the columns and rows of three tables: keys, lock statistics and lock holders."""
     yield KEY_COLUMNS, [_key_row(each) for each in seen.keys]
     yield LOCK_COLUMNS, [_lock_row(each) for each in seen.locks]
     yield HOLDER_COLUMNS, [_holder_row(each) for each in seen.locks]
@@ -120,7 +119,6 @@ def _shown(histogram: Histogram, share: float) -> str | None:
 
 
 def contention_json(seen: Contention) -> dict[str, Any]:
-    """Return everything as JSON."""
     return {
         "node": seen.node,
         "keys": [

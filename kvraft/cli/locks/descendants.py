@@ -1,4 +1,4 @@
-"""Finds the descendants of a process. Only on Linux: elsewhere, none are found."""
+"""Finds the descendants of a process on Linux. On other systems, none are found."""
 
 import os
 import sys
@@ -8,9 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ARE_VISIBLE = sys.platform == "linux"
-"""Whether this system lets us find descendants."""
 _PROCESSES = Path("/proc")
-"""Linux describes each process there (proc(5))."""
 _PR_SET_CHILD_SUBREAPER, _PR_GET_CHILD_SUBREAPER = 36, 37
 """From <linux/prctl.h>."""
 
@@ -29,7 +27,6 @@ class Descendant(NamedTuple):
                 os.kill(self.pid, number)
 
     def is_alive(self) -> bool:
-        """Whether it is still running."""
         return self._status() is not None
 
     def _status(self) -> "_Status | None":
@@ -46,14 +43,14 @@ def descendants_of(pid: int, *, excluding: Collection[Descendant] = ()) -> list[
             if process not in excluding:
                 children.setdefault(status.parent, []).append(process)
     found = children.pop(pid, [])
-    for each in found:  # the list grows by one generation after the other
+    for each in found:  # breadth-first: the list grows during the loop
         found.extend(children.pop(each.pid, []))
     return found
 
 
 @contextmanager
 def adopting_orphans() -> Iterator[None]:
-    """Become the parent of descendants whose own parent ends, so that they can still be found."""
+    """Adopt descendants whose parent exits, so that they can still be found."""
     previous = _swap_subreaper(1)
     try:
         yield
@@ -65,7 +62,7 @@ def _swap_subreaper(flag: int) -> int:
     """Set this process's subreaper flag, if possible, and return its previous value."""
     if ARE_VISIBLE:
         with suppress(ImportError):  # Python can be built without ctypes
-            import ctypes  # noqa: PLC0415 - for that reason
+            import ctypes  # noqa: PLC0415 - may be missing
 
             prctl, previous = ctypes.CDLL(None).prctl, ctypes.c_int()
             unused = [ctypes.c_ulong(0)] * 3
@@ -82,7 +79,7 @@ class _Status(NamedTuple):
 
 
 def _status_of(pid: int) -> _Status | None:
-    """Return what the system says about a process; None: it has ended."""
+    """Read a process's status from /proc, or return None if the process has exited."""
     try:
         fields = (_PROCESSES / str(pid) / "stat").read_bytes().rpartition(b")")[2].split()
     except OSError:

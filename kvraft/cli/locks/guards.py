@@ -1,4 +1,4 @@
-"""guard set, list, remove."""
+"""`kvraft guard set|list|remove`."""
 
 from typing import Annotated, Any
 
@@ -35,10 +35,13 @@ def set_guard(
     per_key: Annotated[
         bool, typer.Option("--per-key", help="Guard each key with the lock of the same name.")
     ] = False,
-    fence: Fences = [],  # noqa: B006 - how typer is told of a list that may be empty
+    fence: Fences = [],  # noqa: B006 - typer needs a list as the default
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Refuse writes under a prefix without the fence of a lock's exclusive holder."""
+    """Reject writes under a prefix unless they carry the fencing token of a lock's holder.
+
+    The lock must be held exclusively. Writers pass the token with --fence.
+    """
     guarded = _guarded(first, prefix)
     if (lock is None) != per_key:
         raise typer.BadParameter("give --lock L or --per-key")
@@ -63,7 +66,7 @@ def remove_guard(
     fence: Fences = [],  # noqa: B006
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Remove the guard of a prefix. Succeeds even if there is none, and says so."""
+    """Remove the guard of a prefix. Succeeds even if there is none."""
     guarded = _guarded(first, prefix)
     with settings.client() as kv:
         known = {guard.prefix for guard in kv.guards()}
@@ -76,7 +79,7 @@ def remove_guard(
 
 @app.client_command("list", "kvraft guard list -o json")
 def list_guards(settings: Settings) -> None:
-    """List all guards; `-o json` prints {"guards": [...]}, with `lock` null where per key."""
+    """List all guards; `-o json` prints {"guards": [...]}, with a null `lock` for --per-key."""
     with settings.client() as kv:
         found = kv.guards()
     if settings.as_json:
@@ -94,7 +97,6 @@ def _guarded(first: str | None, option: str | None) -> str:
 
 
 def guard_json(guard: Guard) -> dict[str, Any]:
-    """Return a guard as JSON."""
     lock = {"lock": None} if guard.lock is None else bytes_json("lock", guard.lock)
     return {**bytes_json("prefix", guard.prefix), **lock, "per_key": guard.per_key}
 

@@ -1,4 +1,4 @@
-"""locks: who holds locks, and who waits for them."""
+"""`kvraft locks`: lock holders and waiters."""
 
 import itertools
 from typing import Annotated, Any
@@ -23,10 +23,7 @@ def locks(
     ] = "",
     limit: Limit = None,
 ) -> None:
-    """List the locks in use, who holds them, and who waits.
-
-    `-o json` prints {"locks": [...]}.
-    """
+    """List the locks in use, with their holders and waiters; `-o json` prints {"locks": [...]}."""
     with settings.client() as kv:
         found = list(itertools.islice(kv.list_locks(prefix), limit))
     if settings.as_json:
@@ -37,7 +34,6 @@ def locks(
 
 
 def lock_json(lock: LockDescription) -> dict[str, Any]:
-    """Return a lock as JSON."""
     return {
         **bytes_json("name", lock.name),
         "capacity": lock.capacity,
@@ -49,7 +45,7 @@ def lock_json(lock: LockDescription) -> dict[str, Any]:
 
 
 def lock_request_json(place: LockPlace) -> dict[str, Any]:
-    """Return a holder, or a waiter (`token` null), as JSON."""
+    """Return a lock request as JSON. A waiter's `token` is null."""
     return {
         "place": place.place,
         **bytes_json("owner", place.owner),
@@ -61,7 +57,7 @@ def lock_request_json(place: LockPlace) -> dict[str, Any]:
 
 
 def _rows(lock: LockDescription) -> list[tuple[Any, ...]]:
-    """Return a row for each known holder and waiter; the first one names the lock and its queue."""
+    """Return a row per holder and waiter. The first row has the lock's name and queue length."""
     rows: list[tuple[Any, ...]] = []
     for place in (*lock.holders, *lock.waiters):
         first = not rows

@@ -1,4 +1,4 @@
-"""lock NAME -- COMMAND: run a command while holding a lock."""
+"""`kvraft lock NAME -- COMMAND`: run a command while holding a lock."""
 
 import logging
 import os
@@ -59,10 +59,9 @@ Grace = Annotated[
 
 
 class LockPage(Page):
-    """Says which options behind the command were not passed to it."""
+    """Warns when options after COMMAND were parsed by kvraft because `--` is missing."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the words after `lock`."""
         words = [*args]
         rest = super().parse_args(ctx, args)
         command = ctx.params.get("command")
@@ -91,18 +90,18 @@ def lock(
     capacity: Capacity = None,
     grace: Grace = None,
 ) -> None:
-    """Run a command while holding a lock; exit with the command's status.
+    """Run a command while holding a lock, and exit with the command's status.
 
-    If the lock cannot be renewed, the command and its descendants get SIGTERM, and after the grace
-    period SIGKILL, so that they have ended before another holder can start. With the defaults, an
-    outage of 3 s stops nothing. Exit status 75: did not get the lock, so the command did not run.
-    76: lost the lock or could not renew it, and stopped the command.
+    If the lock cannot be renewed, the command and its descendants receive SIGTERM, and SIGKILL
+    after the grace period, so they exit before another holder can start. With the defaults, the
+    command survives a 3 s outage. Exit status 75: the lock was not acquired, and the command did
+    not run. 76: the lock was lost or not renewed, and the command was stopped.
 
-    The command gets the lock's name as KVRAFT_LOCK and its token as KVRAFT_FENCE. If it writes with
-    `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store refuses its writes once the lock is lost, even
-    if this process was killed or paused and cannot stop it.
+    The command receives the lock's name in KVRAFT_LOCK and the fencing token in KVRAFT_FENCE. If it
+    writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock
+    is lost, even if this process was killed or paused.
     """
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # a loss is reported below
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # we report lock loss
     if settings.timeout is not None and wait is None:
         note("--timeout does not limit the wait for the lock; use --wait")
     grace_s = grace_period(grace, ttl)
@@ -120,7 +119,7 @@ def lock(
         try:
             signals.is_waiting = False
             status = SupervisedCommand(settings, name, held, grace_s).status(command, signals)
-        except LockLost as error:  # lost before the command started
+        except LockLost as error:  # the lock was lost before the command started
             raise failure(str(error), LOST) from error
         finally:
             held.release()
@@ -139,11 +138,9 @@ def _not_acquired(error: Exception) -> typer.Exit:
 
 
 def _refuse_own(kv: "Client", name: str) -> None:
-    """Raise AlreadyHeld if this command runs inside one that holds the lock, because both would
-    wait forever.
-    """
+    """Raise AlreadyHeld if an enclosing `kvraft lock` holds this lock, to avoid a deadlock."""
     token = os.environ.get("KVRAFT_FENCE", "")
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
         return
-    if kv.check_fence(name, int(token)):  # otherwise the lock was held long ago
+    if kv.check_fence(name, int(token)):  # the variables may be stale
         raise AlreadyHeld(f"{name!r} is already held by the enclosing kvraft lock command")

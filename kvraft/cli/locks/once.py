@@ -1,4 +1,4 @@
-"""once NAME --per day -- COMMAND: run a command on one of several machines."""
+"""`kvraft once NAME --per day -- COMMAND`: run a command on only one of several machines."""
 
 import errno
 import logging
@@ -26,14 +26,12 @@ if TYPE_CHECKING:
     from kvraft_client.lock_values import JobState
 
 WAIT_TTLS = 1.5
-"""Default wait for the job's lock, in TTLs: the lease of a holder that died expires within it."""
+"""Default wait for the job's lock, in TTLs: long enough for a dead holder's lease to expire."""
 POLL_S = 1.0
-"""How often a waiting machine checks whether the holder of the lock has started this very run."""
+"""Interval at which a waiting machine checks whether the lock's holder has started this run."""
 
 
 class Period(StrEnum):
-    """How often a job runs."""
-
     minute = "minute"
     hour = "hour"
     day = "day"
@@ -51,11 +49,11 @@ _FORMS = {
 
 
 _KEEP_S = {Period.minute: 86_400.0, Period.hour: 86_400.0}
-"""There are so many of these that the store forgets each after a day; it keeps the others."""
+"""Retention of run records for frequent jobs. Records of other periods are kept permanently."""
 
 
-class CommandFailed(Exception):  # noqa: N818 - `kvraft runs` shows it as it is
-    """The command ended with another status than 0."""
+class CommandFailed(Exception):  # noqa: N818 - `kvraft runs` shows this name
+    """The command exited with a non-zero status."""
 
 
 Per = Annotated[Period | None, typer.Option(help="Run once per period.", metavar="|".join(Period))]
@@ -106,17 +104,17 @@ def once(
     ttl: Ttl = TTL_S,
     grace: Grace = None,
 ) -> None:
-    """Run a command unless it ran before, on any machine; exit with its status.
+    """Run a command once per period or key across all machines, and exit with its status.
 
-    Exit status 0 also if another machine ran it, or is running it. 1: it failed or crashed earlier;
-    `kvraft runs list` shows it. 75: it ran nowhere, because a run for another period or key held
-    the job's lock for longer than --wait. 76: the lock was lost or could not be renewed.
+    The exit status is also 0 if another machine ran or is running the command. 1: an earlier run
+    failed or crashed; see `kvraft runs list`. 75: the command did not run, because a run for
+    another period or key held the job's lock beyond --wait. 76: the lock was lost or not renewed.
 
-    As with `kvraft lock`, the command gets KVRAFT_LOCK and KVRAFT_FENCE, and is stopped before the
-    lock can pass to another machine.
+    As with `kvraft lock`, the command receives KVRAFT_LOCK and KVRAFT_FENCE, and is stopped before
+    the lock can pass to another machine.
     """
     key = _key_of(per, timezone, one)
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # reported below
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # we report lock loss
     _require_executable(command)
     grace_s = grace_period(grace, ttl)
     wait_s = WAIT_TTLS * ttl if wait is None else wait
@@ -147,9 +145,9 @@ def once(
 
 
 def _require_executable(command: list[str]) -> None:
-    """Exit if the command cannot start here, so that the job is left to the other machines."""
+    """Exit if the command cannot start on this machine, so that another machine runs the job."""
     if shutil.which(command[0]) is None:
-        is_there = os.path.exists(command[0])  # noqa: PTH110 - a word, and perhaps no path
+        is_there = os.path.exists(command[0])  # noqa: PTH110 - may not be a valid path
         number = errno.EACCES if is_there else errno.ENOENT
         raise typer.Exit(not_started(command, OSError(number, os.strerror(number))))
 
@@ -157,9 +155,9 @@ def _require_executable(command: list[str]) -> None:
 def _attempt(
     kv: "Client", job: "Once", run: Callable[["Lock"], int], *, retry: bool
 ) -> "JobState | None":
-    """Run the job if it is due and its lock is free; return its state, None: it is still due.
+    """Run the job if it is due and its lock is free. Return its state, or None if still due.
 
-    Raises typer.Exit if the command ran here and failed.
+    Raises typer.Exit if the command ran on this machine and failed.
     """
     from kvraft_client._sync.elections import state_of  # noqa: PLC0415 - loads gRPC
 
@@ -173,7 +171,7 @@ def _attempt(
     except CommandFailed:
         raise typer.Exit(status) from None
     except LockTimeout:
-        # All runs of a job share its lock, so only the record says whether the holder has this one.
+        # All runs of a job share one lock, so only the run record shows if this run has started.
         record = kv.get(job.marker)
         state = None if record is None else state_of(kv, record)
         return None if retry and state in ("failed", "crashed") else state
@@ -181,7 +179,7 @@ def _attempt(
 
 
 def _key_of(per: Period | None, timezone: str | None, one: str | None) -> str:
-    """Return the key of the run that the options mean."""
+    """Return the run's key: the current period for --per, or the value of --for."""
     if per is not None and one is None:
         return period_key(per, datetime.now(UTC), UTC if timezone is None else _zone(timezone))
     if per is not None or one is None:
@@ -198,7 +196,7 @@ def period_key(per: Period, now: datetime, zone: tzinfo) -> str:
     daylight saving time ends.
     """
     named = now.astimezone(zone)
-    if per is Period.hour:  # some zones are half an hour off UTC
+    if per is Period.hour:  # some time zones are offset from UTC by half an hour
         named = now.astimezone(UTC) - timedelta(minutes=named.minute)
     elif per is Period.minute:
         named = now.astimezone(UTC)

@@ -1,9 +1,9 @@
-"""Frequent renewals for the lease of a command that runs under a lock.
+"""Frequent lease renewals for a command that runs under a lock.
 
-The command is stopped a whole grace period before its lease can expire, so an outage must be
-noticed to have ended within a fraction of a second. The client's own renewals are too rare for
-that, and an existing connection may need seconds to recover: TCP and gRPC both back off. The
-client's renewals remain as a fallback, for example for very slow links.
+The command is stopped one grace period before its lease can expire, so the end of an outage must be
+detected within a fraction of a second. The client's own renewals are too infrequent for that, and
+an existing connection may need seconds to recover, because TCP and gRPC both back off. The client's
+renewals remain as a fallback, for example on very slow links.
 """
 
 import threading
@@ -17,31 +17,30 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.rpc import KEEP_ALIVE
 
 RENEWALS_PER_TTL = 20
-"""With the default TTL and grace period, the command is stopped 4.5 s after the last renewal. The
-interval of 0.5 s and an outage of 3 s leave 1 s for reconnecting.
+"""With the default TTL and grace period, the command is stopped 4.5 s after the last renewal. A
+renewal interval of 0.5 s and an outage of 3 s leave 1 s for reconnecting.
 """
 INTERVAL_MIN_S, INTERVAL_MAX_S = 0.2, 5.0
-"""Bounds of the interval: each renewal is a log entry, and a failed one should be repeated soon."""
+"""Bounds of the renewal interval: each renewal costs a log entry, but retries must come soon."""
 ATTEMPT_S = 2.5
-"""Time limit of one renewal: enough to give up on a silent endpoint and reach another one."""
+"""Timeout of one renewal: enough to give up on an unresponsive endpoint and reach another."""
 
 
 class FrequentRenewals:
-    """Renews a lease at once, and then frequently until the end of its `with` block.
+    """Renews a lease immediately, and then frequently until the `with` block exits.
 
-    While a renewal is unanswered, further ones start on new connections, every half interval.
+    While a renewal is pending, further renewals start on new connections every half interval.
     """
 
     def __init__(self, lease: Lease) -> None:
-        """Prepare the renewals; nothing is sent yet."""
         self._lease = lease
         self._interval_s = min(max(lease.ttl / RENEWALS_PER_TTL, INTERVAL_MIN_S), INTERVAL_MAX_S)
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._idle: Caller | None = lease.caller
-        """Connections that carried the last successful renewal, unless they are in use."""
+        """The connections that carried the last successful renewal, or None while in use."""
         self._opened: set[Caller] = set()
-        """Connections that were opened here, and must be closed here."""
+        """Connections that this object opened and must close."""
         self._scheduler = threading.Thread(target=self._schedule, daemon=True)
 
     def __enter__(self) -> Self:
@@ -65,7 +64,7 @@ class FrequentRenewals:
             due_in_s = max(0.0, due_at - self._lease.caller.now())
 
     def _take(self) -> Caller:
-        """Return the idle connections, or new ones."""
+        """Take the idle connections, or open new connections."""
         with self._lock:
             caller, self._idle = self._idle, None
             if caller is None:
@@ -80,7 +79,7 @@ class FrequentRenewals:
         except KvraftError:
             self._close(caller)
             return
-        # New connections accept any cluster, and one wrong endpoint must not end the lease.
+        # New connections accept any cluster, so ignore a response from the wrong cluster.
         if answer.result.header.cluster_id != self._lease.cluster_id:
             self._close(caller)
             return
@@ -91,7 +90,7 @@ class FrequentRenewals:
             self._close(previous)
 
     def _close(self, caller: Caller) -> None:
-        """Close connections, except those of the lease's own client."""
+        """Close connections, unless they belong to the lease's own client."""
         with self._lock:
             if caller not in self._opened:
                 return

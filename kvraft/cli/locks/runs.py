@@ -1,4 +1,4 @@
-"""runs list, settle, repeat: jobs and calls that did not end well."""
+"""`kvraft runs list|settle|repeat`: unfinished runs of once-only jobs and calls."""
 
 import json
 from typing import TYPE_CHECKING, Annotated, Any
@@ -27,7 +27,7 @@ def list_runs(
         typer.Argument(help="List only the runs of this job or function.", metavar="NAME"),
     ] = None,
 ) -> None:
-    """List what runs, has failed or has crashed, and so may have had an effect.
+    """List running, failed and crashed runs, which may have had side effects.
 
     `-o json` prints {"runs": [...]}.
     """
@@ -54,7 +54,7 @@ def settle(
         str, typer.Option(help="The result that later calls receive, as JSON.", metavar="JSON")
     ] = "null",
 ) -> None:
-    """Say that a run had its effect: it is not repeated, and its calls get the answer."""
+    """Mark a run as done, so that it is not repeated and later calls receive --answer."""
     try:
         given = json.loads(answer)
     except ValueError as error:
@@ -67,7 +67,7 @@ def settle(
 
 @app.client_command("repeat", "kvraft runs repeat charge order-17")
 def repeat(settings: Settings, name: Name, key: Key) -> None:
-    """Say that a run had no effect: the next call or machine runs it again."""
+    """Mark a run as having had no effect, so that the next call or machine repeats it."""
     with settings.client() as kv:
         runs = _runs(kv)
         runs.repeat(_one(runs, name, key))
@@ -75,7 +75,7 @@ def repeat(settings: Settings, name: Name, key: Key) -> None:
 
 
 def _runs(kv: Any) -> "Runs":
-    from kvraft_client._sync.runs import Runs  # noqa: PLC0415 - as slow to load as the client
+    from kvraft_client._sync.runs import Runs  # noqa: PLC0415 - loads gRPC
 
     return Runs(kv)
 

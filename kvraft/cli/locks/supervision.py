@@ -21,22 +21,22 @@ LOST = 76
 GRACE_S = 5.0
 """Default time between SIGTERM and SIGKILL."""
 POLL_S = 0.25
-"""Longest wait between two readings of the clock: a wait does not count the time in suspend."""
+"""Longest wait between clock readings, because timed waits do not count system suspend."""
 FIRST_RENEWAL_POLL_S = 0.005
 """Polling interval for the first renewal, which delays the start of the command."""
 
 
 def grace_period(grace: float | None, ttl: float) -> float:
-    """Return the seconds between SIGTERM and SIGKILL; print a note if `--grace` is too long.
+    """Return the seconds between SIGTERM and SIGKILL, and print a note if `--grace` is too long.
 
-    The grace period is the end of the lease, so the rest of the TTL must suffice for renewals.
+    The grace period uses the last part of the lease, so at least half the TTL is kept for renewals.
     """
     limit_s = ttl / 2
     if grace is None:
         return min(GRACE_S, limit_s)
     if grace <= limit_s:
         return grace
-    if limit_s > 0:  # otherwise the TTL is refused
+    if limit_s > 0:  # a TTL of 0 or less is rejected later
         note(
             f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command "
             f"must end before the lease can expire: for {grace:g} s, use --ttl {2 * grace:g}"
@@ -45,13 +45,13 @@ def grace_period(grace: float | None, ttl: float) -> float:
 
 
 def not_started(command: list[str], error: OSError) -> int:
-    """Say why a command did not start, and return the exit status for that."""
+    """Print why a command did not start, and return the matching exit status."""
     tell(f"{command[0]}: {_why_not(command, error)}")
     return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
 
 
 def _why_not(command: list[str], error: OSError) -> str | None:
-    """Return why a command cannot be started; for a missing file there are several causes."""
+    """Explain a start failure. FileNotFoundError has several possible causes."""
     if isinstance(error, FileNotFoundError) and shutil.which(command[0]):
         return "the interpreter named in the script's first line does not exist"
     if isinstance(error, FileNotFoundError) and " " in command[0] and len(command) == 1:
@@ -60,10 +60,9 @@ def _why_not(command: list[str], error: OSError) -> str | None:
 
 
 class SupervisedCommand:
-    """One command under one lock, which has its own lease."""
+    """A command that runs under a lock with a dedicated lease."""
 
     def __init__(self, settings: Settings, name: str, held: "Lock", grace_s: float) -> None:
-        """Prepare to run a command under `held`, the lock called `name`."""
         self._settings, self._name, self._held, self._grace_s = settings, name, held, grace_s
         self._lease = cast("Lease", held.lease)
         self._now = self._lease.caller.now
@@ -71,7 +70,7 @@ class SupervisedCommand:
         self._was_stopped = False
 
     def status(self, command: list[str], signals: Signals) -> int:
-        """Run the command, and return the exit status. LockLost: the command did not start."""
+        """Run the command and return its exit status. Raise LockLost if lost before the start."""
         from kvraft.cli.locks.renewals import FrequentRenewals  # noqa: PLC0415 - loads gRPC
 
         granted_before = self._now()
@@ -93,16 +92,16 @@ class SupervisedCommand:
             return status
 
     def _wait_for_renewal(self, sent_after: float) -> None:
-        """Wait for a renewal that confirms the grant, or for the loss of the lock.
+        """Wait until a renewal confirms the grant, or the lock is lost.
 
-        The store may withdraw an unconfirmed grant long before the lease expires. And after a wait
-        in the queue, a third of the lease may be used up.
+        The store may withdraw an unconfirmed grant long before the lease expires. After a wait in
+        the lock's queue, a third of the lease may also have elapsed.
         """
         while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
             self._held.lost.wait(FIRST_RENEWAL_POLL_S)
 
     def _guard(self, child: Child) -> None:
-        """Stop the command if the lock is lost, or only the grace period is left of the lease."""
+        """Stop the command if the lock is lost, or its lease expires within the grace period."""
         while self._held.held and (left_s := self._left_s() - self._grace_s) > 0:
             self._held.lost.wait(min(left_s, POLL_S))
         if self._is_over.is_set():
@@ -110,7 +109,7 @@ class SupervisedCommand:
         self._was_stopped = True
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
-        # Writing may block or fail, for example over SSH from a machine that is cut off.
+        # Print from a thread, because stderr may block, for example over SSH during a partition.
         report = threading.Thread(target=self._report, args=(why,), daemon=True)
         report.start()
         child.end(lambda: kill_at - self._now())

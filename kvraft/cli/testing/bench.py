@@ -1,4 +1,4 @@
-"""bench: measure a cluster with one client process, using keys with a separate prefix."""
+"""`kvraft bench`: measure a cluster's throughput and latency from one client process."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvraft_client import AsyncClient
 
 CALLERS_MAX = 4_096
-"""More callers would only measure this process, which has one core."""
+"""With more callers, this single-threaded process would be the bottleneck."""
 WARM_S = 0.5
 """Longest warm-up before each measurement, to open connections and fill caches."""
 SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
@@ -34,8 +34,6 @@ COLUMNS = ("workload", "callers", "a second", "p50", "p95", "p99", "done", "unkn
 
 
 class Workload(StrEnum):
-    """The operations to measure."""
-
     CAS = "cas"
     PUT = "put"
     READ = "read"
@@ -45,14 +43,12 @@ class Workload(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One measurement."""
-
     workload: str
     callers: int
     measured: Measured
 
     def as_json(self) -> dict[str, Any]:
-        """Return it as JSON; times are null if no operation succeeded."""
+        """Return the row as JSON. Latencies are null if no operation succeeded."""
         found = self.measured
         return {
             "workload": self.workload,
@@ -66,7 +62,6 @@ class Row:
         }
 
     def cells(self) -> Sequence[Any]:
-        """Return it as cells of a table."""
         found = self.measured
         times = (found.quantile_ms(share) for share in SHARES.values())
         return (
@@ -117,11 +112,12 @@ def bench(
     seconds: Seconds = 3.0,
     as_json: ToFile = None,
 ) -> None:
-    """Measure a cluster: compare-and-set, put, linearizable read, update of one key, lock cycle.
+    """Measure a cluster's throughput and latency.
 
-    Each caller always has one operation in progress; all share one client. Values have 256 bytes.
-    The keys have their own prefix and are deleted at the end. This is real load, so mind other
-    users of the cluster. Ctrl-C shows the results so far.
+    The workloads are compare-and-set, put, linearizable read, update of one shared key, and lock
+    plus release. All callers share one client, and each has one operation in flight. Values have
+    256 bytes. The keys use their own prefix and are deleted afterwards. The load affects other
+    users of the cluster. Ctrl-C prints the results so far.
     """
     numbers = _numbers(callers)
     names = [each.value for each in workload or Workload]
@@ -157,7 +153,7 @@ def _numbers(text: str) -> list[int]:
 async def _measure(
     settings: Settings, plan: Sequence[tuple[str, int]], seconds: float, rows: list[Row]
 ) -> bool:
-    """Append a row for each part of the plan; return whether Ctrl-C ended it early."""
+    """Append a row for each planned measurement, and return whether Ctrl-C interrupted them."""
     prefix = f"kvraft-bench/{secrets.token_hex(4)}/"
     with _stopped_by_ctrl_c() as stop, progress_bar(len(plan), completed=-1) as step:
         async with settings.async_client() as client:
@@ -189,7 +185,7 @@ async def _delete(client: "AsyncClient", prefix: str) -> None:
 
 @contextmanager
 def _stopped_by_ctrl_c() -> Iterator[asyncio.Event]:
-    """Yield an event that the first Ctrl-C sets; the second one ends the process at once."""
+    """Yield an event that the first Ctrl-C sets. A second Ctrl-C exits immediately."""
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
 
     def interrupted() -> None:

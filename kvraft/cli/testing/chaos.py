@@ -1,7 +1,4 @@
-"""chaos: test a private cluster under faults, or put faults between your program and its cluster.
-
-Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict, because the request was not possible.
-"""
+"""`kvraft chaos run|check|proxy`: test a cluster or an application under injected faults."""
 
 import logging
 import os
@@ -34,11 +31,11 @@ if TYPE_CHECKING:
 
 STATUS = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 3
-"""Not 1 or 2, which would be a verdict on the cluster."""
+"""Exit status for errors, because statuses 1 and 2 are verdicts on the cluster."""
 
 
 class ChaosGroup(Group):
-    """The exit status of its commands is a verdict, so a wrong option has a different status."""
+    """Usage errors exit with status 3, because status 1 is a verdict."""
 
     error_status = NO_VERDICT
 
@@ -64,30 +61,27 @@ def chaos_module(name: str, status: int = NO_VERDICT) -> Any:
 
 @contextmanager
 def errors_as_no_verdict() -> Iterator[None]:
-    """Convert errors to one line and exit status 3. Also for bugs, and silently if the output is
-    closed (`| head`).
-    """
+    """Exit with status 3 on any error, including bugs and a closed output pipe (`| head`)."""
     errors = (chaos_module("run.directory").RunError, chaos_module("history").HistoryError, OSError)
     try:
         yield
     except typer.Exit:
         raise
-    except (BrokenPipeError, SystemExit) as error:  # rich makes one of the other
+    except (BrokenPipeError, SystemExit) as error:  # rich exits on a broken pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         raise typer.Exit(NO_VERDICT) from error
     except errors as error:
         first, *rest = str(error).splitlines() or [type(error).__name__]
         typer.echo(f"kvraft: error: {first}", err=True)
-        if rest:  # the end of the nodes' logs
+        if rest:  # the last lines of the nodes' logs
             typer.echo("\n".join(rest), err=True)
         raise typer.Exit(NO_VERDICT) from error
-    except Exception as error:  # Python's own status would be 1: invalid
+    except Exception as error:  # Python would exit with status 1, which means "invalid"
         traceback.print_exc()
         raise typer.Exit(NO_VERDICT) from error
 
 
 def names_in(text: str) -> list[str]:
-    """Return the names in a list such as `kill, pause`."""
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
@@ -106,7 +100,6 @@ def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
 # -- run
 
 RUNS = Path("runs")
-"""The directory for runs without a given name."""
 
 Workload = Annotated[
     str | None, typer.Option(help="Client workload; --list shows all.", metavar="NAME")
@@ -208,13 +201,13 @@ def run(
     as_json: bool,
     verbose: Verbose = False,
 ) -> None:
-    """Run clients and faults on a private cluster, or on yours, then check the history.
+    """Run a workload with injected faults, then check the history for violations.
 
-    Starts real nodes in a temporary folder on free ports, with every link through a Toxiproxy: the
-    server at $TOXIPROXY_URL, a toxiproxy-server on PATH, or else the embedded one. The results stay
-    in a directory: plan, history, verdict, logs, and a timeline to look at. Ctrl-C heals the
-    cluster and checks the run so far. `-o json` prints verdict.json on one line at the end, and
-    everything else to stderr. Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict.
+    Without --endpoints, real nodes start in a temporary directory on free ports. All links go
+    through Toxiproxy: the server at $TOXIPROXY_URL, a toxiproxy-server on PATH, or the embedded
+    one. The plan, history, verdict, logs and timeline are saved in --out. Ctrl-C heals the cluster
+    and checks the run so far. `-o json` prints verdict.json on one line at the end, and all other
+    output to stderr. Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict.
     """
     requests = chaos_module("run.request")
     if show:
@@ -249,8 +242,8 @@ def _run(
     on: Sequence[str],
     settings: Settings,
 ) -> "RunDirectory":
-    """Run the plan that was asked for, on a private cluster or on that of `endpoints`."""
-    # Losing leases is normal here.
+    """Run the requested plan on a temporary cluster, or on the cluster at `endpoints`."""
+    # Faults make clients lose leases, so suppress those warnings.
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
     session = chaos_module("run.session")
 
@@ -299,10 +292,10 @@ EachFinding = Annotated[bool, typer.Option("--verbose", help="Print a line for e
 
 @app.reporting_command("check", "kvraft chaos check runs/latest")
 def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) -> None:
-    """Check a run again from its files, and draw its timeline again.
+    """Check a saved run again, and redraw its timeline.
 
-    `-o json` prints verdict.json on one line at the end, and everything else to stderr.
-    Exit status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (no run, or damaged files).
+    `-o json` prints verdict.json on one line at the end, and all other output to stderr. Exit
+    status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (missing or damaged files).
     """
     with errors_as_no_verdict():
         run = chaos_module("run.directory").RunDirectory(directory)
@@ -377,13 +370,13 @@ def proxy(
     show: ProxyList = False,
     as_json: bool,
 ) -> None:
-    """Put a proxy with faults between your application and a cluster.
+    """Run a fault-injecting proxy between your application and a cluster.
 
-    Opens a local port for each node, through a Toxiproxy as in `chaos run`; needs no root and no
-    container. Faults are drawn from the seed, or given by hand. --lose-replies and
-    --repeat-requests affect single calls (not with TLS). kvraft clients cannot bypass the proxy:
-    they connect only to the endpoints you give them. `-o json` prints these on one line. Ctrl-C
-    heals everything and exits. Exit status: 0, or 3 if the proxy cannot start.
+    The proxy opens a local port for each node, using Toxiproxy as `chaos run` does; it needs no
+    root and no container. Faults are random or given with --interactive. --lose-replies and
+    --repeat-requests affect single calls, and do not work with TLS. kvraft clients connect only to
+    their given endpoints, so they cannot bypass the proxy. `-o json` prints the endpoints on one
+    line. Ctrl-C heals all faults and exits. Exit status 3 if the proxy cannot start.
     """
     with errors_as_no_verdict():
         front = chaos_module("front")

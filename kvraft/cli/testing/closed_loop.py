@@ -13,16 +13,16 @@ from dataclasses import dataclass, field
 from kvraft_client.errors import KvraftError, Outcome
 
 Operation = Callable[[int], Awaitable[None]]
-"""The operation that a caller, given its number, repeats."""
+"""An operation that each caller repeats. The argument is the caller's number."""
 
 
 @dataclass(slots=True)
 class Measured:
-    """The operations of a measurement; `took_ms` has only successful ones."""
+    """The results of one measurement."""
 
     seconds: float = 0.0
     took_ms: list[float] = field(default_factory=list)
-    """Latencies, sorted at the end."""
+    """Latencies of successful operations, sorted when the measurement finishes."""
     unknown: int = 0
     """Operations with an unknown outcome."""
     failed: int = 0
@@ -31,17 +31,15 @@ class Measured:
 
     @property
     def rate(self) -> float:
-        """Successful operations per second."""
         return len(self.took_ms) / self.seconds if self.seconds > 0 else 0.0
 
     def quantile_ms(self, share: float) -> float | None:
-        """Return a quantile of the latencies; None: no operation succeeded."""
+        """Return a latency quantile, or None if no operation succeeded."""
         if not self.took_ms:
             return None
         return self.took_ms[max(0, math.ceil(len(self.took_ms) * share) - 1)]
 
     def count(self, error: KvraftError) -> None:
-        """Count an operation that failed or has an unknown outcome."""
         if error.outcome is Outcome.UNKNOWN:
             self.unknown += 1
         else:
@@ -58,11 +56,11 @@ async def closed_loop(
     stop: asyncio.Event | None = None,
     at_edge: Callable[[], object] = lambda: None,
 ) -> Measured:
-    """Run all callers for `warm_s`, then measure for `seconds`, or until `stop`.
+    """Run all callers for `warm_s`, then measure for `seconds`, or until `stop` is set.
 
-    Successful operations count if they end within the time. Errors count even if they come later,
-    because a call without an answer can take longer than a short measurement. `at_edge` is called
-    at the start and the end of the measurement.
+    Successful operations count if they finish in time. Errors count even if they come later,
+    because a timeout can be longer than a short measurement. `at_edge` is called at the start and
+    the end of the measurement.
     """
     measured, stop = Measured(), stop or asyncio.Event()
     begun = ended = math.inf
@@ -79,7 +77,7 @@ async def closed_loop(
                 if begun < math.inf and ended == math.inf:
                     measured.took_ms.append((time.monotonic() - sent) * 1_000)
 
-    async with asyncio.TaskGroup() as group:  # any other error ends them all
+    async with asyncio.TaskGroup() as group:  # an unexpected error cancels all callers
         tasks = [group.create_task(caller(number)) for number in range(callers)]
         await _pass(stop, warm_s)
         begun = time.monotonic()
@@ -87,7 +85,7 @@ async def closed_loop(
         await _pass(stop, seconds)
         ended = time.monotonic()
         at_edge()
-        if stop.is_set():  # after Ctrl-C, do not wait for calls without an answer
+        if stop.is_set():  # after Ctrl-C, do not wait for pending calls
             for task in tasks:
                 task.cancel()
     measured.seconds = ended - begun
@@ -96,7 +94,6 @@ async def closed_loop(
 
 
 async def _pass(stop: asyncio.Event, seconds: float) -> None:
-    """Wait for this many seconds, or until `stop`."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             await stop.wait()

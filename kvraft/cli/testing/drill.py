@@ -1,4 +1,4 @@
-"""drill NAME: show a failure on a private cluster, and how the store handles it."""
+"""`kvraft drill NAME`: demonstrate a failure on a temporary cluster."""
 
 import os
 import sys
@@ -35,12 +35,12 @@ def drill(
     no_input: NoInput = False,
     as_json: bool,
 ) -> None:
-    """Play a failure on a private cluster, against a naive program and against the store.
+    """Demonstrate how a failure affects a naive program and a program that uses kvraft.
 
-    Starts three nodes in a temporary folder on free ports, with every link through a fault proxy,
-    and removes them afterwards. Other clusters are not affected. `-o json` prints one line to
-    stdout at the end, and everything else to stderr. Exit status: 0 if the naive
-    program failed as predicted and the store kept every guarantee, else 1.
+    The drill starts three temporary nodes on free ports behind a fault proxy, and removes them
+    afterwards. Other clusters are not affected. `-o json` prints one line at the end, and all other
+    output to stderr. Exit status: 0 if the naive program failed as predicted and the store kept
+    every guarantee, otherwise 1.
     """
     drills: dict[str, Drill] = chaos_module("drills.run", status=1).DRILLS
     if show:
@@ -62,7 +62,7 @@ def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
 
 
 def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
-    """Run a drill and print it; return the exit status."""
+    """Run a drill and return the exit status."""
     output, runs = chaos_module("drills.output"), chaos_module("drills.run")
     with ExitStack() as stack:
         waiting: dict[str, Any] = {}
@@ -76,7 +76,7 @@ def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
             return 1
     if as_json:
         print_json(report.as_json())
-    if report.interrupted:  # its threads may still be inside calls that never return
+    if report.interrupted:  # the drill's threads may be blocked in calls that never return
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(INTERRUPTED)

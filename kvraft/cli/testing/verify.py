@@ -1,4 +1,4 @@
-"""verify: check the history of your own program or of a chaos run."""
+"""`kvraft verify`: check a history from an application or a chaos run."""
 
 import json
 import math
@@ -17,8 +17,6 @@ STDIN = Path("/dev/stdin")
 
 
 class Model(StrEnum):
-    """The kind of object that the history is about."""
-
     REGISTER = "register"
     BANK = "bank"
     LOCK = "lock"
@@ -51,7 +49,7 @@ Initial = Annotated[
 
 
 class VerdictCommand(Page):
-    """Its exit status is a verdict, so a wrong option has a different status."""
+    """Usage errors exit with status 3, because status 1 is a verdict."""
 
     error_status = NO_VERDICT
 
@@ -61,11 +59,11 @@ app = Commands()
 
 @app.reporting_command("verify", "kvraft verify history.jsonl --model register", cls=VerdictCommand)
 def verify(history: History, *, model: As, initial: Initial = None, as_json: bool) -> None:
-    """Check a history: does one order of its operations explain every answer?
+    """Check a recorded history of operations against a consistency model.
 
-    See docs/testing-your-program.md for how to record one and for the models.
-    Exit status: 0 valid, 1 invalid, 2 unknown (out of time or memory, or something was not
-    compared), 3 no verdict: bad input.
+    docs/testing-your-program.md describes the models and how to record a history. Exit status: 0
+    valid, 1 invalid, 2 unknown (the checker ran out of time or memory, or could not check some
+    operations), 3 no verdict (bad input).
     """
     with errors_as_no_verdict():
         state = None if initial is None else _initial_state(initial)
@@ -100,7 +98,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
 
 
 def _initial_state(text: str) -> Any:
-    """Return the register that `--initial` describes, as JSON, a keyword, nil or a bare string."""
+    """Parse `--initial` (JSON, a keyword, nil or a bare string) into a register state."""
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):

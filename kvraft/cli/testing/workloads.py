@@ -1,7 +1,4 @@
-"""The operations that callers run on a store under test, on keys with a common prefix.
-
-Shared by `kvraft bench` and the comparisons with other stores (`benchmarks/`).
-"""
+"""The benchmark operations, shared by `kvraft bench` and the store comparisons in `benchmarks/`."""
 
 import asyncio
 from collections.abc import Mapping
@@ -24,12 +21,9 @@ def value_of(number: int) -> bytes:
 
 
 class Workloads:
-    """The operations of one client: each caller has its own key or lock, but all `update` the same
-    key.
-    """
+    """Benchmark operations. Each caller has its own key or lock, but `update` shares one key."""
 
     def __init__(self, client: "AsyncClient", prefix: str) -> None:
-        """Write nothing yet; call `prepare` first."""
         self.operations: Mapping[str, Operation] = {
             "cas": self._cas,
             "put": self._put,
@@ -60,7 +54,7 @@ class Workloads:
         self._entries[caller] = await self._client.put(self._key(caller), self._value())
 
     async def _cas(self, caller: int) -> None:
-        """Swap, expecting the caller's last value: one round trip unless something fails."""
+        """Compare against the caller's last value, so that a swap takes one round trip."""
         key = self._key(caller)
         expected = self._entries.pop(caller, None) or await self._client.get(key)
         self._entries[caller] = await self._client.cas(key, self._value(), expect=expected)
@@ -70,10 +64,8 @@ class Workloads:
             raise NotApplied(f"another client has deleted the benchmark key {self._key(caller)}")
 
     async def _update(self, _: int) -> None:
-        """Add to a number that all callers share."""
         await self._client.update(f"{self._prefix}sum", actions.add(1))
 
     async def _lock(self, caller: int) -> None:
-        """Grant a lease, acquire the caller's own lock, and release it."""
         async with self._client.lock(self._key(caller)):
             pass

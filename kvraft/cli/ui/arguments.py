@@ -1,4 +1,4 @@
-"""Arguments and options used by several commands, and what reads their texts."""
+"""Arguments and options that several commands share, and their parsers."""
 
 import sys
 from collections.abc import Iterable, Iterator
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def _noted(key: str | None) -> str | None:
-    """Note invisible characters around a key, such as the line end of a file from Windows."""
+    """Warn about invisible characters around a key, such as a Windows line ending."""
     if key and key != key.strip().strip("\ufeff"):
         note(f"the key is surrounded by whitespace or a byte-order mark: {key!a}")
     return key
@@ -124,9 +124,9 @@ Fences = Annotated[
 
 
 def path_of(name: str) -> Path:
-    """Return a path; replaces `~`, which shells do not do in `--dir=~/kv`.
+    """Return a path with `~` expanded, which shells do not do in `--dir=~/kv`.
 
-    An empty name is refused: it comes from a misspelt variable, and would mean the current folder.
+    An empty name is rejected: it usually comes from an unset shell variable.
     """
     if not name:
         raise typer.BadParameter("expected a path, got an empty value")
@@ -138,7 +138,7 @@ def path_of(name: str) -> Path:
 
 
 def names_in(texts: Iterable[str]) -> list[str]:
-    """Return the nodes that an option names, also with commas between them."""
+    """Return the node names in a repeated or comma-separated option."""
     names = [name.strip() for text in texts for name in text.split(",")]
     if "" in names:
         raise typer.BadParameter("expected a node name, got an empty value")
@@ -151,12 +151,12 @@ def bytes_of(text: str) -> bytes:
 
 
 def prefix_of(shown: str) -> str:
-    """Return the prefix without the `*` that lists show after it, as in `report/*`."""
+    """Strip the `*` that listings print after a prefix, as in `report/*`."""
     return shown.removesuffix("*")
 
 
 def note_of_one_key(key: str, command: str) -> None:
-    """Say how to name all keys under a key that was probably meant as a prefix or pattern."""
+    """Suggest `--prefix` if a key looks like a prefix or a pattern."""
     prefix = prefix_of(key)
     if prefix != key or key.endswith("/"):
         note(
@@ -166,13 +166,13 @@ def note_of_one_key(key: str, command: str) -> None:
 
 
 def note_of_all_keys(prefix: str | None) -> None:
-    """Say what an empty prefix stands for, because it may come from a variable that is not set."""
+    """Warn that an empty prefix selects all keys, because it may come from an unset variable."""
     if prefix == "":
         note("the prefix is empty, so the rule applies to all keys")
 
 
 def one_prefix(first: str | None, option: str | None) -> str | None:
-    """Return the prefix, which may be an argument or an option; None: neither was given."""
+    """Return the prefix given as an argument or an option, or None."""
     if first is not None and option is not None:
         raise typer.BadParameter("give only one prefix: --prefix P")
     return option if first is None else first
@@ -191,12 +191,12 @@ def one_target(
         raise typer.BadParameter("the key is empty")
 
 
-# -- What `:NAME` stands for in a condition or an action
+# -- Named values: `:NAME` in conditions and actions
 
 
 @contextmanager
 def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
-    """Parse both options; refuse at the end what no text has named."""
+    """Yield the values of `--text` and `--number`. After the block, reject unused values."""
     found: dict[str, str | int | float] = {}
     for option, given in [("--text", each) for each in texts] + [
         ("--number", each) for each in numbers
@@ -233,11 +233,11 @@ _UNSET = (
     "; KVRAFT_LOCK and KVRAFT_FENCE are set only inside the command that `kvraft lock` runs, so "
     "expand them there: sh -c '...'"
 )
-"""Advice where the shell that calls `kvraft lock` has replaced both variables by nothing."""
+"""Advice for `--fence =`, which means that the outer shell expanded the variables too early."""
 
 
 def fences_in(texts: list[str]) -> "list[Fence] | None":
-    """Parse fences; a name may contain `=`, and the token follows the last one. None: no option."""
+    """Parse `--fence` values. A lock name may contain `=`, so the token follows the last `=`."""
     return [_fence(text) for text in texts] or None
 
 
@@ -258,13 +258,13 @@ def _fence(text: str) -> "Fence":
 
 
 class _Read:
-    """The value that was read already."""
+    """Remembers that stdin has been consumed, so that a second `-` is rejected."""
 
     stream: Any = None
 
 
 def value_of(given: str) -> str | bytes:
-    """Return the value; `-` reads it from standard input."""
+    """Return the value, or the content of standard input for `-`."""
     if given != "-":
         return given
     from kvraft_client.config import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC

@@ -1,6 +1,6 @@
-"""Converts every end of a command to an exit status, and errors to one line on stderr.
+"""Converts a command's result or error to an exit status, and prints errors as one line.
 
-0 success, 1 error, 2 condition false, 3 outcome unknown.
+Exit status: 0 success, 1 error, 2 condition false, 3 outcome unknown.
 """
 
 import os
@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from kvraft_client.policy.identity import Identity
 
 INTERRUPTED = 130
-"""The status that shells use for a command ended by Ctrl-C."""
+"""The exit status that shells use for a command interrupted by Ctrl-C."""
 
 
 def exit_status(run: Callable[[], Any]) -> int:
     """Run a command, print its error, and return the exit status."""
     if signal.getsignal(signal.SIGINT) not in (signal.SIG_IGN, signal.SIG_DFL, None):
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # see `kvraft.cli.main`
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # `main` had replaced it
     try:
         result = run()
     except (KeyboardInterrupt, typer.Abort):
         return INTERRUPTED
-    except BrokenPipeError:  # the reader of the output has seen enough, as with `| head`
+    except BrokenPipeError:  # the reader closed the pipe, as with `| head`
         _print_no_more()
         return 1
     except Exception as error:
@@ -60,14 +60,14 @@ def failure(text: str, status: int = 1) -> typer.Exit:
 
 
 def note(text: str) -> None:
-    """Print a remark about a command that hardly does what was meant, but is allowed."""
+    """Warn about usage that is allowed but probably unintended."""
     _tell(f"note: {text}", 0)
 
 
 @contextmanager
 def noting() -> Iterator[None]:
-    """Print the client's warnings about typed values as notes, each once."""
-    from kvraft_client.arguments import MisleadingUse  # noqa: PLC0415 - not for every command
+    """Print each distinct MisleadingUse warning from the client as a note."""
+    from kvraft_client.arguments import MisleadingUse  # noqa: PLC0415 - slow to import
 
     told: set[str] = set()
 
@@ -86,13 +86,13 @@ def noting() -> Iterator[None]:
 
 @contextmanager
 def printing_result(done: str) -> Iterator[None]:
-    """Print the result of a change. If that fails, the change and its exit status remain.
+    """Wrap the printing of a mutation's result, so that an output error keeps the exit status.
 
-    `done` describes the change in a few words, such as "the write was applied".
+    `done` describes the mutation in a few words, such as "the write was applied".
     """
     try:
         yield
-    except BrokenPipeError:  # nobody reads the output, and the change succeeded
+    except BrokenPipeError:  # the reader closed the pipe, but the mutation succeeded
         _print_no_more()
     except OSError as error:
         _print_no_more()
@@ -103,9 +103,7 @@ def printing_result(done: str) -> Iterator[None]:
 
 @contextmanager
 def asking(kv: "Client", question: str) -> Iterator[None]:
-    """Make a change without its own identity; after Ctrl-C, name the command that shows its
-    outcome.
-    """
+    """Wrap a mutation that has no request ID. After Ctrl-C, suggest how to check its outcome."""
     try:
         yield
     except KeyboardInterrupt as error:
@@ -123,7 +121,7 @@ def interrupted(error: KeyboardInterrupt) -> typer.Exit:
 
 
 def _print_no_more() -> None:
-    """Discard further output; otherwise Python would fail at exit with status 120."""
+    """Discard further output, because a failed flush would make Python exit with status 120."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     for stream in (sys.stdout, sys.stderr):
         try:
@@ -133,16 +131,16 @@ def _print_no_more() -> None:
 
 
 def _status_of(error: Any) -> int | None:
-    """Print an error and return its exit status; None: it is a bug."""
-    if isinstance(error, OSError | UnicodeEncodeError):  # the latter: a name that is not UTF-8
+    """Print an error and return its exit status, or return None for an unexpected error."""
+    if isinstance(error, OSError | UnicodeEncodeError):  # a file name may not be UTF-8
         return _tell(f"error: {error}", 1)
-    if hasattr(error, "format_message"):  # click's errors, or typer's own copy of them
+    if hasattr(error, "format_message"):  # usage errors from click or typer
         return _tell(_usage(error), _usage_status(error))
     if not hasattr(error, "outcome"):
         return None
     if error.outcome == "UNKNOWN":
         return _tell(f"outcome unknown: {error.why or error} ({_next(error)})", 3)
-    if hasattr(error, "position"):  # an error in a text; its caret is on a separate line
+    if hasattr(error, "position"):  # a syntax error, whose caret needs its own line
         told = "\n".join(map(printable, str(error).split("\n")))
         typer.echo(f"kvraft: error: {told}", err=True)
         return 1
@@ -151,13 +149,13 @@ def _status_of(error: Any) -> int | None:
 
 def _next(error: Any) -> str:
     """Return advice for an unknown outcome."""
-    if error.identity is None or error.reason == "SESSION_EXPIRED":  # the store no longer knows
+    if error.identity is None or error.reason == "SESSION_EXPIRED":  # the outcome is unknowable
         return "the change may or may not have been applied; read the data before you retry"
     return _ask(error)
 
 
 def _ask(error: Any) -> str:
-    # A different cluster would answer "never applied".
+    # The note holds the cluster's options: another cluster would report "never applied".
     cluster = "".join(getattr(error, "__notes__", ()))
     return (
         "the change may or may not have been applied; to find out: "
@@ -166,8 +164,8 @@ def _ask(error: Any) -> str:
 
 
 def _question(identity: "Identity") -> str:
-    """Return the command that asks for the outcome of an identity."""
-    from kvraft_client.policy.identity import KeyIdentity  # noqa: PLC0415 - not for every command
+    """Return the `kvraft outcome` command for a request ID."""
+    from kvraft_client.policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
 
     if isinstance(identity, KeyIdentity):
         return f"kvraft outcome --idempotency-key {_quoted(identity.key)}"
@@ -175,7 +173,7 @@ def _question(identity: "Identity") -> str:
 
 
 def _quoted(key: bytes) -> str:
-    """Quote a key for a shell, in a form that is safe in one line of text."""
+    """Quote a key for a shell, escaping bytes that would not survive in a one-line message."""
     text = key.decode(errors="replace")
     if text.encode() == key and text.isprintable() and "  " not in text:
         return shlex.quote(text)
@@ -193,7 +191,7 @@ def _usage(error: Any) -> str:
     hint = f"see '{context.command_path} --help'"
     if type(error).__name__ == "NoSuchOption":
         name = error.option_name
-        if name[:2] != "--":  # often a value, such as a negative number
+        if name[:2] != "--":  # the "option" may be a value, such as a negative number
             hint = f"put -- before an argument that begins with -; {hint}"
         known = [word for each in context.command.params for word in each.opts]
         if meant := meaning(name, known):
@@ -202,7 +200,7 @@ def _usage(error: Any) -> str:
 
 
 def _usage_status(error: Any) -> int:
-    """Return 1, or the group's own status where 1 is a verdict."""
+    """Return the exit status for a usage error: 1, unless the command uses 1 as a verdict."""
     context = getattr(error, "ctx", None)
     while context is not None:
         if hasattr(context.command, "error_status"):

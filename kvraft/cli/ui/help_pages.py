@@ -1,6 +1,6 @@
-"""Help pages in plain text, with one word for each option's value.
+"""Plain-text help pages, with a one-word placeholder for each option's value.
 
-typer's own pages need rich, and show types and ranges that error messages name when they matter.
+typer's own pages need rich, and clutter each option with its type and range.
 """
 
 import difflib
@@ -15,25 +15,23 @@ from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.suggestions import meaning
 
 EVERYWHERE = "Cluster and output"
-"""Heading of the options shared by all cluster commands, shown only by `kvraft --help`."""
+"""Marks the options that all client commands share. Only `kvraft --help` explains them."""
 SENTENCE = 1_000
-"""Maximum length of first sentences, so that none is cut."""
+"""Length limit for a command's summary, high enough that no first sentence is truncated."""
 
 
 class Page(TyperCommand):
-    """A command with a short help page."""
+    """A command with a plain-text help page."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the words after the command."""
         _note_repeated(self, ctx, args)
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        """Return the usage after the command's name."""
         return ["[OPTIONS]", *map(_placeholder, _arguments_of(self, ctx))]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Write arguments and options, and mention the shared ones."""
+        """Write the arguments and options, and list the shared options by name."""
         own, shared = options_of(self, ctx)
         write_section(formatter, "Arguments", _arguments_of(self, ctx))
         write_section(formatter, "Options", own)
@@ -52,12 +50,10 @@ class Group(TyperGroup):
     """A group of commands that suggests the right name for a misspelt one."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Parse the options before the command."""
         _note_repeated(self, ctx, args)
         return super().parse_args(ctx, args)
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        """Find the command named by the first word."""
         name, known = args[0], self.list_commands(ctx)
         if name not in known and not ctx.resilient_parsing:
             close = difflib.get_close_matches(name.lower(), known, n=1)
@@ -68,7 +64,7 @@ class Group(TyperGroup):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """Write the complete first sentence about each command."""
+        """List the commands, each with its untruncated first sentence."""
         found = ((name, self.get_command(ctx, name)) for name in self.list_commands(ctx))
         rows = [(name, each.get_short_help_str(SENTENCE)) for name, each in found if each]
         with formatter.section("Commands"):
@@ -76,9 +72,9 @@ class Group(TyperGroup):
 
 
 def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:
-    """Say which options are given twice: the last one replaces the others.
+    """Warn about a repeated option, whose last value replaces the earlier values.
 
-    Shared options are exempt, because an alias may set them.
+    Shared options are exempt, because a shell alias may set them.
     """
     own, _ = options_of(command, ctx)
     _, _, given = command.make_parser(ctx).parse_args(args=[*args])
@@ -88,7 +84,6 @@ def _note_repeated(command: Any, ctx: Any, args: list[str]) -> None:
 
 
 def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None:
-    """Write a list of parameters, unless it is empty."""
     rows = [(_named(each), _explained(each)) for each in parameters]
     if rows:
         with formatter.section(title):
@@ -96,7 +91,7 @@ def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None
 
 
 def options_of(command: Any, ctx: Any) -> tuple[list[Any], list[Any]]:
-    """Return the command's own options, and the shared ones."""
+    """Return the command's own options and the shared options."""
     options = [each for each in _shown(command, ctx) if not _is_argument(each)]
     shared = [each for each in options if getattr(each, "rich_help_panel", None) == EVERYWHERE]
     return [each for each in options if each not in shared], shared

@@ -1,4 +1,4 @@
-"""The options shared by all client commands, allowed before and after the command."""
+"""Registers commands with their shared options, which may stand before or after the command."""
 
 import functools
 import inspect
@@ -27,23 +27,19 @@ if TYPE_CHECKING:
     from kvraft_client import AsyncClient, Client
 
 CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
-"""The same one tells a node its cluster."""
 AROUND = " \t\r\n\"'"
-"""What Docker's files of variables leave around a value."""
+"""Characters that Docker's env files leave around a value."""
 TLS_VARIABLES = {"ca": "KVRAFT_TLS_CA", "cert": "KVRAFT_TLS_CERT", "key": "KVRAFT_TLS_KEY"}
-"""By option: the variable that is read if the option is not given."""
+"""The environment variable that supplies each TLS option's default."""
 NODES_CA = "KVRAFT_CLIENT_TLS_CA"
-"""A node's variable, which people also give to clients; it also stands in a node's container."""
+"""A node's variable. Users set it for clients by mistake, and a node's container has it too."""
 TYPO_SIMILARITY = 0.9
-"""Similarity above which a name counts as misspelt."""
 
 INT64_MAX = (1 << 63) - 1
 """IDs, revisions and versions are int64 in the wire format."""
 
 
 class Format(StrEnum):
-    """How results are shown."""
-
     TABLE = "table"
     JSON = "json"
 
@@ -68,7 +64,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="The same as -o json.", hid
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The values of the shared options; None: not given."""
+    """The values of the shared options. None means that an option was not given."""
 
     endpoints: str | None = None
     output: Format | None = None
@@ -78,16 +74,15 @@ class Settings:
     key: str | None = None
     cluster: str | None = None
     fails_fast: bool | None = None
-    """Whether to fail at once if no node is running."""
+    """Whether to fail immediately if no node is listening."""
 
     @property
     def as_json(self) -> bool:
-        """Whether the output is for a program."""
         return self.output is Format.JSON
 
     @property
     def cluster_options(self) -> str:
-        """Return the options that select this cluster, for a shell with a different environment."""
+        """The options that select this cluster, for suggested commands in messages."""
         endpoints = self._endpoints()
         given = {
             "endpoints": None if endpoints == DEFAULT_ENDPOINTS else endpoints,
@@ -98,38 +93,34 @@ class Settings:
 
     @property
     def variables(self) -> dict[str, str]:
-        """Return the given options as environment variables, for a command that this one runs."""
+        """The given options as environment variables, for a child process."""
         given = {ENDPOINTS_VARIABLE: self.endpoints, CLUSTER_VARIABLE: self.cluster}
         given |= {variable: getattr(self, name) for name, variable in TLS_VARIABLES.items()}
         return {name: value for name, value in given.items() if value is not None}
 
     def client(self) -> "AbstractContextManager[Client]":
-        """Create a client that is closed at the end of the block. NoEndpointReachable: see
-        `_require_listener`.
-        """
+        """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
-        # Not from the package itself, which would load all of it.
+        # Importing from the package itself would load all its modules.
         from kvraft_client._sync.client import Client  # noqa: PLC0415
 
-        # A command is a single mutation, and a session would need two more log entries.
+        # A command makes a single mutation, so a session would only add two log entries.
         return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
 
     def async_client(self) -> "AsyncClient":
-        """Create a client for many concurrent calls; close it after use."""
+        """Create a client for many concurrent calls. The caller must close it."""
         self._require_listener()
         from kvraft_client import AsyncClient  # noqa: PLC0415
 
         return AsyncClient(self._endpoints(), **self._reached())
 
     def explain(self, error: BaseException) -> None:
-        """Add a plain explanation to an error if no node is running."""
+        """Replace an Unreachable error's message with advice if no node is listening."""
         if type(error).__name__ == "Unreachable" and (absence := absence_of(self._endpoints())):
             error.args = (absence,)
 
     def _require_listener(self) -> None:
-        """Raise NoEndpointReachable at once if no node is running, unless the user has set a time
-        limit.
-        """
+        """Raise NoEndpointReachable if no node is listening, unless --timeout was given."""
         if self.timeout is None and self.fails_fast and (absence := absence_of(self._endpoints())):
             raise NoEndpointReachable(absence)
 
@@ -146,7 +137,7 @@ class Settings:
 
     @property
     def access(self) -> dict[str, str | None]:
-        """Return what lets a client into the cluster, as arguments of `Client`."""
+        """The cluster name and TLS files, as keyword arguments for `Client`."""
         return {"cluster": cluster_of(self.cluster), **self._tls_files()}
 
     def _tls_files(self) -> dict[str, str | None]:
@@ -158,9 +149,7 @@ class Settings:
 
 @contextmanager
 def _closing(client: "Client") -> Iterator["Client"]:
-    """Close a client. Ctrl-C is ignored then, because the answer has arrived and must be
-    printed.
-    """
+    """Close the client after the block, ignoring Ctrl-C so that the result is still printed."""
     try:
         yield client
     except BaseException:
@@ -176,8 +165,8 @@ def _closing(client: "Client") -> Iterator["Client"]:
 def endpoints_of(given: str | None) -> str:
     """Return the endpoints from the option, else the environment, else the local default.
 
-    An empty value is refused: it comes from a misspelt variable, and must not lead to another
-    cluster. A misspelt variable in the environment is refused for the same reason.
+    An empty value or a misspelt variable name is rejected, because falling back to the default
+    could reach the wrong cluster.
     """
     advice = "give HOST:PORT[,HOST:PORT...]"
     text = _option_or_variable(given, "--endpoints", ENDPOINTS_VARIABLE, advice)
@@ -194,16 +183,13 @@ def endpoints_of(given: str | None) -> str:
 
 
 def cluster_of(given: str | None) -> str | None:
-    """Return the cluster's name from the option, else the environment; None: any cluster is meant.
-
-    An empty value is refused, like an empty list of endpoints.
-    """
+    """Return the cluster name from the option or the environment; None accepts any cluster."""
     advice = "give a cluster name, or omit the setting"
     return _option_or_variable(given, "--cluster", CLUSTER_VARIABLE, advice)
 
 
 def _option_or_variable(given: str | None, option: str, variable: str, advice: str) -> str | None:
-    """Return the option's text, else the variable's; BadParameter with `advice` if it is empty."""
+    """Return the option's value, else the variable's. Raise BadParameter if the value is empty."""
     for text, source in ((given, option), (os.environ.get(variable), f"${variable}")):
         if text is not None:
             plain = text.strip(AROUND)
@@ -253,7 +239,7 @@ def shared(
         ),
     ] = None,
 ) -> Settings:
-    """Collect the shared options."""
+    """Collect the shared options. This signature also declares them for typer."""
     form = Format.JSON if as_json else output
     return Settings(endpoints, form, timeout, ca, cert, tls_key, cluster)
 
@@ -318,8 +304,8 @@ def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
                 run(settings, **given)
         except (Exception, KeyboardInterrupt) as error:
             settings.explain(error)
-            error.add_note(settings.cluster_options)  # for the command that asks for the outcome
-            if isinstance(error, KeyboardInterrupt):  # typer would replace it by another exception
+            error.add_note(settings.cluster_options)  # used in the `kvraft outcome` suggestion
+            if isinstance(error, KeyboardInterrupt):  # typer would replace it with Abort
                 raise interrupted(error) from error
             raise
 
@@ -353,7 +339,7 @@ def _with_parameters(command: _Run, parameters: list[inspect.Parameter]) -> _Run
 
 
 def merged(before: Settings | None, behind: Settings) -> Settings:
-    """Combine options; those after the command take precedence."""
+    """Combine the options before and after the command. The later options take precedence."""
     given = {
         name: value for name in Settings.__slots__ if (value := getattr(behind, name)) is not None
     }
@@ -362,7 +348,7 @@ def merged(before: Settings | None, behind: Settings) -> Settings:
 
 def _print_version(wanted: bool) -> None:  # noqa: FBT001 - typer's signature
     if wanted:
-        from importlib.metadata import version  # noqa: PLC0415 - loads a parser of mails
+        from importlib.metadata import version  # noqa: PLC0415 - slow to import
 
         typer.echo(f"kvraft {version('kvraft')}")
         raise typer.Exit

@@ -1,4 +1,4 @@
-"""Output: JSON for programs, tables for people. Only tables load rich."""
+"""Prints JSON for programs, and tables and progress for people. rich is imported only on demand."""
 
 import base64
 import json
@@ -25,31 +25,29 @@ if TYPE_CHECKING:
 WIDE = 100
 """Width of a table if the output is not a terminal."""
 CELL_BYTES = 1_000
-"""Bytes of a value shown in a table; `-o json` and `get --raw` show all."""
+"""Maximum bytes of a value in a table. `-o json` and `get --raw` print whole values."""
 ECHO_BYTES = 40
-"""Longest value shown completely after a write, because the user knows it."""
+"""Longest value that is echoed in full after a write."""
 ECHO_SHOWN = 20
-"""Bytes shown of a longer one."""
+"""Number of bytes that are echoed of a longer value."""
 
 
 def print_json(data: Any) -> None:
-    """Print one line of JSON."""
     typer.echo(json.dumps(data))
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> None:
-    """Print a table, each row as it arrives."""
+    """Print a table, streaming the rows as they arrive."""
     for line in lines_of(columns, rows, output_width()):
         typer.echo(line)
 
 
 def output_width() -> int:
-    """Return how wide a table may be."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else WIDE
 
 
 def table_of(columns: Sequence[str], rows: Iterable[Sequence[Any]]) -> Any:
-    """Create a table that can be redrawn; cells are text, never markup."""
+    """Create a rich table for live display. Cells are literal text, never markup."""
     from rich import box  # noqa: PLC0415
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
@@ -103,7 +101,7 @@ def progress_bar(total: int, completed: int = 0) -> Iterator[Callable[[int, str]
 
 
 def print_done(settings: Settings, done: str, answer: dict[str, Any]) -> None:
-    """Print the result of a change in a few words, or as JSON."""
+    """Print a mutation's result as a short sentence, or as JSON."""
     with printing_result(done):
         if settings.as_json:
             print_json(answer)
@@ -112,7 +110,7 @@ def print_done(settings: Settings, done: str, answer: dict[str, Any]) -> None:
 
 
 def print_removed(settings: Settings, what: str, *, existed: bool) -> None:
-    """Print that something, such as a guard, was removed or did not exist."""
+    """Print that a guard or an invariant was removed, or did not exist."""
     done = (
         f"{what.split(maxsplit=1)[0]} removed"
         if existed
@@ -122,12 +120,11 @@ def print_removed(settings: Settings, what: str, *, existed: bool) -> None:
 
 
 def count_of_keys(number: int) -> str:
-    """Say how many keys."""
     return f"{number} {'key' if number == 1 else 'keys'}"
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str]:
-    """Return {name: text}, or {name_base64: ...} if it is not UTF-8."""
+    """Return {name: text}, or {name_base64: ...} if the data is not UTF-8."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -135,7 +132,6 @@ def bytes_json(name: str, data: bytes) -> dict[str, str]:
 
 
 def entry_json(entry: Entry | None) -> dict[str, Any] | None:
-    """Return an entry as JSON."""
     if entry is None:
         return None
     fields: dict[str, Any] = {
@@ -152,7 +148,7 @@ def entry_json(entry: Entry | None) -> dict[str, Any] | None:
 
 
 def print_written(entry: Entry) -> None:
-    """Print an entry that was just written, with only the beginning of a long value."""
+    """Print an entry that was just written, truncating a long value."""
     size = len(entry.value)
     if size > ECHO_BYTES and not entry.value_omitted:
         shown = f"{printable(entry.value[:ECHO_SHOWN])}... ({size} bytes)"
@@ -161,7 +157,6 @@ def print_written(entry: Entry) -> None:
 
 
 def print_entries(entries: Iterable[Entry]) -> None:
-    """Print entries as a table."""
     print_table(
         ("key", "value", "version", "mod_revision", "create_revision", "lease_id"),
         (
@@ -185,7 +180,7 @@ def _cell(entry: Entry) -> str:
 
 
 def tell_if_old(kv: "Client") -> None:
-    """Note which nodes that may have answered are cut off, and for how long."""
+    """After a serializable read, warn about each node that has lost its quorum."""
     nodes = [node for node in kv.status() if node.error is None]
     doubt = " if this node served the read" if any(node.quorum_reachable for node in nodes) else ""
     for node in nodes:
@@ -197,7 +192,7 @@ def tell_if_old(kv: "Client") -> None:
 
 
 def _how_long(node: "NodeStatus") -> str:
-    """Return since when a node has not heard a majority, itself included."""
+    """Describe how long a node has been out of contact with a quorum."""
     ages_ms = sorted(peer.contact_age_ms for peer in node.peers if peer.contact_age_ms is not None)
     needed = len(node.peers) // 2
     if not needed or len(ages_ms) < needed:

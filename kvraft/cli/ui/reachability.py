@@ -1,4 +1,4 @@
-"""Detects at once that no node is running, and says what to do."""
+"""Detects quickly that no node is listening, and advises the user."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from enum import Enum, auto
 from pathlib import Path
 
 PROBE_TIMEOUT_S = 0.3
-"""Longest check whether a node listens: a machine refuses a connection within a round trip."""
+"""Time limit for probing the endpoints. A host refuses a connection within one round trip."""
 _BETWEEN = re.compile(r"[,\s]+")
 _PLAIN = re.compile(r"([\w.-]+|\[[\w:.%]+\]):(?P<port>[0-9]{1,5})", re.ASCII)
 _OWN = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
@@ -18,7 +18,7 @@ DEFAULT_ENDPOINTS = "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
 """The nodes started by `make up` and `kvraft cluster start`."""
 SYSTEM = Path("/")
 SETTINGS = "etc/kvraft.toml"
-"""Where the manual puts the settings of a machine's node."""
+"""The configuration file of a node that was installed as the manual describes."""
 
 
 class _Absence(Enum):
@@ -26,17 +26,17 @@ class _Absence(Enum):
     REFUSED = auto()
 
 
-class NoEndpointReachable(Exception):  # noqa: N818 - it says what was found
+class NoEndpointReachable(Exception):  # noqa: N818
     """No endpoint can be reached, so nothing was sent."""
 
     outcome = "NOT_APPLIED"
 
 
 def advice(endpoints: str) -> str:
-    """Return what to do if nothing listens at the endpoints.
+    """Return advice for the case that nothing listens at the endpoints.
 
-    `kvraft cluster start` is for newcomers. On a machine whose node is only starting, it would make
-    an empty store that answers all commands without endpoints.
+    Do not suggest `kvraft cluster start` on a machine that has a node. That command would create an
+    empty store, which would then serve all commands that use the default endpoints.
     """
     if endpoints != DEFAULT_ENDPOINTS:
         return "the nodes are down or still starting"
@@ -46,7 +46,7 @@ def advice(endpoints: str) -> str:
 
 
 def is_operated() -> bool:
-    """Return whether somebody has set up nodes, here or elsewhere, that this machine works with."""
+    """Return whether this machine is configured for a real cluster, local or remote."""
     hosts = [
         each.rpartition(":")[0]
         for each in _BETWEEN.split(os.environ.get(ENDPOINTS_VARIABLE, ""))
@@ -56,9 +56,9 @@ def is_operated() -> bool:
 
 
 def _has_node() -> bool:
-    """Return whether this machine has a node, running or not."""
+    """Return whether a node is running or configured on this machine."""
     for process in (SYSTEM / "proc").glob("[0-9]*/cmdline"):
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # the process has exited
             words = process.read_bytes().split(b"\0")
             if b"serve" in words and any(b"kvraft" in word for word in words):
                 return True
@@ -70,7 +70,7 @@ def absence_of(endpoints: str) -> str | None:
     found: list[_Absence | None] = []
     addresses = [each for each in _BETWEEN.split(endpoints) if each]
     if not addresses or not all(map(_is_plain, addresses)):
-        return None  # the client reports what is wrong with the endpoints
+        return None  # the client reports invalid endpoints
 
     def probe_each() -> None:
         for address in addresses:
@@ -78,7 +78,7 @@ def absence_of(endpoints: str) -> str | None:
             if found[-1] is None:
                 return
 
-    # A name server may be slow, and nobody waits for this thread.
+    # Probe in a daemon thread, because a DNS lookup has no timeout.
     probe = threading.Thread(target=probe_each, daemon=True)
     probe.start()
     probe.join(PROBE_TIMEOUT_S)
@@ -90,13 +90,13 @@ def absence_of(endpoints: str) -> str | None:
 
 
 def _is_plain(address: str) -> bool:
-    """Whether the address is certainly a host and a port."""
+    """Return whether the address is a plain HOST:PORT."""
     named = _PLAIN.fullmatch(address)
     return named is not None and 0 < int(named["port"]) < 1 << 16
 
 
 def _absence_at(address: str) -> _Absence | None:
-    """Return what is certainly missing there; None: somebody answers, or is just slow."""
+    """Return why the address is certainly unreachable, or None if it is up or merely slow."""
     host, _, port = address.rpartition(":")
     try:
         socket.create_connection((host.strip("[]"), int(port)), PROBE_TIMEOUT_S).close()

@@ -1,11 +1,11 @@
-"""What commands and options are called in other tools, and what to write here instead."""
+"""Maps command and option names from other tools to kvraft's names, for error messages."""
 
 from collections.abc import Collection
 
 from kvraft.cli.ui.reachability import is_operated
 
 _TABLE = {
-    # Commands; in a group, the first one that it has.
+    # Commands. The first suggestion that exists in the current group is used.
     "set write create add new put": ("put", "set", "grant", "save", "add"),
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
@@ -31,7 +31,7 @@ _TABLE = {
     "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
     "help": ("kvraft --help",),
     "version": ("kvraft --version",),
-    # Options, also those of the Python client.
+    # Options, including parameter names of the Python client.
     "--when --condition": ("--if CONDITION",),
     "--host --port -p --server --url": ("--endpoints HOST:PORT",),
     "-w --write-out --format": ("-o json",),
@@ -55,16 +55,16 @@ NO_MEMBER_COMMANDS = {
     "update": "start the node at its new address, and the other members will find it; for a new "
     "machine, use 'kvraft member replace'",
 }
-"""What etcd has below `member`, and why it is not needed here."""
+"""etcd's `member` subcommands that kvraft does not need, each with the reason."""
 LOCAL_CLUSTER_COMMAND = "kvraft cluster "
-"""Begins commands that are for newcomers: one would make a second store beside an operator's."""
+"""These commands are not suggested where a real cluster exists: they would start a second store."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}
 
 
 def meaning(name: str, known: Collection[str]) -> str | None:
-    """Return what to write for a name, where `known` is valid; None: nothing is known for it.
+    """Return the suggestion for an unknown name, or None. `known` lists the valid names.
 
-    What begins with `kvraft` is a whole command.
+    A suggestion that starts with `kvraft` is a complete command.
     """
     for here in _BY_NAME.get(name, ()):
         if here.startswith(LOCAL_CLUSTER_COMMAND) and is_operated():

@@ -7,9 +7,9 @@ from typing import Any
 GAP = 2
 """Spaces between columns."""
 SAMPLE = 100
-"""Rows that determine the width of the columns, so that printing need not wait for the last row."""
+"""Number of rows that determine the column widths, so that output can start before the last row."""
 NARROWEST = 8
-"""Columns are not made narrower than this to make room for others."""
+"""Minimum width to which a column is shrunk when the table is too wide."""
 
 
 def lines_of(columns: Sequence[str], rows: Iterable[Sequence[Any]], width: int) -> Iterator[str]:
@@ -34,12 +34,11 @@ def lines_of(columns: Sequence[str], rows: Iterable[Sequence[Any]], width: int) 
 
 
 def widths_of(columns: Iterable[Iterable[Any]]) -> list[int]:
-    """Return the widths of columns, each with its name and its cells."""
+    """Return the width of each column, given its heading and cells."""
     return [max(cells_of(_text(cell)) for cell in column) for column in columns]
 
 
 def width_of(widths: Sequence[int]) -> int:
-    """Return the width of a table whose columns have these widths."""
     return 1 + sum(widths) + GAP * (len(widths) - 1)
 
 
@@ -51,13 +50,13 @@ def cells_of(text: str) -> int:
     """Return the width of a text in terminal columns."""
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len  # noqa: PLC0415 - only for what is not ASCII
+    from rich.cells import cell_len  # noqa: PLC0415 - slow to import
 
     return cell_len(text)
 
 
 def _folded(row: Sequence[str], widths: Sequence[int], spare: int) -> Iterator[str]:
-    """Yield the lines of a row: one, unless a cell does not fit."""
+    """Yield the lines of a row, wrapping cells that do not fit."""
     parts = [
         [text]
         if "\n" not in text and cells_of(text) <= width + spare
