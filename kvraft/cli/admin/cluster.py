@@ -148,20 +148,11 @@ def _rows(cluster: LocalCluster) -> list[dict[str, Any]]:
 
 
 def _row(node: LocalNode, answer: NodeStatus) -> dict[str, Any]:
-    row: dict[str, Any] = {
-        "name": node.name,
-        "pid": node.pid(),
-        "endpoint": node.endpoint,
-        "peer": node.peer,
-        "role": answer.role,
-        "term": answer.term,
-        "commit": answer.commit_index,
-        "applied": answer.applied_index,
-        "revision": answer.revision,
-    }
-    if answer.error is not None:
-        row |= dict.fromkeys(("role", "term", "commit", "applied", "revision"))
-    return row
+    figures = (answer.role, answer.term, answer.commit_index, answer.applied_index, answer.revision)
+    known = figures if answer.error is None else (None,) * len(figures)
+    return dict(
+        zip(COLUMNS, (node.name, node.pid(), node.endpoint, node.peer, *known), strict=True)
+    )
 
 
 @contextmanager

@@ -432,8 +432,7 @@ def _signal(pid: int, number: int) -> None:
 
 def _check_ports(nodes: Sequence[LocalNode]) -> None:
     for port in (port for node in nodes for port in (node.client_port, node.peer_port)):
-        error = _port_error(port)
-        if error is not None:
+        if (error := _port_error(port)) is not None:
             if error.errno == errno.EADDRINUSE:
                 raise ClusterError(f"port {port} is in use by {_port_owner(port)}") from error
             raise ClusterError(f"port {port} cannot be used: {error.strerror}") from error

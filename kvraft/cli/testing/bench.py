@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
@@ -21,9 +21,6 @@ from kvraft.cli.ui.exit_status import INTERRUPTED, tell
 from kvraft.cli.ui.options import Commands, Settings
 from kvraft.cli.ui.output import print_json, print_table, progress_bar
 from kvraft_client.errors import KvraftError
-
-if TYPE_CHECKING:
-    from kvraft_client import AsyncClient
 
 CALLERS_MAX = 4_096
 """With more callers, this single-threaded process would be the bottleneck."""
@@ -172,15 +169,11 @@ async def _measure(
                     if stop.is_set():
                         break
             finally:
-                await _delete(client, prefix)
+                try:
+                    await client.delete_prefix(prefix)
+                except KvraftError as error:
+                    tell(f"could not delete the benchmark keys under {prefix}: {error}")
     return stop.is_set()
-
-
-async def _delete(client: "AsyncClient", prefix: str) -> None:
-    try:
-        await client.delete_prefix(prefix)
-    except KvraftError as error:
-        tell(f"could not delete the benchmark keys under {prefix}: {error}")
 
 
 @contextmanager

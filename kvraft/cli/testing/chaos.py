@@ -71,10 +71,8 @@ def errors_as_no_verdict() -> Iterator[None]:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         raise typer.Exit(NO_VERDICT) from error
     except errors as error:
-        first, *rest = str(error).splitlines() or [type(error).__name__]
-        typer.echo(f"kvraft: error: {first}", err=True)
-        if rest:  # the last lines of the nodes' logs
-            typer.echo("\n".join(rest), err=True)
+        # Not `tell`: the message may continue with the last lines of the nodes' logs.
+        typer.echo(f"kvraft: error: {str(error).rstrip() or type(error).__name__}", err=True)
         raise typer.Exit(NO_VERDICT) from error
     except Exception as error:  # Python would exit with status 1, which means "invalid"
         traceback.print_exc()
@@ -116,7 +114,7 @@ Duration = Annotated[
 ]
 Seed = Annotated[
     int | None,
-    typer.Option(help="Seed of the fault plan. Default: random.", metavar="N"),
+    typer.Option(help="Seed of the random faults. Default: random.", metavar="N"),
 ]
 Out = Annotated[
     Path | None,
@@ -168,12 +166,7 @@ On = Annotated[
     ),
 ]
 List = Annotated[bool, typer.Option("--list", help="List workloads, faults and negative controls.")]
-Verbose = Annotated[
-    bool,
-    typer.Option(
-        "--verbose", help="Print a line for each event and finding instead of a live panel."
-    ),
-]
+Verbose = Annotated[bool, typer.Option("--verbose", help="Print a line for each event or finding.")]
 
 
 @app.reporting_command(
@@ -287,11 +280,10 @@ def _print_catalogue(catalogue: dict[str, list[dict[str, str | None]]], *, as_js
 Directory = Annotated[
     Path, typer.Argument(help="The directory of a run.", metavar="DIR", parser=path_of)
 ]
-EachFinding = Annotated[bool, typer.Option("--verbose", help="Print a line for each finding.")]
 
 
 @app.reporting_command("check", "kvraft chaos check runs/latest")
-def check(directory: Directory, *, as_json: bool, verbose: EachFinding = False) -> None:
+def check(directory: Directory, *, as_json: bool, verbose: Verbose = False) -> None:
     """Check a saved run again, and redraw its timeline.
 
     `-o json` prints verdict.json on one line at the end, and all other output to stderr. Exit
@@ -321,10 +313,6 @@ Listen = Annotated[
 ProxyFaults = Annotated[
     str | None,
     typer.Option(help="Faults to inject; '' for no faults. Default: all.", metavar="A,B,C"),
-]
-ProxySeed = Annotated[
-    int | None,
-    typer.Option(help="Seed of the fault sequence. Default: random.", metavar="N"),
 ]
 ProxyDuration = Annotated[
     float | None,
@@ -362,7 +350,7 @@ def proxy(
     endpoints: Endpoints = None,
     listen: Listen = None,
     faults: ProxyFaults = None,
-    seed: ProxySeed = None,
+    seed: Seed = None,
     duration: ProxyDuration = None,
     lose_replies: Lost = 0.0,
     repeat_requests: Repeated = 0.0,
@@ -399,20 +387,18 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
     """Run the proxy, and print its addresses and faults."""
     out = console(to_stderr=as_json)
 
-    def opening(front: "Front") -> None:
-        for name in front.names:
-            out.print(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
-        out.print(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and exits")
-        out.print("set this for your application:")
-        out.print(f"export {ENDPOINTS_VARIABLE}={front.endpoints}")
-        out.file.flush()
-        if as_json:
-            print_json({"endpoints": front.endpoints, "seed": asked.seed})
-            sys.stdout.flush()
-
     def say(line: str) -> None:
         out.print(line)
         out.file.flush()
+
+    def opening(front: "Front") -> None:
+        for name in front.names:
+            say(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
+        say(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and exits")
+        say("set this for your application:")
+        say(f"export {ENDPOINTS_VARIABLE}={front.endpoints}")
+        if as_json:
+            print_json({"endpoints": front.endpoints, "seed": asked.seed})
 
     with chaos_module("machine").signals_noted() as stop:
         module.play(asked, stop, opening, say)
@@ -432,9 +418,7 @@ def _parsed(endpoints: str | None) -> tuple[str, ...]:
 def _print_faults(catalogue: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         rows = [(each.name, each.sentence, list(each.takes)) for each in catalogue.values()]
-        print_json(
-            [{"fault": name, "sentence": text, "takes": takes} for name, text, takes in rows]
-        )
+        print_json([dict(zip(("fault", "sentence", "takes"), row, strict=True)) for row in rows])
         return
     width = max(map(len, catalogue))
     for each in catalogue.values():

@@ -92,7 +92,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
                 )
             for f, times in strange.items():
                 typer.echo(
-                    f"  not checked: {times} of {f!r}, which is not a {model.value} operation"
+                    f"  not judged: {times} of {f!r}, which is not a {model.value} operation"
                 )
     raise typer.Exit(STATUS[worst.value])
 

@@ -2,8 +2,9 @@
 
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from math import isfinite, nan
+from contextlib import contextmanager, suppress
+from itertools import product
+from math import isfinite
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any
@@ -198,9 +199,7 @@ def one_target(
 def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
     """Yield the values of `--text` and `--number`. After the block, reject unused values."""
     found: dict[str, str | int | float] = {}
-    for option, given in [("--text", each) for each in texts] + [
-        ("--number", each) for each in numbers
-    ]:
+    for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
         if not (sign and name.isidentifier()):
             raise typer.BadParameter(f"{option}: {given!r} is not NAME=VALUE, such as who=alice")
@@ -213,17 +212,12 @@ def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
 
 
 def _number(text: str) -> int | float:
-    try:
+    with suppress(ValueError):
         return int(text)
-    except ValueError:
-        pass
-    try:
-        number = float(text)
-    except ValueError:
-        number = nan
-    if not isfinite(number):
-        raise typer.BadParameter(f"--number: {text!r} is not a number")
-    return number
+    with suppress(ValueError):
+        if isfinite(number := float(text)):
+            return number
+    raise typer.BadParameter(f"--number: {text!r} is not a number")
 
 
 # -- Fences: make a change only while a lock is held with this token

@@ -116,7 +116,7 @@ def asking(kv: "Client", question: str) -> Iterator[None]:
 def interrupted(error: KeyboardInterrupt) -> typer.Exit:
     """Report a mutation that Ctrl-C interrupted before its response arrived, if there was one."""
     if hasattr(error, "identity"):
-        _tell(f"interrupted, outcome unknown: {_ask(error)}", INTERRUPTED)
+        _tell(f"interrupted, outcome unknown: {_advice(error)}", INTERRUPTED)
     return typer.Exit(INTERRUPTED)
 
 
@@ -139,7 +139,7 @@ def _status_of(error: Any) -> int | None:
     if not hasattr(error, "outcome"):
         return None
     if error.outcome == "UNKNOWN":
-        return _tell(f"outcome unknown: {error.why or error} ({_next(error)})", 3)
+        return _tell(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
     if hasattr(error, "position"):  # a syntax error, whose caret needs its own line
         told = "\n".join(map(printable, str(error).split("\n")))
         typer.echo(f"kvraft: error: {told}", err=True)
@@ -147,14 +147,10 @@ def _status_of(error: Any) -> int | None:
     return _tell(f"error: {error}", 1)
 
 
-def _next(error: Any) -> str:
+def _advice(error: Any) -> str:
     """Return advice for an unknown outcome."""
-    if error.identity is None or error.reason == "SESSION_EXPIRED":  # the outcome is unknowable
+    if error.identity is None or getattr(error, "reason", None) == "SESSION_EXPIRED":
         return "the change may or may not have been applied; read the data before you retry"
-    return _ask(error)
-
-
-def _ask(error: Any) -> str:
     # The note holds the cluster's options: another cluster would report "never applied".
     cluster = "".join(getattr(error, "__notes__", ()))
     return (

@@ -28,12 +28,12 @@ class Page(TyperCommand):
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        return ["[OPTIONS]", *map(_placeholder, _arguments_of(self, ctx))]
+        return ["[OPTIONS]", *map(_placeholder, _shown(self, ctx, "argument"))]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Write the arguments and options, and list the shared options by name."""
         own, shared = options_of(self, ctx)
-        write_section(formatter, "Arguments", _arguments_of(self, ctx))
+        write_section(formatter, "Arguments", _shown(self, ctx, "argument"))
         write_section(formatter, "Options", own)
         if shared:
             names = ", ".join(each.opts[0] for each in shared)
@@ -92,17 +92,14 @@ def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None
 
 def options_of(command: Any, ctx: Any) -> tuple[list[Any], list[Any]]:
     """Return the command's own options and the shared options."""
-    options = [each for each in _shown(command, ctx) if not _is_argument(each)]
+    options = _shown(command, ctx, "option")
     shared = [each for each in options if getattr(each, "rich_help_panel", None) == EVERYWHERE]
     return [each for each in options if each not in shared], shared
 
 
-def _arguments_of(command: Any, ctx: Any) -> list[Any]:
-    return [each for each in _shown(command, ctx) if _is_argument(each)]
-
-
-def _shown(command: Any, ctx: Any) -> list[Any]:
-    return [each for each in command.get_params(ctx) if not getattr(each, "hidden", False)]
+def _shown(command: Any, ctx: Any, kind: str) -> list[Any]:
+    found = command.get_params(ctx)
+    return [each for each in found if each.param_type_name == kind and not each.hidden]
 
 
 def _is_argument(parameter: Any) -> bool:
