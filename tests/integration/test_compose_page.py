@@ -74,7 +74,7 @@ def test_the_page(docker):
     kvraft("put orders/1 paid")
     until(lambda: "seen orders/1" in docker.log("app"), LIMIT_S)
 
-    assert "/backup.kvraft is whole: 2 keys" in typed(BACKUP)
+    assert "/backup.kvraft is intact: 2 keys" in typed(BACKUP)
     typed(LOST_VOLUME)
     until(lambda: "n2 is a full member again" in docker.log("n2"), LIMIT_S)
     assert "version in use" in typed(UPGRADE)

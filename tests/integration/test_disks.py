@@ -189,7 +189,7 @@ def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(
 
     kill(cluster.nodes)
     saved = kvraft(*words)
-    assert (saved.exit_code, "only the data of the given" in saved.stderr) == (0, True)
+    assert (saved.exit_code, "never acknowledged" in saved.stderr) == (0, True)
     for node in cluster.nodes:
         shutil.rmtree(node.directory)
     start(cluster, "--restore", str(backup))
@@ -235,7 +235,7 @@ def test_a_cluster_starts_without_its_damaged_node_and_explains_how_it_rejoins(c
     local_cluster.stop(list(cluster.nodes))
     shutil.rmtree(cluster.nodes[1].data / "wal")
 
-    with pytest.raises(ClusterError, match=r"n2 ended: .*kvraft cluster start .*--rejoin n2$"):
+    with pytest.raises(ClusterError, match=r"n2 exited: .*kvraft cluster start .*--rejoin n2$"):
         start(cluster)
 
 

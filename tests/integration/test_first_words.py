@@ -29,8 +29,7 @@ def test_a_node_logs_its_data_directory_and_unknown_variables(tmp_path):
             node.terminate()
             node.communicate(timeout=60.0)
     assert first == (
-        "kvraft serve: KVRAFT_DATADIR is no setting, and is ignored "
-        "(did you mean KVRAFT_DATA_DIR?)\n"
+        "kvraft serve: ignoring unknown setting KVRAFT_DATADIR (did you mean KVRAFT_DATA_DIR?)\n"
     )
-    assert second.endswith(f" n1 INFO the data is in {tmp_path}/data\n")
+    assert second.endswith(f" n1 INFO data directory: {tmp_path}/data\n")
     assert (tmp_path / "data" / "identity").exists()

@@ -73,7 +73,7 @@ def test_a_client_follows_a_store_that_grows_and_leaves_its_first_node(site: Sit
 
         site.follow_hints(site.member("replace", "n1", site.named("n4"), "--wait", "0"))
         replaced = site.member("replace", "n1", site.named("n4"), "--wait", "60")
-        assert replaced.stdout == "n4 is a voter; n1 is removed\n", replaced.stderr
+        assert replaced.stdout == "n4 is a voter; n1 was removed\n", replaced.stderr
         until(lambda: site.nodes["n1"].pid() is None)
 
         kv.put("k", "after", fence=lock)

@@ -178,4 +178,4 @@ def test_with_dial_no_other_address_is_tried(machines):
     with n1.client() as kv:
         until(lambda: f"cannot reach n2 at {nowhere}" in str(kv.status()[0].problems), LIMIT_S)
         assert kv.status()[0].counters["dial_failures"] > 10
-    assert f"n2 at {n2.peer}" not in n1.log.rpartition("the data is in")[2]
+    assert f"n2 at {n2.peer}" not in n1.log.rpartition("data directory:")[2]

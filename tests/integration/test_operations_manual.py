@@ -248,7 +248,7 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     site.begin()
     site.done("kvraft put k v")
     site.done(SAVE)
-    assert "backup.kvraft is whole: 1 key" in site.done(CHECK)
+    assert "backup.kvraft is intact: 1 key" in site.done(CHECK)
     site.stop("13", signal.SIGKILL)
     site.done(SAVE_ONE)
     site.stop("2")
@@ -353,9 +353,7 @@ def test_two_damaged_directories_stay_and_together_have_every_write(site):
     site.stop()
     for number in "123":
         site.data(number).rename(site.folder / f"n{number}")
-    assert (
-        "read the directory of another node" in site.run("kvraft snapshot save --data-dir n1 f")[1]
-    )
+    assert "read another node's directory" in site.run("kvraft snapshot save --data-dir n1 f")[1]
     (site.folder / "n3/standing").write_text("rot")
     assert "standing is damaged" in site.done("kvraft snapshot save --data-dir n3 f")
     site.done(COMBINE)
@@ -446,14 +444,14 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     assert "cannot start" in site.log("4")
     shutil.rmtree(site.data("4"))
     site.start("4")
-    assert "n4 is a voter; n1 is removed" in site.done(REPLACE_MACHINE)
+    assert "n4 is a voter; n1 was removed" in site.done(REPLACE_MACHINE)
     assert site.nodes.pop("1").wait(LIMIT_S) == 4
 
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
     until(lambda: "n1 waits, as its" in site.run("kvraft status")[1], LIMIT_S)
     status, told = site.run(BEGIN_FIRST)
-    assert (status, "has a store already, of which n1 is no member" in told) == (1, True), told
+    assert (status, "a cluster that does not include n1" in told) == (1, True), told
     site.stop("2", signal.SIGKILL)
     assert "v" in site.done("kvraft get k")
 

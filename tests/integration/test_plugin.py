@@ -146,7 +146,7 @@ def test_two(kvraft_cluster):
     assert status == 0, said
     status, said = run(code, ini="kvraft_cluster_scope = weekly")
     assert status != 0
-    assert "kvraft_cluster_scope is function, module or session, not 'weekly'" in said
+    assert "kvraft_cluster_scope must be function, module or session, got 'weekly'" in said
 
 
 def test_a_contradiction_is_the_failure_message(run):

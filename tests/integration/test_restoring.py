@@ -45,7 +45,7 @@ def test_an_interrupted_restore_is_finished_by_the_next_start(idle_cluster, back
     kill(local_cluster.restore(idle_cluster, backup))  # long before they have read it
     begun = command(idle_cluster)
 
-    assert f"the restore from {backup} has not finished: it goes on" in begun.stderr
+    assert f"resuming the unfinished restore from {backup}" in begun.stderr
     assert begun.exit_code == 0, begun.stderr
     assert count(idle_cluster) == KEYS
     local_cluster.stop(list(idle_cluster.nodes))
@@ -60,7 +60,7 @@ def test_a_missing_backup_is_named_and_no_empty_store_begins(idle_cluster, backu
         idle_cluster.directory, backup
     )  # as if all had been killed at once
     backup.unlink()
-    with pytest.raises(ClusterError, match=f"restore from {backup} has not finished.*is gone"):
+    with pytest.raises(ClusterError, match=f"restore, because {backup} is missing"):
         local_cluster.start(idle_cluster)
     assert [node.pid() for node in idle_cluster.nodes] == [None] * len(MEMBERS)
 
@@ -89,4 +89,4 @@ def test_a_good_backup_is_accepted_after_an_unreadable_one(idle_cluster, backup,
     assert begun.exit_code == 0, begun.stderr
     assert count(idle_cluster) == KEYS
     again = command(idle_cluster, "--restore", str(backup))
-    assert "is there already" in again.stderr
+    assert "already exists" in again.stderr

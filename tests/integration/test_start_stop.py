@@ -165,7 +165,7 @@ def test_a_signal_ends_a_node_that_still_opens_its_data(idle_cluster, opened, fi
         if first:
             number = int(Path(f"/proc/{number}/task/{number}/children").read_text())
         os.kill(number, signal.SIGTERM)
-        assert process.communicate(timeout=60.0)[1].endswith("told to stop before it served\n")
+        assert process.communicate(timeout=60.0)[1].endswith("stopped by a signal during startup\n")
         assert process.returncode == 0
 
 
@@ -334,7 +334,7 @@ def test_a_failed_start_leaves_usable_nodes_or_none(idle_cluster) -> None:
         local_cluster.stop(list(idle_cluster.nodes))
         bad = idle_cluster.nodes[number]
         (bad.data / "identity").write_bytes(b"damaged")
-        with pytest.raises(ClusterError, match=rf"{bad.name} ended: .*/identity"):
+        with pytest.raises(ClusterError, match=rf"{bad.name} exited: .*/identity"):
             start(idle_cluster)
         assert [node.pid() is not None for node in idle_cluster.nodes] == left
 
@@ -353,7 +353,7 @@ def test_the_cluster_command_in_a_folder_with_spaces(tmp_path) -> None:
         with urlopen(console) as page:
             assert b"<title>kvraft</title>" in page.read()
         again = kvraft("cluster", "start", "--dir", "my cluster", folder=home)
-        assert "nothing: all were running" in again.stderr
+        assert "all nodes were running" in again.stderr
         elsewhere = str(home / "my cluster")
         shown = kvraft("cluster", "status", "--dir", elsewhere, "-o", "json", folder=tmp_path)
         (first, *_) = nodes = json.loads(shown.stdout)["nodes"]
@@ -378,7 +378,7 @@ def test_a_cluster_begins_from_a_backup(cluster, tmp_path) -> None:
     with Client(cluster.endpoints, timeout=20.0) as client:
         client.put("k", b"v")
         client.snapshot(backup)
-    with pytest.raises(ClusterError, match=r"--restore begins a new cluster.*is there already"):
+    with pytest.raises(ClusterError, match=r"--restore creates a new cluster.*already exists"):
         local_cluster.restore(cluster, backup)
     with pytest.raises(ClusterError, match="there is no file"):
         local_cluster.restore(cluster, tmp_path / "none")

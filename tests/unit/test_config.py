@@ -64,7 +64,7 @@ def test_a_star_means_all_addresses():
 def test_a_node_that_listens_everywhere_advertises_its_host_among_the_peers(everywhere):
     names = ["--peers", "n1=n1.example:4380,n2=n2.example:4380,n3=n3.example:4380"]
     assert load([*GOOD, *names, "--listen", everywhere], {}).advertise == "n1.example:5"
-    with pytest.raises(ConfigError, match="leads a client to its own machine"):
+    with pytest.raises(ConfigError, match="is a wildcard address"):
         load([*GOOD, "--peers", "n1=0.0.0.0:1,n2=h:1,n3=i:1", "--listen", everywhere], {})
 
 
@@ -83,7 +83,7 @@ def test_a_cluster_cannot_be_called_that(name):
 
 
 def test_a_variable_for_the_name_that_holds_none_is_refused():
-    with pytest.raises(ConfigError, match="--cluster: it is empty; name the cluster, or leave"):
+    with pytest.raises(ConfigError, match="--cluster: the value is empty; give a cluster name"):
         load(GOOD, {"KVRAFT_CLUSTER": ""})
 
 
@@ -136,7 +136,7 @@ def test_a_folder_is_read_as_people_write_it(monkeypatch, written, meant):
     ],
 )
 def test_an_option_that_is_no_path_creates_no_folder(written):
-    with pytest.raises(ConfigError, match="--data-dir: a path is expected, and nothing else, got"):
+    with pytest.raises(ConfigError, match="--data-dir: expected only a path, got"):
         load([*GOOD, "--data-dir", written], {})
 
 
@@ -145,7 +145,9 @@ def test_a_key_in_the_place_of_its_path_is_not_logged(between):
     """The client takes the content of these files too."""
     key = between.join(("-----BEGIN PRIVATE KEY-----", "SECRET" * 50, "-----END PRIVATE KEY-----"))
     for written in (key, "SECRET" * 50):
-        with pytest.raises(ConfigError, match="--peer-tls-key: the path of a file") as refused:
+        with pytest.raises(
+            ConfigError, match="--peer-tls-key: expected the path of a file"
+        ) as refused:
             load(GOOD, {"KVRAFT_PEER_TLS_KEY": written})
         assert "SECRET" not in str(refused.value)
 
@@ -187,7 +189,7 @@ def test_what_only_resembles_a_key_is_repeated():
 def test_variables_of_clients_are_reported_by_a_node_without_tls(tmp_path):
     given = {"KVRAFT_TLS_CA": "ca.pem", "KVRAFT_TLS_KEY": "key.pem", "KVRAFT_TLS_CERT": ""}
     (sentence,) = unused_tls(given, load(GOOD, given))
-    assert "without TLS: KVRAFT_TLS_CA, KVRAFT_TLS_KEY is for clients" in sentence
+    assert "only clients read KVRAFT_TLS_CA, KVRAFT_TLS_KEY;" in sentence
     assert "KVRAFT_CLIENT_TLS_CA" in sentence
     assert not [*unused_tls({}, load(GOOD, {}))]
 
@@ -207,7 +209,7 @@ def test_a_path_that_the_user_may_not_enter_is_named(tmp_path, monkeypatch):
     os.seteuid(12345)
     try:
         for flag in PATH_FLAGS:
-            with pytest.raises(ConfigError, match=f"{flag}: .* 12345, who may not enter {closed}:"):
+            with pytest.raises(ConfigError, match=f"{flag}: .* 12345, who cannot access {closed}:"):
                 load([*GOOD, flag, str(closed / "file")], {})
     finally:
         os.seteuid(0)
@@ -218,9 +220,7 @@ def test_a_relative_path_in_a_folder_that_is_gone_is_named(tmp_path, monkeypatch
     gone.mkdir()
     monkeypatch.chdir(gone)
     gone.rmdir()
-    with pytest.raises(
-        ConfigError, match="--data-dir: d: the folder in which this node was started"
-    ):
+    with pytest.raises(ConfigError, match="--data-dir: d: the node's working directory"):
         load(GOOD, {})
     assert load([*GOOD, "--data-dir", "/d"], {}).data_dir.name == "d"
 
@@ -255,7 +255,7 @@ def test_data_in_the_folder_of_an_earlier_version_stops_the_start_with_advice(
     old = tmp_path / "~" / "kv"
     old.mkdir(parents=True)
     (old / "identity").touch()
-    with pytest.raises(ConfigError, match=f"its data in {old}: move it there first"):
+    with pytest.raises(ConfigError, match=f"data in {old}: move the data first"):
         load([*GOOD, "--data-dir", "~/kv"], {})
     assert load([*GOOD, "--data-dir", str(old)], {}).data_dir == old
     (tmp_path / "d").mkdir()
@@ -274,7 +274,7 @@ def test_a_restore_that_is_asked_for_goes_before_rejoin_in_the_settings(tmp_path
 
 
 def test_a_restore_and_a_rejoin_that_both_stay_are_refused():
-    with pytest.raises(ConfigError, match="only the flag --restore"):
+    with pytest.raises(ConfigError, match="pass --restore as a flag"):
         load(GOOD, {"KVRAFT_REJOIN": "true", "KVRAFT_RESTORE": "backup"})
 
 
@@ -298,9 +298,9 @@ def test_quotes_around_variables_are_removed(tmp_path):
 def test_an_unknown_variable_is_reported_with_the_right_one():
     told = list(misspelt({"KVRAFT_DATADIR": "/d", "kvraft_name": "n1", "KVRAFT_LOGGING": "1"}))
     assert told == [
-        "KVRAFT_DATADIR is no setting, and is ignored (did you mean KVRAFT_DATA_DIR?)",
-        "KVRAFT_LOGGING is no setting, and is ignored",
-        "kvraft_name is no setting, and is ignored (did you mean KVRAFT_NAME?)",
+        "ignoring unknown setting KVRAFT_DATADIR (did you mean KVRAFT_DATA_DIR?)",
+        "ignoring unknown setting KVRAFT_LOGGING",
+        "ignoring unknown setting kvraft_name (did you mean KVRAFT_NAME?)",
     ]
     of_others = [
         "ENDPOINTS",
@@ -323,7 +323,7 @@ def test_an_unknown_variable_is_reported_with_the_right_one():
 )
 def test_a_misspelt_variable_is_refused_if_it_would_have_had_an_effect(variable, meant):
     strange, right = f"KVRAFT_{variable}", f"KVRAFT_{meant}"
-    with pytest.raises(ConfigError, match=f"{strange} is no setting .did you mean {right}"):
+    with pytest.raises(ConfigError, match=f"unknown setting {strange} .did you mean {right}"):
         load(GOOD, {strange: "7"})
 
 
@@ -331,7 +331,7 @@ def test_a_misspelt_variable_goes_before_no_file(tmp_path):
     file = tmp_path / "kvraft.toml"
     file.write_text('data_dir = "from-file"\n')
     flags = ["--name", "n1", "--peers", PEERS, "--config", str(file)]
-    with pytest.raises(ConfigError, match="KVRAFT_DATADIR is no setting"):
+    with pytest.raises(ConfigError, match="unknown setting KVRAFT_DATADIR"):
         load(flags, {"KVRAFT_DATADIR": "/data"})
     # A script may have variables of its own, and hand them on.
     assert load([*flags, "--data-dir", "/data"], {"KVRAFT_DATADIR": "/data"})
@@ -366,25 +366,25 @@ BAD = [
     (["--data-dir", ""], "--data-dir is missing"),
     (["--listen", "nowhere"], "--listen: expected HOST:PORT, got 'nowhere'"),
     (["--advertise", "node1"], "--advertise: expected HOST:PORT, got 'node1'"),
-    (["--advertise", "0.0.0.0:1"], "--advertise: 0.0.0.0:1 leads a client to its own machine"),
+    (["--advertise", "0.0.0.0:1"], "--advertise: 0.0.0.0:1 is a wildcard address"),
     (["--peers", "n1=h:1 n2=h:2,n3=h:3"], "--peers n1: expected HOST:PORT"),
     (["--peers", "n1=http://h:1,n2=h:2,n3=h:3"], "--peers n1: expected HOST:PORT"),
-    (["--listen", ""], "--listen: a value is expected"),
-    (["--restore", ""], "--restore: a value is expected"),
-    (["--data-dir", '"/data'], "--data-dir: a quote is not closed"),
-    (["--data-dir", "/data'"], "--data-dir: a quote is not closed"),
-    (["--data-dir", "$HOME/kv"], "--data-dir: variables are not replaced here"),
-    (["--data-dir", "${HOME}/kv"], "--data-dir: variables are not replaced here"),
-    (["--data-dir", "%HOME%/kv"], "--data-dir: variables are not replaced here"),
-    (["--data-dir", "`pwd`/kv"], "--data-dir: variables are not replaced here"),
-    (["--data-dir", "{{ folder }}"], "--data-dir: variables are not replaced here"),
+    (["--listen", ""], "--listen: the value is empty"),
+    (["--restore", ""], "--restore: the value is empty"),
+    (["--data-dir", '"/data'], "--data-dir: unclosed quote"),
+    (["--data-dir", "/data'"], "--data-dir: unclosed quote"),
+    (["--data-dir", "$HOME/kv"], "--data-dir: variables are not expanded here"),
+    (["--data-dir", "${HOME}/kv"], "--data-dir: variables are not expanded here"),
+    (["--data-dir", "%HOME%/kv"], "--data-dir: variables are not expanded here"),
+    (["--data-dir", "`pwd`/kv"], "--data-dir: variables are not expanded here"),
+    (["--data-dir", "{{ folder }}"], "--data-dir: variables are not expanded here"),
     (["--dial", "n1=h:1"], "--dial: 'n1' is not another member"),
     (["--rejoin", "--restore", "f"], "--rejoin and --restore"),
-    (["--peer-tls-optional"], "--peer-tls-optional: there is no TLS without --peer-tls-ca"),
+    (["--peer-tls-optional"], "--peer-tls-optional needs --peer-tls-ca"),
     (["--client-tls-ca", "f"], "--client-tls-ca: there is no file f|--client-tls-cert is missing"),
-    (["--state-mib", "0"], "--state-mib: 1 to"),
-    (["--state-mib", "x"], "--state-mib: 1 to .* got 'x'"),
-    (["--state-mib", "²"], "--state-mib: 1 to .* got '²'"),
+    (["--state-mib", "0"], "--state-mib: expected 1 to"),
+    (["--state-mib", "x"], "--state-mib: expected 1 to .* got 'x'"),
+    (["--state-mib", "²"], "--state-mib: expected 1 to .* got '²'"),
     (["--config", "nowhere.toml"], "--config: cannot read nowhere.toml"),
 ]
 
@@ -399,15 +399,15 @@ def test_a_bad_setting_is_named(extra, message):
     ("content", "message"),
     [
         ("colour = 1", "unknown option 'colour'"),
-        ('[server]\nname = "n1"', r"unknown option 'server': leave out the line \[server\]"),
+        ('[server]\nname = "n1"', r"unknown option 'server': remove the line \[server\]"),
         ('data-dir = "d"', r"unknown option 'data-dir' \(did you mean data_dir\?\)"),
         ('KVRAFT_DATA_DIR = "d"', r"unknown option .* \(did you mean data_dir\?\)"),
         ("name = ", "is not valid TOML"),
-        ("name = “n1”", 'a text needs straight quotes: "n1"'),
-        (b'name = "M\xfcnchen"', "is not UTF-8: save it as such"),
+        ("name = “n1”", 'strings need straight quotes: "n1"'),
+        (b'name = "M\xfcnchen"', "is not UTF-8: save it as UTF-8"),
         ("rejoin = 7", "--rejoin: expected true or false, got 7"),
-        ('[peers]\nn1 = "h:1"\nlisten = "h:2"', r"listen must stand above \[peers\], not below"),
-        ('data_dir = ["d"]', r"data_dir is one value, got \['d'\]"),
+        ('[peers]\nn1 = "h:1"\nlisten = "h:2"', r"move listen above the line \[peers\]"),
+        ('data_dir = ["d"]', r"data_dir takes a single value, got \['d'\]"),
     ],
 )
 def test_a_bad_file_is_named(tmp_path, content, message):
@@ -443,7 +443,7 @@ def test_tls_needs_files_that_exist(tmp_path):
 )
 def test_each_port_has_one_purpose(one, other):
     words = ["--name", "n1", "--data-dir", "d", "--peers", "n1=h:1,n2=h:2,n3=h:3"]
-    taken = f"{other.split()[0]}: .* is taken by {one.split()[0]}, .*; give another port"
+    taken = f"{other.split()[0]}: .* is already used by {one.split()[0]}, .*; give another port"
     with pytest.raises(ConfigError, match=taken):
         load([*words, *one.split(), *other.split()], {})
     for apart in ("--listen a:9 --peer-listen b:9", "--listen [::1]:9 --peer-listen 0.0.0.0:9"):

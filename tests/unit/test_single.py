@@ -29,11 +29,11 @@ def test_it_needs_only_a_directory():
     ("words", "told"),
     [
         (["--name", "n1"], "--peers is missing .* only --single"),
-        (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "a store of one node needs --single"),
-        (["--single", *THREE], "--single and --peers: a store of one node begins without peers"),
+        (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "for a single node, use --single"),
+        (["--single", *THREE], "--single and --peers conflict"),
         (["--single", "--join", "127.0.0.1:1"], "--single and --join"),
-        (["--single", "--dial", "n2=127.0.0.1:1"], "--single and --dial: without --peer-listen"),
-        (["--single", "--peer-listen", "0.0.0.0:1"], "--peer-advertise: 0.0.0.0:1 leads a node"),
+        (["--single", "--dial", "n2=127.0.0.1:1"], "--single and --dial: .* need --peer-listen"),
+        (["--single", "--peer-listen", "0.0.0.0:1"], "--peer-advertise: 0.0.0.0:1 is a wildcard"),
     ],
 )
 def test_forgotten_or_needless_peers_are_refused(words, told):
@@ -102,7 +102,7 @@ def test_the_names_of_seven_members_fit_into_a_hello():
     )
 
     assert len(encode_hello(hello)) < OLD_BODY_BYTES - 100, "with room for its history"
-    with pytest.raises(ConfigError, match="with 7 members a name has at most 32"):
+    with pytest.raises(ConfigError, match="with 7 members, a name may have at most 32"):
         seven(33)
 
 

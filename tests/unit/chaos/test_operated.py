@@ -157,7 +157,7 @@ def test_what_only_your_own_cluster_needs_is_refused_without_it(option):
     name = option.partition("=")[0]
     assert (refused.exit_code, refused.stderr) == (
         3,
-        f"kvraft: error: {name} goes with --endpoints\n",
+        f"kvraft: error: {name} needs --endpoints\n",
     )
 
 

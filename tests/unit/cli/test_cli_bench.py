@@ -16,7 +16,7 @@ def test_an_output_file_in_a_missing_folder_is_refused_first(kvraft, node, tmp_p
     done = kvraft("bench", "--json", str(tmp_path / "none" / "figures.json"))
 
     assert done.exit_code == 1
-    assert "there is no folder" in done.stderr
+    assert "there is no directory" in done.stderr
     assert node.calls == []
 
 
@@ -26,5 +26,5 @@ def test_an_unreachable_cluster_is_one_line_of_error(kvraft, free_endpoint):
     assert done.exit_code == 1
     assert done.stdout == ""
     first, *rest = done.stderr.splitlines()
-    assert "may be left" in first
+    assert "could not delete" in first
     assert [line.startswith("kvraft: error: ") for line in rest] == [True]

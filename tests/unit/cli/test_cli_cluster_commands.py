@@ -203,7 +203,7 @@ def test_missing_hashes_are_an_error(kvraft):
 
     assert shown["hashes"][0] == {"node": "n1", "index": 12, "revision": 9, "digest": "ab"}
     assert (shown["missing"], shown["equal"]) == (["n3"], True)
-    words = "kvraft: no answer in time from n3: not all nodes are compared\n"
+    words = "kvraft: n3 did not respond in time, so not all nodes were compared\n"
     assert (told.exit_code, told.stderr) == (3, words)
     assert (kvraft("hash").exit_code, kvraft("hash").stderr) == (3, words)
 
@@ -248,7 +248,7 @@ def test_hashes_at_different_indexes_do_not_differ(kvraft, node):
 
 
 def test_transfer(kvraft):
-    assert kvraft("transfer", "n3").stdout == "n3 leads\n"
+    assert kvraft("transfer", "n3").stdout == "n3 is the leader\n"
     assert json.loads(kvraft("transfer", "-o", "json").stdout) == {"leader": "n2"}
 
 
@@ -260,7 +260,7 @@ def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     refused = kvraft("snapshot", "save", str(tmp_path / "backup"))
 
     assert refused.exit_code == 1
-    assert "--serializable saves what one node has" in refused.stderr
+    assert "use --serializable" in refused.stderr
     assert node.named("Snapshot") == []
     assert kvraft("snapshot", "save", str(tmp_path / "own"), "--serializable").exit_code == 0
 
@@ -293,7 +293,7 @@ def test_snapshot_save_into_a_pipe(kvraft, node, monkeypatch):
     assert result.stderr == "-: 12 bytes, revision 9, index 12\n"
 
     monkeypatch.setattr(sys, "stdout", Mock(isatty=lambda: True))
-    with pytest.raises(typer.BadParameter, match="a backup is not for a terminal: append `> back"):
+    with pytest.raises(typer.BadParameter, match="to a terminal: append `> back"):
         backup_target("-")
 
 
@@ -318,7 +318,7 @@ def test_snapshot_save_where_it_cannot_be(kvraft, tmp_path):
 
 def test_nodes_are_named_with_commas_or_one_by_one():
     assert names_in(["n2, n3", "n4"]) == ["n2", "n3", "n4"]
-    with pytest.raises(typer.BadParameter, match="the name of a node is expected, got none"):
+    with pytest.raises(typer.BadParameter, match="expected a node name"):
         names_in([""])
 
 

@@ -18,7 +18,7 @@ def test_a_node_that_cannot_say_its_name_is_refused(kvraft, node, monkeypatch):
 def test_an_empty_name_is_refused(kvraft, monkeypatch, words):
     monkeypatch.setenv("KVRAFT_CLUSTER", " ")
     told = kvraft(*words, "put", "k", "v")
-    assert (told.exit_code, "is empty: name the cluster, or leave it out" in told.stderr) == (
+    assert (told.exit_code, "is empty: give a cluster name" in told.stderr) == (
         1,
         True,
     )

@@ -34,7 +34,7 @@ def test_ctrl_c_before_the_answer_prints_how_to_find_the_outcome(kvraft, begin, 
     _, told = process.communicate(timeout=60)
 
     assert process.returncode == 130
-    assert told.startswith("kvraft: interrupted, outcome unknown: it may or may not have")
+    assert told.startswith("kvraft: interrupted, outcome unknown: the change may or may not")
     asked = shlex.split(told.partition("to find out: kvraft ")[2])
     assert kvraft(*asked).stdout.startswith("never applied")
 
@@ -76,7 +76,7 @@ def test_ctrl_c_says_nothing_of_reads_and_unsent_requests(begin, node):
         (["txn", "--then", "put k v"], "--then was applied"),
         (["lease", "grant", "10"], "lease 100 granted for 10 s"),
         (["invariant", "set", "k", "--min", "0"], "invariant set"),
-        (["transfer", "n2"], "n2 leads"),
+        (["transfer", "n2"], "n2 is the leader"),
     ],
     ids=lambda given: " ".join(given) if isinstance(given, list) else "",
 )
@@ -84,7 +84,7 @@ def test_an_applied_write_is_reported_although_its_result_cannot_be_printed(node
     command = [sys.executable, "-m", "kvraft", *words, "--endpoints", node.endpoint]
     with Path("/dev/full").open("w") as full:
         run = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
-    told = f"kvraft: {done}, but the output failed: No space left on device\n"
+    told = f"kvraft: {done}, but printing the result failed: No space left on device\n"
     assert (run.returncode, run.stderr) == (0, told)
 
 

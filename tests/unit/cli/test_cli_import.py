@@ -73,21 +73,21 @@ def test_what_list_prints_is_loaded_again(kvraft, tmp_path):
 
 
 BAD = {
-    "": "it is empty: has the command that wrote it failed",
-    "key\nvalue\n": "'key.*' is no JSON: import reads what `consul kv export`",
-    FILES["consul kv export"][:90]: "its JSON is broken or cut off",
-    '{"a": 1}': "is no key with its value",
-    '["app/a"]': "it lists only the names of keys, such as 'app/a'",  # Consul's ?keys
-    '{"header": {}, "count": "3"}': "it has only the number of keys",  # etcd's count_only
+    "": "the file is empty",
+    "key\nvalue\n": "'key.*' is not JSON: import reads the output of `consul kv export`",
+    FILES["consul kv export"][:90]: "invalid or truncated",
+    '{"a": 1}': "is not a key-value entry",
+    '["app/a"]': "only key names, such as 'app/a'",  # Consul's ?keys
+    '{"header": {}, "count": "3"}': "only a count of keys",  # etcd's count_only
     '{"entries": [{"key": "YQ==", "modRevision": "5", "valueOmitted": true}]}': "a has no value",
     '{"keys": [{"key": "b", "mod_revision": 5}]}': "b has no value",  # kvraft's HTTP API
-    "7": "'7' is no list of keys",
-    '[{"key": "a", "flags": 0, "value": "no base64!"}]': "the value of a is not in base64",
-    '[{"key": "a", "flags": 0, "value": 7}]': "the value of a is no text: '7'",
-    '[{"key": "a", "flags": 0}, {"key": "a", "flags": 0, "value": "eA=="}]': "a is in it twice",
-    '{"entries": [{"key": "a", "value_omitted": true}]}': "a has no value in it: list the keys",
+    "7": "'7' is not a list of keys",
+    '[{"key": "a", "flags": 0, "value": "no base64!"}]': "the value of a is not valid base64",
+    '[{"key": "a", "flags": 0, "value": 7}]': "the value of a is not a string: '7'",
+    '[{"key": "a", "flags": 0}, {"key": "a", "flags": 0, "value": "eA=="}]': "a appears twice",
+    '{"entries": [{"key": "a", "value_omitted": true}]}': "a has no value in the file",
     '[{"key": "", "flags": 0}]': "a key is empty",
-    json.dumps([{"key": "k" * 3_000, "flags": 0}]): "has 3000 bytes, and may have 2048",
+    json.dumps([{"key": "k" * 3_000, "flags": 0}]): "has 3000 bytes; the limit is 2048",
 }
 
 
@@ -182,13 +182,13 @@ def test_the_output_of_list_keys_only_is_refused(kvraft, imported, node):
 def test_a_consul_session_counts_as_a_lease(imported):
     held = CONSUL_HTTP[2] | {"LockIndex": 1, "Session": "271f5df4-7f53-5a4c-bc7d-bafc2f46b32b"}
     done = imported([[held, CONSUL_HTTP[1] | {"Session": "", "Flags": "0"}]])
-    assert "leases are not loaded: 1 key had one" in done.stderr
+    assert "leases are not loaded, so 1 key with a lease" in done.stderr
     assert "flags" not in done.stderr
 
 
 def test_a_listing_with_folders_is_partial(imported):
     done = imported([{"keys": [{"key": "a", "value": "1"}], "folders": ["app/"]}])
-    assert "has only a part of the keys" in done.stderr
+    assert "has only some of the keys" in done.stderr
 
 
 def test_what_is_not_carried_over_is_said(kvraft, tmp_path):
@@ -197,9 +197,9 @@ def test_what_is_not_carried_over_is_said(kvraft, tmp_path):
     (tmp_path / "h").write_text('{"header": {"revision": 9}}')  # etcd found nothing
 
     etcd, consul, nothing = (kvraft("import", str(tmp_path / name)) for name in "fgh")
-    assert "has only a part of the keys" in etcd.stderr
-    assert "leases are not loaded: 1 key had one, and would stay here" in etcd.stderr
-    assert "flags are not loaded: 1 key had some" in consul.stderr
+    assert "has only some of the keys" in etcd.stderr
+    assert "leases are not loaded, so 1 key with a lease" in etcd.stderr
+    assert "flags are not loaded: the file has 1 key" in consul.stderr
     assert (nothing.exit_code, nothing.stdout) == (0, "loaded 0 keys\n")
 
 
@@ -214,8 +214,8 @@ def test_a_key_with_another_value_stops_the_import_before_it_begins(kvraft, node
         refused = kvraft("import", str(file), *words)
         assert refused.exit_code == 2
         assert "load 0 keys" in refused.stdout.replace("loaded", "load")
-        assert "1 already here, 1 with another value here (app/name)" in refused.stdout
-        assert "--overwrite does, --skip-existing loads the others" in refused.stderr
+        assert "1 already present, 1 with a different value (app/name)" in refused.stdout
+        assert "--overwrite to replace them, or --skip-existing" in refused.stderr
         assert node.store.revision == revision
     planned = kvraft("import", str(file), "--overwrite", "--dry-run")
     assert (planned.exit_code, planned.stdout[:17]) == (0, "would load 3 keys")
@@ -262,8 +262,8 @@ def test_an_interrupted_import_says_how_far_it_came_and_goes_on(
     stopped = kvraft("import", str(file))
 
     assert stopped.exit_code == 1
-    assert stopped.stderr.endswith("2 of 4 keys are loaded; the same command loads the rest\n")
-    assert kvraft("import", str(file)).stdout == "loaded 2 keys, 2 already here\n"
+    assert stopped.stderr.endswith("2 of 4 keys; run the command again to load the rest\n")
+    assert kvraft("import", str(file)).stdout == "loaded 2 keys, 2 already present\n"
 
 
 def test_transactions_are_as_large_as_a_request_may_be(kvraft, node, tmp_path):
@@ -284,7 +284,7 @@ def test_ctrl_c_says_how_far_it_came(begin, node, tmp_path):
     until(lambda: len(node.named("Txn")) > 1, 30.0)
     process.send_signal(signal.SIGINT)
 
-    told = "kvraft: interrupted: 256 of 300 keys are loaded; the same command loads the rest\n"
+    told = "kvraft: interrupted: loaded 256 of 300 keys; run the command again to load the rest\n"
     assert (process.communicate(timeout=60)[1], process.returncode) == (told, 130)
 
 
@@ -307,7 +307,7 @@ def test_the_commands_of_the_manual_run(node, tmp_path, monkeypatch):
 
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.splitlines() == [
-        "loaded 1 key", "loaded 3 keys", "would load 0 keys, 3 already here",
+        "loaded 1 key", "loaded 3 keys", "would load 0 keys, 3 already present",
     ]  # fmt: skip
     if shutil.which("jq") is not None:
         exported = json.loads((tmp_path / "out").read_text())

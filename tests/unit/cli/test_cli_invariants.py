@@ -75,5 +75,5 @@ def test_a_write_that_breaks_one_is_an_error(kvraft, node):
 )
 def test_a_rule_for_all_keys_says_so(kvraft, words):
     """The prefix may come from a variable that is not set."""
-    assert "so this is for all keys" in kvraft(*words, "--prefix", "").stderr
+    assert "applies to all keys" in kvraft(*words, "--prefix", "").stderr
     assert kvraft(*words, "--prefix", "job/").stderr == ""

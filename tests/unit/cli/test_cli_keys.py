@@ -149,8 +149,11 @@ def test_cas_for_people(kvraft):
     refused = kvraft("cas", "k", "w", "--expect-absent")
 
     assert refused.exit_code == 2
-    assert refused.stderr == "not swapped; it is now:\n"
-    assert kvraft("cas", "no", "w", "--expect-version", "1").stderr == "not swapped; it is absent\n"
+    assert refused.stderr == "not swapped; current entry:\n"
+    assert (
+        kvraft("cas", "no", "w", "--expect-version", "1").stderr
+        == "not swapped; the key is absent\n"
+    )
 
 
 def test_cas_without_a_condition_is_a_usage_error_with_status_1(kvraft, node):
@@ -250,7 +253,7 @@ def test_a_revision_that_is_kept_no_more_is_an_error(kvraft, node):
 def test_standard_input_is_read_up_to_what_a_request_can_have(kvraft, node):
     told = kvraft("put", "k", "-", stdin=b"x" * (4 << 20) + b"xx")
     assert told.exit_code == 1
-    assert "standard input holds more than 4194304 bytes" in told.stderr
+    assert "standard input exceeds the request size limit of 4194304 bytes" in told.stderr
     assert node.store.entries == {}
 
 
@@ -289,10 +292,10 @@ def test_an_action_is_given_in_one_way_everywhere(kvraft):
         (["put", "k", "v", "--ttl", "5000"], "ttl=5000 is 83 minutes"),
         (["lock", "a", "--ttl", "30000", "true"], "Write 30 if you meant that"),
         (["list", "job/*"], "write b'job/'"),
-        (["put", "job\r", "v"], "around it: 'job\\r'"),
-        (["delete", "\ufeffjob"], "around it: '\\ufeffjob'"),
-        (["delete", "job/*"], "for all that begin so: kvraft delete --prefix job/"),
-        (["delete", "job/"], "for all that begin so: kvraft delete --prefix job/"),
+        (["put", "job\r", "v"], "byte-order mark: 'job\\r'"),
+        (["delete", "\ufeffjob"], "byte-order mark: '\\ufeffjob'"),
+        (["delete", "job/*"], "to select a prefix: kvraft delete --prefix job/"),
+        (["delete", "job/"], "to select a prefix: kvraft delete --prefix job/"),
     ],
 )
 def test_a_probably_unintended_argument_gets_one_note(kvraft, words, note):

@@ -76,9 +76,7 @@ def test_a_command_that_requests_its_own_lock_gets_an_error(begin):
     process = begin("lock", "a", "--", *again, "--", "true")
 
     assert process.wait(60) == 75
-    assert (
-        "'a' is already held by the kvraft lock command that runs this one" in process.stderr.read()
-    )
+    assert "'a' is already held by the enclosing kvraft lock command" in process.stderr.read()
 
 
 def test_a_lock_held_earlier_does_not_count_as_held(begin, monkeypatch):

@@ -95,8 +95,8 @@ def test_a_missing_command_is_explained(kvraft, tmp_path):
     one_word = kvraft("lock", "a", "--", "echo done")
 
     assert (unknown.exit_code, one_word.exit_code) == (127, 127)
-    assert "the interpreter in its first line does not exist" in unknown.stderr
-    assert "write its arguments as separate words" in one_word.stderr
+    assert "the script's first line does not exist" in unknown.stderr
+    assert "arguments as separate words" in one_word.stderr
 
 
 def test_status_76_if_the_lock_was_lost_and_all_processes_were_ended(begin, node):
@@ -112,7 +112,7 @@ def test_status_76_if_the_lock_was_lost_and_all_processes_were_ended(begin, node
         node.store.leases.clear()
 
     assert process.wait(60) == 76
-    assert process.stderr.read() == "kvraft: 'a' is lost: stopping the command\n"
+    assert process.stderr.read() == "kvraft: lock 'a' was lost: stopping the command\n"
     until(lambda: not alive(pid))
 
 
@@ -293,7 +293,7 @@ def test_contention(kvraft, node):
     node.store.contention = SEEN
     table = kvraft("contention", "--once", "--limit", "3").stdout
     assert "40.0%" in table
-    assert "42 o (1 too long)" in table
+    assert "42 o (1 held too long)" in table
     assert r"a waits for b waits for \x1b[2J" in table
     assert node.named("Contention")[0].limit == 3
 

@@ -87,7 +87,7 @@ def test_add_without_waiting(kvraft):
     result = kvraft("member", "add", N4, "--no-wait", "--json")
 
     assert json.loads(result.stdout) == {"voters": ["n1", "n2", "n3"], "learners": ["n4"]}
-    assert "there will be 4 voters" in result.stderr
+    assert "will have 4 voters" in result.stderr
 
 
 def test_a_learner_that_never_comes_can_be_taken_back(kvraft, node):
@@ -97,7 +97,9 @@ def test_a_learner_that_never_comes_can_be_taken_back(kvraft, node):
 
     assert (result.exit_code, result.stdout) == (1, "")
     assert "n5 is still a learner" in result.stderr
-    assert result.stderr.endswith(f"back: kvraft member remove n5 --endpoints {node.endpoint}\n")
+    assert result.stderr.endswith(
+        f"addition: kvraft member remove n5 --endpoints {node.endpoint}\n"
+    )
 
 
 def test_an_interrupted_wait_says_what_is_left(kvraft, monkeypatch):
@@ -125,7 +127,7 @@ def test_the_wait_ends_if_the_learner_is_removed(kvraft, cluster, node):
     result = kvraft("member", "add", N4)
 
     assert result.exit_code == 1
-    assert "removed meanwhile" in result.stderr
+    assert "has removed n4" in result.stderr
 
 
 def test_a_node_at_another_address_is_not_taken_for_the_new_one(kvraft, node):
@@ -175,8 +177,8 @@ def test_a_mistake_changes_nothing(kvraft, cluster, words):
 def test_remove_notes_an_even_number(kvraft, node):
     first, second = kvraft("member", "remove", "n3"), kvraft("member", "remove", "n2", "--single")
 
-    assert (first.stdout, second.stdout) == ("n3 is removed\n", "n2 is removed\n")
-    assert ("there are 2 voters" in first.stderr, second.stderr) == (True, "")
+    assert (first.stdout, second.stdout) == ("n3 was removed\n", "n2 was removed\n")
+    assert ("has 2 voters" in first.stderr, second.stderr) == (True, "")
     assert [each.allow_single for each in node.named("RemoveMember")] == [False, True]
 
 
@@ -186,7 +188,7 @@ def test_remove_goes_on_if_its_endpoint_ends_before_the_answer(kvraft, cluster, 
 
     result = kvraft("member", "remove", "n1", "--endpoints", f"{node.endpoint},{other.endpoint}")
 
-    assert (result.exit_code, result.stdout) == (0, "n1 is removed\n")
+    assert (result.exit_code, result.stdout) == (0, "n1 was removed\n")
 
 
 def test_a_removal_that_cannot_be_settled_stays_unknown(kvraft, node):
@@ -207,8 +209,8 @@ def test_replace_removes_only_once_the_new_one_votes_and_can_be_run_again(kvraft
     at_each_look(node, waits("n4", "the log"), {"name": "n4"})
     done, again = kvraft("member", "replace", "n1", N4), kvraft("member", "replace", "n1", N4)
 
-    assert (done.exit_code, done.stdout) == (0, "n4 is a voter; n1 is removed\n")
-    assert (again.exit_code, again.stdout) == (0, "n4 is a voter; n1 is no member\n")
+    assert (done.exit_code, done.stdout) == (0, "n4 is a voter; n1 was removed\n")
+    assert (again.exit_code, again.stdout) == (0, "n4 is a voter; n1 is not a member\n")
     assert sorted(cluster.members) == ["n2", "n3", "n4"]
 
 
@@ -246,7 +248,7 @@ def test_replace_never_leaves_or_takes_a_single_voter(kvraft, cluster):
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (("member", "promote", "n4"), "a voter by itself"),
+        (("member", "promote", "n4"), "promotes learners automatically"),
         (("member", "update", "n4"), "at its new address"),
         (("member", "rm", "n4"), "'kvraft member remove'"),
         (("member", "new"), "'kvraft member add'"),

@@ -22,9 +22,9 @@ def test_a_read_of_a_node_that_is_cut_off_says_since_when(capsys, ages_ms, told)
     cut_off = NodeStatus("n1:1", name="n1", quorum_reachable=False, peers=peers)
     well = NodeStatus("n2:1", name="n2", quorum_reachable=True)
     down = NodeStatus("n4:1", error="UNAVAILABLE")
-    line = f"kvraft: note: n1 has reached no majority {told}: what was written since is missing"
+    line = f"kvraft: note: n1 has had no quorum {told}, so the result lacks later writes"
 
     tell_if_old(SimpleNamespace(status=lambda: [cut_off, down]))
     assert capsys.readouterr().err == f"{line}\n"
     tell_if_old(SimpleNamespace(status=lambda: [cut_off, well, down]))
-    assert capsys.readouterr().err == f"{line}, if this node answered\n"
+    assert capsys.readouterr().err == f"{line} if this node served the read\n"

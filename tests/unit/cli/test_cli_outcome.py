@@ -90,7 +90,7 @@ def test_an_identity_that_the_store_does_not_know_is_invalidated(kvraft, node):
     assert (asked.exit_code, json.loads(asked.stdout)) == (1, {"outcome": "never_applied"})
     assert (
         people.stdout
-        == "never applied, and never will be: run the command again, with another idempotency key\n"
+        == "never applied, and never will be: run the command again with a new idempotency key\n"
     )
     assert copy.exit_code == 1
     assert "ABANDONED" in copy.stderr
@@ -102,7 +102,7 @@ def test_the_outcome_stays_unknown_after_the_session_has_ended(kvraft):
 
     assert asked.exit_code == 3
     assert "SESSION_EXPIRED" in asked.stderr
-    assert "read the data before you try again" in asked.stderr
+    assert "read the data before you retry" in asked.stderr
 
 
 @pytest.mark.usefixtures("few_tries")

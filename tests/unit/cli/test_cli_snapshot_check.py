@@ -1,4 +1,4 @@
-"""`kvraft snapshot check`: a backup is whole, or refused by name."""
+"""`kvraft snapshot check`: a backup is intact, or refused by name."""
 
 import base64
 import bz2
@@ -32,7 +32,7 @@ def test_a_whole_backup_says_what_is_in_it(kvraft, node, backup):
 
     assert told.exit_code == 0
     assert told.stdout == (
-        f"{backup} is whole: 3 keys, revision {machine.revision}, of cluster 0000000000000007, "
+        f"{backup} is intact: 3 keys, revision {machine.revision}, of cluster 0000000000000007, "
         "for kvraft 0.1 or newer\n"
     )
     assert json.loads(kvraft("snapshot", "check", str(backup), "-o", "json").stdout) == {

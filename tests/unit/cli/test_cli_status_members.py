@@ -27,7 +27,7 @@ def tell(node, **told):
             ("n1", "n2"),
             (),
             (
-                "kvraft: voters: n1, n2\nkvraft: warning: 2 voters survive no more failures "
+                "kvraft: voters: n1, n2\nkvraft: warning: 2 voters tolerate no more failures "
                 "than 1: add or remove a member\n"
             ),
         ),

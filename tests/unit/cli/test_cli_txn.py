@@ -120,11 +120,11 @@ def test_writes_in_a_transaction_can_have_a_ttl_or_a_lease(kvraft, node):
 def test_an_unknown_argument_of_an_operation_is_named(kvraft):
     for text, problem in {
         "put a 1 --ttl x": "'x' is not a number",
-        "put a 1 --lease 1.5": "'1.5' is not a number",
+        "put a 1 --lease 1.5": "'1.5' is not a numeric lease ID",
         "put a 1 --ttl": "put KEY VALUE [--ttl S | --lease ID | --keep-lease]",
-        "put a 1 --ttl 1 --lease 2": "is not one of: put KEY",
-        "update a 'value += 1' --keep-lease": "is not one of: update KEY",
-        "get a --ttl 1": "is not one of: get KEY",
+        "put a 1 --ttl 1 --lease 2": "expected put KEY",
+        "update a 'value += 1' --keep-lease": "expected update KEY",
+        "get a --ttl 1": "expected get KEY",
     }.items():
         told = kvraft("txn", "--then", text)
         assert told.exit_code == 1
@@ -164,7 +164,7 @@ def test_a_value_may_come_from_standard_input_as_with_put(kvraft, node):
     assert done.exit_code == 0
     assert node.store.entries[b"k"].value == b'{"a": 1}\n'
     both = kvraft("txn", "--then", "put k -", "--else", "put l -", stdin="x")
-    assert (both.exit_code, "only one value can have" in both.stderr) == (1, True)
+    assert (both.exit_code, "only one value can be read" in both.stderr) == (1, True)
 
 
 def test_results_that_were_too_large_to_keep(kvraft, node):
@@ -182,10 +182,10 @@ def test_results_that_were_too_large_to_keep(kvraft, node):
     assert people.exit_code == program.exit_code == 2
     assert people.stderr.splitlines() == [
         'condition false: exists("k")',
-        "the entry at that time was too large to keep for a retried request",
+        "the entries were too large to store with the result of the first attempt",
     ]
     assert people.stdout == (
-        "else: already applied; the results were too large to keep; read them at revision 1\n"
+        "else: already applied; the results were too large to store; read the keys at revision 1\n"
     )
     assert shown["results_omitted"] is shown["unmet"]["entries_omitted"] is True
 

@@ -44,7 +44,7 @@ def test_an_unchanged_limit_is_refused_before_it_is_sent(kvraft, node, words):
     result = kvraft("limits", *words)
 
     assert result.exit_code == 1
-    assert "NAME=VALUE" in result.stderr or "each limit once" in result.stderr
+    assert "NAME=VALUE" in result.stderr or "is given twice" in result.stderr
     assert node.calls == []
 
 
@@ -57,7 +57,7 @@ def test_a_limit_waits_for_the_last_node(kvraft, node):
 
 
 def test_an_upgrade_can_be_held_and_released(kvraft, node):
-    assert kvraft("upgrade", "hold").stdout == "held\n"
+    assert kvraft("upgrade", "hold").stdout == "upgrade held\n"
     assert json.loads(kvraft("upgrade", "go", "-o", "json").stdout) == {"held": False}
     assert [request.hold for request in node.named("HoldUpgrade")] == [True, False]
 
@@ -70,7 +70,7 @@ def test_the_status_names_what_an_upgrade_waits_for(kvraft, node):
 
     node.script["Status"] = [answer] * 3
     assert kvraft("upgrade").stdout == (
-        "version in use: 2\nthe next one waits: n3 runs kvraft 0.1.0\n"
+        "version in use: 2\nupgrade pending: n3 runs kvraft 0.1.0\n"
     )
     assert json.loads(kvraft("upgrade", "-o", "json").stdout) == {
         "versions": [2],
@@ -80,7 +80,7 @@ def test_the_status_names_what_an_upgrade_waits_for(kvraft, node):
 
 
 def test_nodes_of_the_first_release_tell_no_version(kvraft):
-    assert kvraft("upgrade").stdout == "version in use: that of kvraft 0.1\n"
+    assert kvraft("upgrade").stdout == "version in use: kvraft 0.1\n"
 
 
 def test_an_upgrade_without_any_node_is_an_error(kvraft, node):
@@ -88,4 +88,4 @@ def test_an_upgrade_without_any_node_is_an_error(kvraft, node):
     result = kvraft("upgrade")
 
     assert result.exit_code == 1
-    assert "no endpoint answers" in result.stderr
+    assert "no endpoint responded" in result.stderr

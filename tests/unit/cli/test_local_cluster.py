@@ -43,7 +43,7 @@ def test_a_node_of_another_user_runs_and_is_not_stopped(node):
     run(node)
 
     assert node.pid() == PID
-    with pytest.raises(ClusterError, match=f"process {PID} belongs to another user"):
+    with pytest.raises(ClusterError, match=f"process {PID}, which belongs to another user"):
         stop([node])
 
 

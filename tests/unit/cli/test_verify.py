@@ -51,7 +51,7 @@ def test_an_unknown_operation_is_named(written):
 
     told = verify(file, "--model", "register")
     assert (told.exit_code, told.stdout.splitlines()[0]) == (2, "unknown")
-    assert "not judged: 1 of 'gett', which is no word of a register" in told.stdout
+    assert "not judged: 1 of 'gett', which is not a register operation" in told.stdout
     as_json = json.loads(verify(file, "--model", "register", "--json").stdout)
     assert as_json["not_judged"] == {"gett": 1}
     assert "not judged" not in verify(written(*FRESH), "--model", "register").stdout
@@ -193,7 +193,7 @@ def test_a_truncated_history_is_reported(written):
     told = verify(written(*FRESH[:-1]), "--model", "register")
 
     assert told.exit_code == 0
-    assert "no answer to the last call of 1 processes" in told.stdout
+    assert "the last call of 1 processes has no response" in told.stdout
     assert "no answer" not in verify(written(*FRESH), "--model", "register").stdout
 
 
@@ -462,8 +462,8 @@ def test_a_register_may_have_an_initial_value(written):
     ("model", "initial", "message"),
     [
         ("lock", "0", "only the model register takes an initial value"),
-        ("register", "[1]", "--initial is a number, a string or nil, not '[1]'"),
-        ("register", "NaN", "--initial is a number, a string or nil, not 'NaN'"),
+        ("register", "[1]", "--initial must be a number, a string or nil, got '[1]'"),
+        ("register", "NaN", "--initial must be a number, a string or nil, got 'NaN'"),
     ],
 )
 def test_a_wrong_initial_value_gives_no_verdict(written, model, initial, message):

@@ -82,7 +82,7 @@ def test_a_joining_node_rejoins_and_tells_where_it_listens():
         (["--peer-listen", "10.0.0.1:4380"], "--join: 10.0.0.1:4380 is this node"),
         (["--peer-listen", "h:1", "--rejoin", "false"], "--join and --rejoin false"),
         (["--peer-listen", "h:1", "--restore", "f"], "--join and --restore"),
-        (["--peer-listen", "h:1", "--peer-advertise", "0.0.0.0:1"], "leads a node to its own"),
+        (["--peer-listen", "h:1", "--peer-advertise", "0.0.0.0:1"], "is a wildcard address"),
         (["--peer-listen", "0.0.0.0:1", "--listen", "0.0.0.0:2"], "--advertise: 0.0.0.0:2"),
     ],
 )
