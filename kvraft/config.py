@@ -235,7 +235,7 @@ SETTINGS = {each.name: each for each in (
             "needed with --single or --join.", required=True),
     Setting("single", BOOLEAN, "Run a single-node cluster, without redundancy. Replaces --peers."),
     Setting("join", ADDRESS,
-            "Join an existing cluster through this peer address of any member. Replaces --peers; "
+            "Peer address of any member of an existing cluster to join. Replaces --peers; "
             "also run `kvraft member add`."),
     Setting("peer_listen", ADDRESS, "Address of the listener for Raft traffic from peers.",
             fallback="this node's address in --peers"),
@@ -246,8 +246,10 @@ SETTINGS = {each.name: each for each in (
     Setting("config", TOML_FILE,
             "TOML file with settings. Flags and environment variables override the file."),
     Setting("rejoin", BOOLEAN,
-            "true: a node with an empty data directory waits for the other members' data, or for "
-            "`kvraft bootstrap`. false: empty nodes bootstrap a new cluster automatically."),
+            "If true, a node with an empty data directory waits for the other members' data, or "
+            "for `kvraft bootstrap`; a node also replaces damaged data when that is safe. If "
+            "false, empty nodes bootstrap a new cluster automatically.",
+            fallback="false, with a warning"),
     Setting("restore", FILE,
             "Bootstrap a new cluster from this backup. All nodes need the same file and an empty "
             "data directory."),

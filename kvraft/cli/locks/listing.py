@@ -23,7 +23,7 @@ def locks(
     ] = "",
     limit: Limit = None,
 ) -> None:
-    """List the locks in use, with their holders and waiters; `-o json` prints {"locks": [...]}."""
+    """List the locks in use, with their holders and waiters. `-o json` prints {"locks": [...]}."""
     with settings.client() as kv:
         found = list(itertools.islice(kv.list_locks(prefix), limit))
     if settings.as_json:

@@ -130,4 +130,4 @@ def _explained(parameter: Any) -> str:
     )
     if parameter.required and not _is_argument(parameter):
         return f"{text} [required]"
-    return f"{text} [default: {default}]" if shown else text
+    return f"{text} Default: {default}." if shown else text
