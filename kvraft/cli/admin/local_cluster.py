@@ -159,7 +159,7 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
         last = base_port + (count - 1) * PORT_STEP + PEER_PORT - CLIENT_PORT
         if base_port < 1 or last >= 1 << 16:
             raise ClusterError(
-                f"--base-port: {base_port} needs ports up to {last}; valid ports are 1 to 65535"
+                f"--base-port: expected 1 to {65535 - (last - base_port)}, got {base_port}"
             )
     nodes = []
     for number in range(count):

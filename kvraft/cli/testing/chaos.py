@@ -159,7 +159,7 @@ RunEndpoints = Annotated[
 On = Annotated[
     list[str] | None,
     typer.Option(
-        help="With --endpoints: the shell command for an action on a node (kill, start, pause, "
+        help="With --endpoints: the command line for an action on a node (kill, start, pause, "
         "resume, cut or join). {node}, {host}, {peer} and {peer_host} are substituted. Repeat for "
         "each action.",
         metavar="ACTION=COMMAND",
