@@ -40,7 +40,7 @@ class Backups:
         calls, node = self._calls, self._node
         limit = calls.limits.backups
         if self._open > limit:
-            text = f"{limit} backups are being taken"
+            text = f"too many backups are in progress (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         options = ReadOptions(is_serializable(request.consistency))
         cut_off_ms = await self._cut_off_ms() if options.serializable else None

@@ -245,7 +245,7 @@ class ClusterService:
             text = "this node has not joined the cluster yet, and knows no members"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)
         if to is not None and to not in members:
-            text = f"to: a member ({', '.join(sorted(members))}), got {shown(to.encode())}"
+            text = f"to: expected a member ({', '.join(sorted(members))}), got {shown(to.encode())}"
             raise CallError(Reason.MEMBER_UNKNOWN, Outcome.NOT_APPLIED, text)
         await granted(partial(node.transfer_leadership, to, context.deadline(self.calls.limits)))
         return self._with_header(cluster_pb2.TransferLeadershipResponse(leader=node.leader))
@@ -257,7 +257,9 @@ class ClusterService:
         del context
         refusal = self._node.begin(request.without)
         if refusal is not None:
-            raise CallError(Reason.INVALID, Outcome.NOT_APPLIED, f"cannot begin: {refusal}")
+            raise CallError(
+                Reason.INVALID, Outcome.NOT_APPLIED, f"cannot bootstrap the cluster: {refusal}"
+            )
         return self._with_header(cluster_pb2.BeginResponse())
 
     async def Limits(

@@ -211,16 +211,16 @@ class Gateway:
             ("revision", options.revision or 0),
         ):
             if at < wanted:
-                text = f"{field}: the store is at {at}, asked for {wanted}"
+                text = f"{field}: requested {wanted}, but the store is only at revision {at}"
                 raise CallError(Reason.FUTURE, Outcome.NOT_APPLIED, text, actual=at)
         if options.revision is not None and options.revision < machine.compacted_revision:
             oldest = machine.compacted_revision
-            text = f"revision: the oldest that is kept is {oldest}, asked for {options.revision}"
+            text = f"revision: {options.revision} is compacted; the oldest revision is {oldest}"
             more = {"oldest_revision": str(oldest)}
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text, more=more)
         limit = options.max_age_ms
         if options.serializable and limit is not None and (age_ms := self._age_ms()) > limit:
-            text = f"max_age_ms: the state may be {age_ms:.0f} ms old, asked for {limit}"
+            text = f"max_age_ms: the state may be {age_ms:.0f} ms old, the limit is {limit} ms"
             raise CallError(
                 Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, limit=limit, actual=int(age_ms)
             )

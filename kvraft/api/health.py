@@ -32,7 +32,7 @@ class Health:
         """Call `report` now and on each change of health. With `probe`, check health first."""
         limit = self._limits.watches
         if self._watches >= limit:
-            text = f"{limit} health watches are open"
+            text = f"too many health watches are open (limit {limit})"
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         self._watches += 1
         try:
@@ -59,7 +59,7 @@ class Health:
         if self._known_problem() is None:
             await asyncio.wait((self._read(),))
         self.refresh()
-        behind = "reads get no answer: it still copies the others' data, or is overloaded"
+        behind = "reads time out: the node is still catching up, or is overloaded"
         return self._known_problem() or (behind if self._is_behind else None)
 
     def _read(self) -> asyncio.Future[None]:
@@ -94,7 +94,7 @@ class Health:
         node = self._node
         seen = node.status().consensus
         if node.name in seen.learners:
-            return f"{node.name} is a learner, without a vote: `kvraft member list` says why"
+            return f"{node.name} is a learner, not a voter; `kvraft member list` shows why"
         if seen.voters and node.name not in seen.voters:
             return f"{node.name} is not among the members ({', '.join(seen.voters)})"
         if not node.machine.cluster_id and not seen.voters:

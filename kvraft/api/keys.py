@@ -165,7 +165,7 @@ def delete_command(request: _Delete, limits: RequestLimits) -> Delete | DeleteRa
     if target == "key":
         return Delete(request.key, request.return_previous)
     if request.return_previous:
-        raise invalid(f"return_previous: only with key, got it with {target or 'no target'}")
+        raise invalid(f"return_previous: only allowed with key, not with {target or 'no target'}")
     return DeleteRange(*span_of(request, limits))
 
 

@@ -133,7 +133,7 @@ class LeaseService:
         def write(response: lease_pb2.DescribeResponse, machine: StateMachine) -> None:
             lease = machine.describe_lease(lease_id)
             if lease is None:
-                text = f"there is no lease {lease_id}: it expired, was revoked, or never was"
+                text = f"there is no lease {lease_id}: it expired, was revoked, or never existed"
                 raise CallError(Reason.LEASE_NOT_FOUND, Outcome.NOT_APPLIED, text)
             self._gateway.fill_header(response.header, machine.revision)
             response.lease_id = lease.lease_id

@@ -103,7 +103,7 @@ def fill_acquisition(
             for fence in result.fences:
                 granted.fences.add(lock=fence.lock, token=fence.token)
         case LockRequestState.ENDED:
-            assert result.ending is not None, "what ended has a reason"
+            assert result.ending is not None, "a finished lock request has a cause"
             response.ended = ENDINGS[result.ending]
 
 
@@ -192,7 +192,7 @@ class LockService:
         if waiter.ended is not None:
             self.calls.result_of(response.header, waiter.ended, AcquireResult)  # raises CallError
         standing = waiter.take()
-        assert standing is not None, "it is written when there is news"
+        assert standing is not None, "a response is written only after a change"
         gateway = self._gateway
         gateway.fill_header(response.header, max(waiter.revision, gateway.revision))
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)

@@ -30,7 +30,7 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
     `endpoints` are the client addresses of the current members.
     """
     if not given:
-        raise invalid("peer_addresses: at least one name with its address")
+        raise invalid("peer_addresses: at least one name and address is required")
     found = {}
     for name, text in given.items():
         if not is_node_name(name) or name != name.strip() or {",", "="} & set(name):
@@ -45,7 +45,7 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
             raise invalid(f"the address of {name}: no node can be reached at {written!r}")
         for other, endpoint in endpoints.items():
             if endpoint == written:
-                raise invalid(f"{written} is where clients reach {other}, and no port for peers")
+                raise invalid(f"{written} is the client address of {other}, not a peer address")
     return found
 
 

@@ -223,7 +223,7 @@ class PipelineStream:
             for given in message.calls:
                 call_id = given.id
                 if call_id in self._open or call_id in self._followed:
-                    raise invalid(f"calls: two with the id {call_id}, the first one is unanswered")
+                    raise invalid(f"calls: the ID {call_id} is in use by an unanswered call")
                 if overload is not None and (kind := given.WhichOneof("request")) in NEW_WORK:
                     if overload is not self._refusal:
                         self._encode_refusal(overload)
@@ -258,7 +258,7 @@ class PipelineStream:
         kind = given.WhichOneof("request")
         if kind is None:
             known = ", ".join(self._begin)
-            raise invalid(f"request: one of {known} must be set, got none that is known here")
+            raise invalid(f"request: one of {known} must be set, got none that this server knows")
         gateway, call.kind = self._gateway, kind
         timeout = given.timeout_ms / 1000 if given.timeout_ms else None
         context = RequestContext(self._context.caller, self._context.cluster, now, timeout)

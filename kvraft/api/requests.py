@@ -27,7 +27,7 @@ class Unreadable:
         self._size = len(data)
 
     def error(self) -> CallError:
-        text = f"request: its {self._size} bytes cannot be read: damaged, or nested too deep"
+        text = f"request: its {self._size} bytes cannot be read: malformed, or nested too deeply"
         return invalid(text)
 
 

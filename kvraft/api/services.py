@@ -139,7 +139,7 @@ class Services:
         return Method(descriptor, stream if descriptor.server_streaming else unary)
 
     def too_many_calls(self) -> CallError:
-        text = f"more than {self.limits.calls} calls are under way on this node"
+        text = f"more than {self.limits.calls} calls are in progress on this node"
         return CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self.limits.calls)
 
     def figures(self) -> Figures:

@@ -126,7 +126,7 @@ class SlowLog:
         self._next_line = now + LINE_PAUSE_S
         text = ", ".join(f"{name} {seconds:.3f}" for name, seconds in parts.items())
         others, self._unlogged = self._unlogged, 0
-        more = f"; {others} more since the last such line" if others else ""
+        more = f"; {others} more slow requests since the previous report" if others else ""
         logger.info("slow request: %s took %.3f s (%s)%s", method, slow.seconds, text, more)
 
     def _parts(self, began: float, now: float, log_index: int | None) -> Mapping[str, float]:

@@ -31,7 +31,7 @@ CAUSES: Final = {
 def watch_spec(request: watch_pb2.WatchRequest, limits: RequestLimits) -> WatchSpec:
     """Return the keys and event types to watch; raise CallError if the request is malformed."""
     if request.no_puts and request.no_deletes:
-        raise invalid("at most one of no_puts, no_deletes, got no_puts and no_deletes")
+        raise invalid("no_puts and no_deletes cannot both be set")
     options = (request.previous, request.no_puts, request.no_deletes)
     target = request.WhichOneof("target")
     if target == "key":
@@ -56,7 +56,7 @@ def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
         return limits.watch_progress_ms
     lowest, most = limits.watch_progress_min_ms, limits.watch_progress_max_ms
     if not lowest <= request.progress_ms <= most:
-        raise invalid(f"progress_ms: {lowest} to {most}, got {request.progress_ms}")
+        raise invalid(f"progress_ms: must be {lowest} to {most}, got {request.progress_ms}")
     return request.progress_ms
 
 

@@ -62,7 +62,7 @@ class AddressMonitor:
                 with suppress(OSError):  # the host name no longer resolves
                     present = await asyncio.to_thread(_resolve, address)
                     if any(place.is_here for place in present):
-                        logger.warning("%s leads to another address now", address.host)
+                        logger.warning("%s resolves to a new address; restarting", address.host)
                         self._moved()
                         return
             before = self._trouble

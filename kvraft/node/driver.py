@@ -120,7 +120,7 @@ class Driver:
         """
         failure = sys.exception()
         if failure is not None and not isinstance(failure, StorageError):  # needs no traceback
-            logger.error("this failed:", exc_info=failure)
+            logger.error("unexpected exception:", exc_info=failure)
         logger.critical("stopping: %s", reason)
         self._disk.prepare_for_the_next_start()
         logging.shutdown()

@@ -140,7 +140,7 @@ class LogHandler(logging.StreamHandler[TextIO]):
         trace = f"\n{record.exc_text}" if record.exc_text else ""
         text = printable(text.removesuffix(trace)) + trace
         if self._dropped:
-            text += f" (lines dropped before this one, as nobody read them: {self._dropped})"
+            text += f" (earlier log lines dropped because the output was blocked: {self._dropped})"
             self._dropped = 0
         return text
 

@@ -142,7 +142,7 @@ class Log:
 
     def bootstrap(self, without: Collection[str]) -> str:
         del without
-        return "a store in memory has begun already"
+        return "a store in memory is already bootstrapped"
 
     def set_members(self, *_members: object) -> None:
         """Do nothing: the membership never changes."""
@@ -264,7 +264,7 @@ class MemoryNode(Replica):
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
         elif self._loses_answer and isinstance(command, CHANGES):
             self._loses_answer = False
-            text = "a test has lost the answer"
+            text = "the response was dropped by lose_answer()"
             lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
             super().submit(command, deadline, lambda _: done(lost))
         else:

@@ -84,12 +84,12 @@ OWN_FILES = 128
 """
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
-ALONE = "as a store of one node: it is down while this node is, and lost with its disk"
+ALONE = "as a single-node store, without redundancy: losing this disk loses the data"
 ONLY_COPY = (
     "no other node has this data: --restore a backup into a new directory; `kvraft snapshot save "
     "--data-dir` may still be able to make one"
 )
-SLOW_GRPC = "with grpcio %s a node serves fewer calls a second than with 1.84 or 1.85"
+SLOW_GRPC = "grpcio %s gives a lower throughput than the tested versions 1.84 and 1.85"
 CANNOT_START = (
     StorageError,
     BindError,
@@ -182,7 +182,7 @@ class Server:
         """Start the peer listener and dial the peers; return a description for the log."""
         config, identity = self._config, self._disk.directory.identity
         if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
-            logger.warning("a new, empty store begins in %s", config.data_dir.absolute())
+            logger.warning("creating a new, empty store in %s", config.data_dir.absolute())
         if config.peer_listen is None:
             return ALONE
         await self._transport.start(self._engine)
@@ -222,7 +222,7 @@ class Server:
         if not replica.machine.cluster_id or not is_cut_off:
             yield from unreached
         else:
-            why = "; ".join(map(str, unreached)) or "it follows no leader"
+            why = "; ".join(map(str, unreached)) or "no leader is known"
             yield Code.NO_QUORUM.of(node=replica.name, detail=why)
 
     async def _serve_http(self, services: Services) -> "HttpServer | None":

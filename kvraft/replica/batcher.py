@@ -298,7 +298,7 @@ class Batcher:
 
     def _refusal(self, ahead: int) -> Denied:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
-        text = f"{ahead} commands ({self._queue_bytes} bytes) wait, the last for {wait_ms} ms"
+        text = f"{ahead} commands ({self._queue_bytes} bytes) are queued, a wait of {wait_ms} ms"
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         if ahead >= self._congestion.room:
@@ -371,7 +371,7 @@ def proposal_failed(failure: Failure) -> Denied:
         text = "leadership was lost after the command was proposed"
         return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
     if failure is Failure.NOT_LEADER:
-        return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node does not lead any more")
+        return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node is no longer the leader")
     return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is in contact")
 
 

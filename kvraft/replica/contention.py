@@ -221,7 +221,7 @@ class Contention:
         culprit: bytes | None = None
         if isinstance(unmet, Unmet):
             self.conflicts += 1
-            assert condition is not None, "who has no condition meets it"
+            assert condition is not None, "only a condition can be unmet"
             culprit = clauses_of(condition)[unmet.clause].key
         elif isinstance(unmet, CasResult) and not unmet.succeeded:
             self.conflicts += 1

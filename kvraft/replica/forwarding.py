@@ -183,7 +183,7 @@ def _decode_denied(data: bytes) -> ForwardReply:
     _, _, request_id, retry, reason_size, text_size, leader_size = _DENIED_HEAD.unpack_from(data)
     at = _DENIED_HEAD.size
     if len(data) != at + reason_size + text_size + leader_size:
-        raise CodecError("a denial whose lengths do not add up")
+        raise CodecError("an error response has inconsistent lengths")
     reason, _, outcome = data[at : at + reason_size].decode().partition("/")
     at += reason_size
     text = data[at : at + text_size].decode(errors="replace")
@@ -295,7 +295,9 @@ class Forwarder:
         message = encode(Forward(self._next_id, left_ms, command))
         # Send all commands as bulk messages, which stay in order and do not delay heartbeats.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
-            text = f"the leader {leader} cannot be reached from this node, or takes no more from it"
+            text = (
+                f"the leader {leader} cannot be reached from this node, or its connection is full"
+            )
             done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
             return
         self.forwarded += 1
@@ -326,7 +328,7 @@ class Forwarder:
         if now >= self._silent_at:
             self._silent_at = inf
             for peer in {sent.peer for sent in self._sent.values()} - {self._leader}:
-                text = f"{peer} has not answered, and leads no more as far as is known"
+                text = f"the former leader {peer} did not respond to the forwarded command"
                 self._give_up(peer, text)
 
     def _give_up(self, peer: str, text: str) -> None:

@@ -67,7 +67,7 @@ class Housekeeping:
         """Track changes of the memory limit, such as when a container is resized."""
         limit, before = self._host.memory_limit(), self.memory_limit
         if abs(limit - before) > before // NOISE_SHARE:
-            text = f"may use {limit >> 20} MiB of memory, no longer {before >> 20}"
+            text = f"the memory limit changed from {before >> 20} MiB to {limit >> 20} MiB"
             self._host.event(text)
             self.memory_limit = limit
         replica = self._replica
@@ -75,7 +75,7 @@ class Housekeeping:
         leads = replica.leader == replica.name
         shortage = replica.admission.memory.shortage(replica.machine) if leads else None
         if shortage is not None and not self._is_short:
-            self._host.event(f"accepting only what frees memory: {shortage}", warning=True)
+            self._host.event(f"rejecting writes that add data: {shortage}", warning=True)
         self._is_short = shortage is not None
 
     def make_room(self) -> None:
@@ -88,8 +88,8 @@ class Housekeeping:
         if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:
             return
         text = (
-            f"starting again, to load a snapshot: {used >> 20} MiB of memory are in use, "
-            f"{limit >> 20} MiB allowed, and the old state is still there"
+            f"restarting to load a snapshot without the old state: {used >> 20} MiB of memory are "
+            f"in use, and the limit is {limit >> 20} MiB"
         )
         self._host.event(text, warning=True)
         self._host.start_again()

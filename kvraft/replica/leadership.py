@@ -176,7 +176,7 @@ class MemberProposer:
         """Finish a `MemberDisk` proposal. After a failure, the joining node asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
-            self._event(f"the state refuses a disk: {outcome.result.message}")
+            self._event(f"a member's new disk ID was rejected: {outcome.result.message}")
 
     def _bootstrapped(self, outcome: Answer | Denied) -> None:
         if isinstance(outcome, Denied):  # propose it again, if this node is still the leader
@@ -269,7 +269,7 @@ class LeadershipTransfer:
     def expire(self, now: float) -> None:
         """Fail the callers whose deadline has passed, as UNKNOWN. The transfer continues."""
         for caller in self.deadlines.take_due(now):
-            text = "the deadline passed before another node led"
+            text = "the deadline passed before another node became the leader"
             caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def refused(self, found: NotHandedOver) -> Denied:

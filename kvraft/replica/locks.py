@@ -158,7 +158,7 @@ class PendingReleases:
         """Release the lock requests whose grace period has passed."""
         for pending in self._deadlines.take_due(now):
             key = pending.command.key
-            assert key is not None, "made with a key"
+            assert key is not None, "a pending release has a key"
             found = self._machine().acquisition(key)
             is_over = found is not None and found.standing is LockRequestState.ENDED
             if is_over or now >= pending.give_up_at:
@@ -317,7 +317,7 @@ class LockHub:
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self._limits.lock_streams
         if len(self._waiters) >= limit and self._machine().would_wait(command):
-            text = f"{limit} acquisitions wait on this node, its limit"
+            text = f"too many lock requests are waiting on this node (limit {limit})"
             return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         return None
 

@@ -30,7 +30,7 @@ RETRY_MS: Final = 50
 BUSY: Final = Denied(
     Reason.OVERLOAD,
     Outcome.NOT_APPLIED,
-    "another change of the members is under way",
+    "another membership change is in progress",
     retry_after_ms=RETRY_MS,
 )
 NOT_THERE: Final = "start it with --join, or see its log"
@@ -87,7 +87,7 @@ class Reconfiguration:
     ) -> Denied | None:
         before, after = voters(machine.configuration), voters(wanted)
         if len(before ^ after) > 1:
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "voters change one at a time")
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change one voter at a time")
         if not status.peers and not self._consensus.addresses()[status.name]:
             text = f"no other node can reach {status.name}"
             advice = "start it with --peer-listen and an address of its machine first"

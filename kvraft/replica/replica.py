@@ -113,7 +113,7 @@ class Readers:
         them.
         """
         if self._count + reads > self._limits.readers:
-            text = f"{self._count} reads are waiting"
+            text = f"too many reads are waiting for a quorum ({self._count})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=100))
             return
         self._count += reads
@@ -536,7 +536,7 @@ class Replica:
 
     def adopt(self, loading: Loading, index: int) -> None:
         """Replace the state machine with the one loaded from a snapshot."""
-        assert isinstance(loading, StateLoading), "consensus hands back what begin_load gave it"
+        assert isinstance(loading, StateLoading), "adopt() gets the result of begin_load()"
         self._snapshotter.abort()
         self._hashes.abort()
         self.machine = loading.machine()
@@ -563,7 +563,7 @@ class Replica:
         if led:
             led.upgrades.stop()
         self._throttle.stop()
-        text = f"this node does not lead any more: {reason}"
+        text = f"this node is no longer the leader: {reason}"
         self._batcher.refuse_queued(
             Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader, retry_after_ms=50)
         )

@@ -56,7 +56,7 @@ class Snapshotter:
     def ask(self, deadline: float, done: SnapshotDone) -> None:
         """Request a snapshot that starts after this call. `done` gets the snapshot's log index."""
         if len(self.deadlines) >= self._limits.snapshot_askers:
-            text = f"{len(self.deadlines)} callers wait for a snapshot"
+            text = f"too many requests are waiting for a snapshot ({len(self.deadlines)})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return
         asker = _Asker(deadline, done)
@@ -108,7 +108,7 @@ class Snapshotter:
     def _encode(self) -> bool:
         blocks, sink = self._blocks, self._sink
         assert blocks is not None, "a snapshot in progress has its encoder"
-        assert sink is not None, "... and its file"
+        assert sink is not None, "a snapshot in progress has its file"
         start = self._now()
         end = start + self._limits.snapshot_slice_ms / 1000
         while sink.backlog_bytes() < self._limits.snapshot_backlog_bytes:
@@ -198,7 +198,7 @@ class Hashes:
         If there are too many hash requests, calls `done` with an error and returns False.
         """
         if len(self._requests) >= self._limits.hash_requests:
-            text = f"{len(self._requests)} state hashes are being gathered"
+            text = f"too many state hash requests are in progress ({len(self._requests)})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))
             return False
         request = self._requests[nonce] = _Request(nonce, deadline, done)
@@ -261,7 +261,7 @@ class Hashes:
             if request.marked or request.heard:
                 self._finish(request, _told(request))
             else:
-                text = "the deadline passed before the marker was applied"
+                text = "the deadline passed before the hash request was applied"
                 self._finish(request, Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def _report(self, report: HashReport) -> None:

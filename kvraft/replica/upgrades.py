@@ -74,7 +74,7 @@ class Upgrades:
             done(too_late)
             return
         if self._hold is not None and self._hold != held:
-            text = "somebody has asked for the opposite since"
+            text = "a later request reversed this change of the upgrade hold"
             self._settle(
                 Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`")
             )
@@ -86,14 +86,14 @@ class Upgrades:
 
     def stop(self) -> None:
         """Fail the waiting callers as UNKNOWN, because this node is stepping down."""
-        text = "this node does not lead any more"
+        text = "this node is no longer the leader"
         self._settle(
             Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
         )
 
     def expire(self, now: float) -> None:
         for caller in self.deadlines.take_due(now):
-            text = "the deadline passed before it was stored"
+            text = "the deadline passed before the upgrade setting was stored"
             caller.finish(
                 Denied(Reason.DEADLINE, Outcome.UNKNOWN, text, advice="see `kvraft status`")
             )
@@ -114,7 +114,7 @@ class Upgrades:
         known += [hello.command_version for hello in present(self._consensus).values()]
         if machine.version < max(known):
             return None
-        text = f"there is nothing to hold: version {machine.version} is in use, the newest one"
+        text = f"there is nothing to hold: the newest version, {machine.version}, is already in use"
         return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
 
     def _propose(self, command: MemberDisk | Upgrade) -> None:
@@ -161,7 +161,9 @@ def obstacles(
 
     `heard` has the versions from the members' handshakes, which may be newer than the member table.
     """
-    found = ["an operator holds it (`kvraft upgrade go`)"] if is_held(members) else []
+    found = (
+        ["the upgrade is on hold (resume it with `kvraft upgrade go`)"] if is_held(members) else []
+    )
     for name, member in sorted(members.items()):
         known = (heard or {}).get(name, known_version(member.command_version))
         if member.disk_id == EMPTY_SLOT:

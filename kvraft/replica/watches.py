@@ -391,7 +391,7 @@ class Watcher:
         changes: list[Change] = []
         if self.position < past.compacted_revision:
             oldest = past.compacted_revision + 1
-            text = f"history begins at revision {oldest}, the watch stands at {self.position}"
+            text = f"the watch is at revision {self.position}, but history starts at {oldest}"
             self.end(Reason.COMPACTED, text, oldest)
             return changes
         if self.position < past.revision:
@@ -533,7 +533,7 @@ class WatchHub:
             return denied
         if position < past.compacted_revision:
             oldest = past.compacted_revision + 1
-            text = f"start_revision: the oldest that is kept is {oldest}, asked for {start}"
+            text = f"start_revision: {start} is compacted; the oldest revision is {oldest}"
             return WatchEnd(Reason.COMPACTED, text, position + 1, oldest)
         self._known = past.revision
         topic = self._topics.join(spec)
@@ -609,7 +609,7 @@ class WatchHub:
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, self._stopped)
         limit = self.limits.watches
         if len(self._watchers) >= limit:
-            text = f"{limit} watches are open on this node, its limit"
+            text = f"too many watches are open on this node (limit {limit})"
             return Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000)
         if self._is_leaderless(self._alarm.now()):
             text, retry_ms = "this node knows no leader", self.limits.retry_ms

@@ -138,7 +138,7 @@ def test_wrong_requests_are_refused_at_every_node(machines):
     wrong = [
         ({"n1": free}, f"n1 is already a member, at {n1.peer}"),
         ({"n4": n1.peer}, "is already the address of n1"),
-        ({"n4": n1.endpoint}, "is where clients reach n1"),
+        ({"n4": n1.endpoint}, "is the client address of n1"),
         ({"n4": free, "n5": free}, "is already the address of n4"),
         ({"n4": "0.0.0.0:4380"}, "no node can be reached"),
         ({"n4": "nowhere"}, "expected HOST:PORT"),

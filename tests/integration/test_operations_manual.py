@@ -272,7 +272,7 @@ def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
     single = f"{SINGLE.replace('kvraft-data', '/var/lib/kvraft')} --listen 10.0.0.1:4379"
     site.start("1", single)
     site.serves("1")
-    assert "a new, empty store begins in" in site.log("1")
+    assert "creating a new, empty store in" in site.log("1")
     site.done("kvraft put k v")
     site.done(SAVE)
     site.stop("1")

@@ -108,7 +108,7 @@ def test_an_unread_log_does_not_block_the_node():
             handler.emit(logging.makeLogRecord({"msg": f"{number} {'x' * 1000}"}))
         assert read.read(1 << 16).count(b"\n") < 10
         handler.emit(logging.makeLogRecord({"msg": "it is read again"}))
-        assert b"lines dropped before this one" in read.read(1 << 16)
+        assert b"earlier log lines dropped" in read.read(1 << 16)
         handler.stream.close()
 
 
@@ -141,5 +141,5 @@ def test_an_unread_terminal_does_not_block_the_node():
             screen.read(1 << 16)
         assert not is_held_up
         handler.emit(logging.makeLogRecord({"msg": "it is read again"}))
-        assert b"lines dropped before this one" in screen.read(1 << 16)
+        assert b"earlier log lines dropped" in screen.read(1 << 16)
         handler.stream.close()

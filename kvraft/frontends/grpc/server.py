@@ -108,7 +108,7 @@ class Acceptors:
             except cygrpc._RequestCallError:  # noqa: SLF001 - this request; or the server stops
                 continue
             except cygrpc.InternalError:
-                logger.exception("%s: calls are accepted one at a time from now on", name)
+                logger.exception("%s: gRPC failed; accepting one call at a time from now on", name)
                 return
             if len(self._answering) < self._limits.calls:
                 tasks = self._answering

@@ -196,10 +196,10 @@ def entry_json(entry: kv_pb2.Entry, *, with_value: bool = True) -> dict[str, Any
 
 
 IN_JSON: Final = {
-    "content-encoding": "the body is not unpacked",
-    "if-match": "only for /v1/kv; here it is `condition` in the body",
-    "if-none-match": "only for /v1/kv; here it is `condition` in the body",
-    "kvraft-fence": "only for /v1/kv; here it is `fences` in the body",
+    "content-encoding": "compressed request bodies are not supported",
+    "if-match": "only supported for /v1/kv; set `condition` in the body instead",
+    "if-none-match": "only supported for /v1/kv; set `condition` in the body instead",
+    "kvraft-fence": "only supported for /v1/kv; set `fences` in the body instead",
 }
 """Headers that JSON method calls reject, each with the explanation for the client."""
 ENDING: Final = ("/kvraft.v1.LockService/Acquire", "/kvraft.v1.LeaseService/KeepAlive")
@@ -265,7 +265,7 @@ class Rpcs:
             body = request.body or b"{}"
             given = await converted(len(body), lambda: _parsed(method.request(), body))
         except (json_format.ParseError, ValueError, TypeError, RecursionError) as error:
-            raise invalid(f"the body is no JSON form of this request: {error}") from None
+            raise invalid(f"the body is not valid JSON for this method: {error}") from None
         _identify(request, given)
         handle = partial(_last_response, method) if method.streams_responses else method.handler
         response = await handle(given, self.context(request, seconds))
@@ -339,7 +339,7 @@ def _require_base64(kind: Any, content: object) -> None:
                 _require_base64(field.message_type, each)
             elif field.type == field.TYPE_BYTES and not BASE64.fullmatch(str(each)):
                 meant = b64encode(str(each).encode()).decode()
-                raise ValueError(f"{name}: base64 is expected, {meant:.99} for {each!r:.99}")
+                raise ValueError(f"{name}: base64 is expected; send {meant:.99} for {each!r:.99}")
 
 
 # -- Query parameters
@@ -405,5 +405,5 @@ class Query:
         for name in self._values:
             meant = difflib.get_close_matches(name, self._known, n=1)
             hint = f"did you mean {meant[0]}? " if meant else ""
-            known = f"known: {', '.join(self._known)}" if self._known else "it has none"
-            raise invalid(f"{name!r} is no parameter of this request ({hint}{known})")
+            known = f"known: {', '.join(self._known)}" if self._known else "this request takes none"
+            raise invalid(f"unknown query parameter {name!r} ({hint}{known})")

@@ -238,7 +238,7 @@ class Connection(asyncio.Protocol):
         """Return whether a body of this size is allowed, and reject the request if it is not."""
         limit = self._limits.body_bytes
         if body_bytes > limit:
-            self._refuse(413, f"the body may have {limit} bytes, got {body_bytes} or more")
+            self._refuse(413, f"the body has at least {body_bytes} bytes; the limit is {limit}")
         return body_bytes <= limit
 
     def _begin(self) -> None:
@@ -304,7 +304,7 @@ class Connection(asyncio.Protocol):
         except ClientGoneError:
             self._transport.abort()
         except Exception:  # a failed request must not stop the node
-            logger.exception("HTTP: an answer failed")
+            logger.exception("HTTP: failed to send a response")
             self._transport.abort()
         else:
             self._go_on()

@@ -65,10 +65,10 @@ def tags_of(text: str) -> list[str]:
 def _revisions(header: str, text: str) -> list[int]:
     """Return the revisions in the ETags of a header."""
     if '"*"' in text:  # a quoted * matches nothing, so a create would overwrite the key
-        raise invalid(f"{header}: * stands without quotes")
+        raise invalid(f"{header}: write * without quotes")
     tags = tags_of(text)
     if not tags:  # an empty header is an error too
-        raise invalid(f'{header}: * or the ETag of an answer is expected, such as "812"')
+        raise invalid(f'{header}: * or the ETag of a response is expected, such as "812"')
     # An ETag that is not a revision matches nothing.
     return [NO_REVISION, *(int(tag) for tag in tags if re.fullmatch("[0-9]{1,18}", tag))]
 
@@ -76,7 +76,7 @@ def _revisions(header: str, text: str) -> list[int]:
 def _condition(key: bytes, request: Request) -> kv_pb2.Condition | None:
     """Return the condition for a write from If-Match and If-None-Match, or None without them."""
     if "if-unmodified-since" in request.headers and "if-match" not in request.headers:
-        raise invalid("If-Unmodified-Since: changes have a revision, and no date; send If-Match")
+        raise invalid("If-Unmodified-Since: not supported, as keys have no dates; use If-Match")
     parts = []
     for header, positive in (("If-Match", True), ("If-None-Match", False)):
         text = request.headers.get(header.lower())
@@ -112,9 +112,9 @@ def _not(inner: kv_pb2.Condition) -> kv_pb2.Condition:
 
 
 IGNORED: Final = {
-    "content-encoding": "values are stored as they come, and later sent without this header",
+    "content-encoding": "not supported: values are stored and returned exactly as sent",
     "content-range": "a value is always replaced as a whole",
-    "etag": "is for answers; If-Match makes a write conditional",
+    "etag": "not a request header; use If-Match for a conditional write",
     "x-idempotency-key": "the header is called Idempotency-Key",
 }
 """Headers that writes reject, each with the explanation for the client."""
@@ -128,7 +128,7 @@ def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteReque
     refuse_headers(request, IGNORED)
     for name in request.headers:
         if name.startswith("kvraft-") and name not in FOR_WRITES:
-            raise invalid(f"{name.title()}: no header of a write; Kvraft-Fence is one")
+            raise invalid(f"{name.title()}: not allowed in a write; did you mean Kvraft-Fence?")
     once = idempotency_key(request)
     if once is not None:
         mutation.identity.idempotency_key = once
@@ -181,7 +181,7 @@ class Keys:
         path = request.path
         named = query.data("key")
         if named is not None and path.rstrip("/") != PATH:
-            raise invalid("key: stands in the path already")
+            raise invalid("key: not allowed, because the path already names a key")
         key = unquote_to_bytes(path[len(PATH) + 1 :]) if named is None else named
         require_method(request, "GET", "HEAD", "DELETE", "PUT")
         match request.method:
@@ -201,7 +201,7 @@ class Keys:
         query.end()
         if after is not None:
             if wait is None:
-                raise invalid("after: only with wait")
+                raise invalid("after: only allowed together with wait")
             through = await self._watches.changed(request, key, after, wait)
             if through is not None:
                 return Response(304, [("Kvraft-Revision", str(through))])
@@ -224,7 +224,9 @@ class Keys:
 
     async def _put(self, key: bytes, request: Request, query: Query) -> Response:
         if request.headers.get("content-type", "").startswith("multipart/"):
-            text = "Content-Type: a form is not taken apart; send the value itself (curl: -T FILE)"
+            text = (
+                "Content-Type: forms are not supported; send the value as the body (curl: -T FILE)"
+            )
             raise invalid(text, 415)
         if request.headers.keys().isdisjoint(("content-length", "transfer-encoding")):
             text = "Content-Length: a write needs a body, also for an empty value (curl: -d '')"
@@ -291,9 +293,9 @@ def _wait(given: kv_pb2.GetRequest, query: Query, timeout: float | None) -> floa
     if wait is None:
         return None
     if not 0 < wait <= WAIT_MAX_S:
-        raise invalid(f"wait: more than 0, and at most {WAIT_MAX_S:.0f}s")
+        raise invalid(f"wait: must be more than 0 and at most {WAIT_MAX_S:.0f}s")
     if given.revision:
-        raise invalid("revision: not with wait, as the past does not change; after= waits")
+        raise invalid("revision: not allowed with wait; use after= to wait for a change")
     return min(wait, timeout or wait)
 
 
@@ -420,7 +422,7 @@ class _Page:
 
     def _next(self) -> str:
         """Return the URL of the next page."""
-        assert self._last is not None, "a page that is not the last one has names"
+        assert self._last is not None, "only the last page can be empty"
         parts = {"prefix": self._prefix, "delimiter": self._delimiter, "after": self._last}
         texts = {name: quote(data, safe="/") for name, data in parts.items() if data}
         texts |= {"limit": str(self._limit), "revision": str(self.request.revision)}

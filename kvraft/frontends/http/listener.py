@@ -84,7 +84,7 @@ class HttpListener:
         """Start the handshake of a new connection, or close it if there are too many."""
         if len(self._connections) + len(self._handshakes) >= self._limits.connections:
             sock.close()
-            self._refuses(f"{self._limits.connections} are open, which is the limit")
+            self._refuses(f"the limit of {self._limits.connections} connections is reached")
             return
         self._is_rejecting = False
         greeting = asyncio.create_task(self._handshake(sock))

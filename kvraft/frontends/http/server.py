@@ -222,7 +222,7 @@ class HttpServer:
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
         path = request.path
         if path not in OPEN_PATHS:
-            text = f"only {', '.join(OPEN_PATHS)} here; for all else ask at --http-listen"
+            text = f"this port serves only {', '.join(OPEN_PATHS)}; use the --http-listen port"
             raise ProblemError(404, "PATH_NOT_FOUND", text)
         return await self._route(request, path)(request, query)
 
@@ -294,7 +294,7 @@ class HttpServer:
 
     async def _readyz(self, _request: Request, _query: Query) -> Response:
         """Report whether requests that need a quorum can succeed on this node, or why not."""
-        why = "it is stopping" if self._is_stopping else await self._services.health.check()
+        why = "shutting down" if self._is_stopping else await self._services.health.check()
         if why is not None:
             return _text(503, f"not ready: {why}")
         seen = self._services.figures().status.consensus
@@ -320,7 +320,7 @@ def _refusal(status: int, why: str) -> Response:
     """Return the error response to malformed HTTP."""
     if why.startswith("illegal request line"):
         why = (
-            "illegal request line; blanks and what is not ASCII must be percent-encoded, "
+            "illegal request line; spaces and non-ASCII characters must be percent-encoded, "
             "as in /v1/kv/caf%C3%A9"
         )
     reason = Reason.TOO_LARGE if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE else Reason.INVALID

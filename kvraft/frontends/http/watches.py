@@ -136,7 +136,7 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
     """Build a watch request from the query parameters and the Last-Event-ID header."""
     key, prefix = query.data("key"), query.data("prefix")
     if key is not None and prefix is not None:
-        raise invalid("key, prefix: at most one of them")
+        raise invalid("key and prefix cannot both be given")
     wanted = watch_pb2.WatchRequest(previous=query.flag("previous"))
     if key is not None:
         wanted.key = key

@@ -43,7 +43,7 @@ def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
 
     told = [call.args[0] // MIB for call in replica.tell_peers.call_args_list]
     assert told == [1_024, 1_024, 2_048, 500]
-    assert host.lines[-1] == "may use 500 MiB of memory, no longer 2048"
+    assert host.lines[-1] == "the memory limit changed from 2048 MiB to 500 MiB"
 
 
 def test_a_leader_says_once_that_it_accepts_only_what_frees_memory():

@@ -322,7 +322,7 @@ def test_streams_of_a_node_are_bounded(held: LockHubHarness) -> None:
     denied = held.hub.acquire(acquire(b"x"), held.time + 1, lambda: None)
     assert isinstance(denied, Denied)
     assert (denied.reason, denied.outcome) == (Reason.OVERLOAD, Outcome.NOT_APPLIED)
-    assert "5 acquisitions" in denied.message
+    assert "on this node (limit 5)" in denied.message
     free = held.begin(acquire(b"free", b"another"))
     assert shown(free.take()) == ("granted", [(b"another", 2)])
     free.finish()

@@ -111,7 +111,9 @@ def test_a_held_upgrade_waits_until_it_is_let_go(rig):
     assert outcomes == [None]
     assert rig.replica.machine.version == FIRST_VERSION
     assert set(rows(rig).values()) == {NEWEST_VERSION | HELD}
-    assert rig.replica.status().upgrade_waits_for == ["an operator holds it (`kvraft upgrade go`)"]
+    assert rig.replica.status().upgrade_waits_for == [
+        "the upgrade is on hold (resume it with `kvraft upgrade go`)"
+    ]
 
     rig.replica.on_following("n2", 2, "heard n2")
     rig.lead()

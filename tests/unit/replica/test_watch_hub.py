@@ -333,7 +333,7 @@ def test_watches_are_bounded(harness: WatchHubHarness) -> None:
     denied = harness.hub.open(ALL, None, 1_000, lambda: None)
     assert isinstance(denied, Denied)
     assert (denied.reason, denied.retry_after_ms) == (Reason.OVERLOAD, 1_000)
-    assert "5 watches" in denied.message
+    assert "watches are open on this node (limit 5)" in denied.message
 
 
 def test_news_go_out_at_once_when_idle_and_are_gathered_when_many_watch() -> None:

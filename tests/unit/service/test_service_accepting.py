@@ -160,7 +160,7 @@ class TestWithRoomForFour:
 
 async def is_ours(call: Any) -> bool:
     """Whether we refused the call, not gRPC."""
-    return "more than 4 calls are under way" in await call.details()
+    return "more than 4 calls are in progress" in await call.details()
 
 
 async def has_room(wire: Wire) -> None:

@@ -119,7 +119,7 @@ async def test_leadership_goes_to_members_only(wire: Wire, to) -> None:
     request = cluster_pb2.TransferLeadershipRequest(to=to)
     failed = await failing(wire.cluster.TransferLeadership(request))
     assert (failed.code, failed.info.reason) == (grpc.StatusCode.NOT_FOUND, "MEMBER_UNKNOWN")
-    assert "to: a member (n1, n2, n3), got" in failed.message
+    assert "to: expected a member (n1, n2, n3), got" in failed.message
     assert wire.node.leader == "n1"
 
 

@@ -69,7 +69,7 @@ async def test_a_future_revision_is_refused_only_after_the_read_barrier(
     failed = await failing(get(wire, consistency=consistency, **{field: 7}))
     assert (failed.code, failed.info.reason) == (StatusCode.OUT_OF_RANGE, "FUTURE")
     assert failed.metadata == {"outcome": "NOT_APPLIED", "actual": "6"}
-    assert f"{field}: the store is at 6, asked for 7" in failed.message
+    assert f"{field}: requested 7, but the store is only at revision 6" in failed.message
 
 
 async def test_a_compacted_revision_is_refused_with_the_oldest_one(wire: Wire) -> None:

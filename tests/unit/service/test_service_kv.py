@@ -249,7 +249,7 @@ MALFORMED = {
     "empty expect": (cas(expect=kv_pb2.Expect(absent=False)), "expect: at least one of"),
     "previous of many": (
         ("Delete", kv_pb2.DeleteRequest(prefix=b"a", return_previous=True)),
-        "return_previous: only with key, got it with prefix",
+        "return_previous: only allowed with key, not with prefix",
     ),
 }
 

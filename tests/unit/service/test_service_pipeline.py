@@ -175,7 +175,7 @@ async def test_an_operation_of_a_later_version_is_refused_alone(wire: Wire) -> N
     await raw.write(b"\x0a" + bytes([len(unknown)]) + unknown)
     (reply,) = (await raw.read()).replies
     assert reply.id == 5
-    assert "none that is known here" in reply.error.message
+    assert "none that this server knows" in reply.error.message
 
 
 async def test_the_deadline_of_a_call_is_its_own(node: ScriptedNode, pipe: Pipe) -> None:
@@ -199,7 +199,7 @@ async def test_a_reused_id_ends_the_stream(node: ScriptedNode, pipe: Pipe) -> No
     failed = await pipe.end()
     assert failed.code is grpc.StatusCode.INVALID_ARGUMENT
     assert failed.metadata["outcome"] == "NOT_APPLIED"
-    assert "two with the id 1" in failed.message
+    assert "the ID 1 is in use" in failed.message
     assert len(node.submitted) == 2
 
 

@@ -164,7 +164,7 @@ async def test_a_compacted_start_is_refused_with_the_oldest(wire: Wire) -> None:
         "oldest_revision": "5",
         "resume_revision": "4",
     }
-    assert "asked for 4" in failed.message
+    assert "start_revision: 4 is compacted" in failed.message
 
 
 async def test_progress_messages_have_a_header(wire: Wire) -> None:
@@ -275,7 +275,7 @@ async def test_watches_of_a_node_are_bounded(small: Wire) -> None:
     failed = await Watching(small, key=b"k").failed()
     assert len(others) == 3  # kept: some versions of gRPC end a call that nobody has any more
     assert (failed.code, failed.info.reason) == (StatusCode.RESOURCE_EXHAUSTED, "OVERLOAD")
-    assert "3 watches" in failed.message
+    assert "watches are open on this node (limit 3)" in failed.message
 
 
 async def test_a_stalled_watch_slows_no_other_and_misses_nothing(small: Wire) -> None:

@@ -138,7 +138,7 @@ async def test_connections_are_limited_and_the_log_says_so_once(caplog):
         for _ in range(2):
             with pytest.raises((ConnectionError, h11.RemoteProtocolError)):
                 await http.ask("GET", "/livez")
-        assert caplog.text.count("HTTP connections: 2 are open, which is the limit") == 1
+        assert caplog.text.count("HTTP connections: the limit of 2 connections is reached") == 1
         for _, writer in others:
             await close(writer)
 
@@ -272,5 +272,5 @@ async def test_a_whole_address_names_the_host_too():
 async def test_a_node_that_drains_is_alive_and_not_ready():
     async with serving() as http:
         http.http.drain()
-        assert (await http.ask("GET", "/readyz")).body == b"not ready: it is stopping\n"
+        assert (await http.ask("GET", "/readyz")).body == b"not ready: shutting down\n"
         assert (await http.ask("GET", "/livez")).status == 200

@@ -251,11 +251,11 @@ async def test_a_fence_is_checked(http):
         ("/v1/kv/a", {"If-None-Match": ""}, "If-None-Match:"),
         ("/v1/kv/a", {"Kvraft-Fence": ""}, "Kvraft-Fence:"),
         # what would be ignored, and the write means something else
-        ("/v1/kv/a", {"If-None-Match": '"*"'}, "If-None-Match: * stands without quotes"),
+        ("/v1/kv/a", {"If-None-Match": '"*"'}, "If-None-Match: write * without quotes"),
         ("/v1/kv/a", {"ETag": '"2"'}, "If-Match"),
         ("/v1/kv/a", {"Kvraft-Lease": "2"}, "Kvraft-Lease:"),
         ("/v1/kv/a", {"X-Idempotency-Key": "2"}, "is called Idempotency-Key"),
-        ("/v1/kv/a", {"If-Unmodified-Since": "Mon, 21 Dec 2026 04:00:00 GMT"}, "send If-Match"),
+        ("/v1/kv/a", {"If-Unmodified-Since": "Mon, 21 Dec 2026 04:00:00 GMT"}, "use If-Match"),
         ("/v1/kv/a", {"Kvraft-Fences": "jobs=1"}, "Kvraft-Fences:"),
         ("/v1/kv/a", {"Content-Range": "bytes 3-4/5"}, "Content-Range:"),
         ("/v1/kv/a", {"Content-Encoding": "gzip"}, "Content-Encoding:"),
@@ -417,11 +417,11 @@ async def test_a_long_poll_waits_for_a_key_to_come_and_go(http):
 @pytest.mark.parametrize(
     ("query", "named"),
     [
-        ("wait=0&after=1", "wait: more than 0"),  # it would never hear of a change
+        ("wait=0&after=1", "wait: must be more than 0"),  # it would never hear of a change
         ("wait=301s&after=1", "wait:"),
         ("wait=20s&revision=2", "after="),
-        ("after=2", "after: only with wait"),
-        ("wait=20s&after=99", "the store is at 2"),  # a revision of another cluster
+        ("after=2", "after: only allowed together with wait"),
+        ("wait=20s&after=99", "only at revision 2"),  # a revision of another cluster
     ],
 )
 async def test_an_impossible_wait_is_refused_by_name(http, query, named):

@@ -161,14 +161,14 @@ async def test_a_stopping_node_ends_the_stream_with_the_reason(http):
 @pytest.mark.parametrize(
     ("target", "headers", "named"),
     [
-        ("/v1/watch?key=a&prefix=b", {}, "key, prefix"),
+        ("/v1/watch?key=a&prefix=b", {}, "key and prefix"),
         ("/v1/watch?from=1", {}, "from"),
         ("/v1/watch?after=x", {}, "after"),
         (f"/v1/watch?after={2**63 - 1}", {}, "after"),
-        ("/v1/watch?after=500", {}, "the store is at 1"),  # kept from another cluster
+        ("/v1/watch?after=500", {}, "only at revision 1"),  # kept from another cluster
         ("/v1/watch", {"Last-Event-ID": "9" * 5000}, "Last-Event-ID"),
         ("/v1/watch", {"Last-Event-ID": "abc"}, "Last-Event-ID"),
-        ("/v1/watch", {"Last-Event-ID": "500"}, "the store is at 1"),  # it was of another cluster
+        ("/v1/watch", {"Last-Event-ID": "500"}, "only at revision 1"),  # it was of another cluster
     ],
 )
 async def test_a_mistake_is_refused_by_name(http, target, headers, named):

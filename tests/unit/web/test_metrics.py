@@ -436,7 +436,7 @@ async def test_slow_requests_are_logged_once_a_second_without_data_of_users(http
         "slow request: KVService/Put took 0.650 s "
         "(queue 0.100, fsync 0.200, peers 0.300, apply 0.050)"
     )
-    assert lines[1].endswith("; 1 more since the last such line")
+    assert lines[1].endswith("; 1 more slow requests since the previous report")
 
 
 async def test_the_last_slow_requests_are_kept_the_newest_first(http, clock):
