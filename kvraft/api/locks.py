@@ -1,7 +1,7 @@
 """LockService: acquire, release and inspect locks."""
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from kvraft.api.calls import (
     AcquireCall,
@@ -41,11 +41,6 @@ from kvraft.v1 import lock_pb2
 MODES: Final = {
     lock_pb2.LOCK_MODE_UNSPECIFIED: LockMode.EXCLUSIVE,
     **{each.value: each for each in LockMode},
-}
-SHOWN_MODES: Final[dict[int, lock_pb2.LockMode]] = {
-    LockMode.EXCLUSIVE: lock_pb2.LOCK_MODE_EXCLUSIVE,
-    LockMode.SHARED: lock_pb2.LOCK_MODE_SHARED,
-    LockMode.COUNTED: lock_pb2.LOCK_MODE_COUNTED,
 }
 ENDINGS: Final = {
     Ending.RELEASED: lock_pb2.ACQUISITION_END_RELEASED,
@@ -118,7 +113,7 @@ def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int
 
 def fill_place(into: lock_pb2.Place, place: LockRequestDescription, now_ms: int) -> None:
     into.place, into.owner, into.lease_id = place.place, place.owner, place.lease_id
-    into.mode = SHOWN_MODES[place.mode]
+    into.mode = cast("lock_pb2.LockMode", place.mode)  # both enums use the same numbers
     into.token = place.token
     into.age_ms = now_ms - place.since_ms
 

@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from kvraft.api.errors import CallError
@@ -47,12 +46,9 @@ def _counted_methods() -> Iterator[tuple[type, str]]:
         for service in file.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
                 request = GetMessageClass(method.input_type)
-                if request in PIPELINE_KINDS.values() or _is_unary(method):
+                is_stream = method.client_streaming or method.server_streaming
+                if request in PIPELINE_KINDS.values() or not is_stream:
                     yield request, f"{service.name}/{method.name}"
-
-
-def _is_unary(method: MethodDescriptor) -> bool:
-    return not (method.client_streaming or method.server_streaming)
 
 
 METHODS: Final[Mapping[type, str]] = dict(_counted_methods())

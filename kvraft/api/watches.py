@@ -62,13 +62,8 @@ def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
 
 def encoded(change: Change, *, previous: bool) -> bytes:
     """Return an encoded response with one event. The bytes are cached for all watches."""
-    found = change.encoded[previous]
-    if found is None:
-        found = change.encoded[previous] = _encode(change, previous=previous)
-    return found
-
-
-def _encode(change: Change, *, previous: bool) -> bytes:
+    if (cached := change.encoded[previous]) is not None:
+        return cached
     key, record, before, cause = change.event
     response = watch_pb2.WatchResponse()
     event = response.events.add(cause=CAUSES[cause])
@@ -80,7 +75,8 @@ def _encode(change: Change, *, previous: bool) -> bytes:
         fill_entry(event.entry, KeyValue(key, *record))
     if previous and before is not None:
         fill_entry(event.previous, KeyValue(key, *before))
-    return response.SerializeToString()
+    data = change.encoded[previous] = response.SerializeToString()
+    return data
 
 
 class WatchService:

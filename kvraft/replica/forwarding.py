@@ -308,7 +308,6 @@ class Forwarder:
         """Pass the leader's response to the caller, unless it is late or from the wrong peer."""
         sent = self._sent.get(reply.request_id)
         if sent is not None and sent.peer == peer:
-            self.deadlines.discard(sent)
             self._finish([sent], reply.outcome)
 
     def on_peer_lost(self, peer: str) -> None:
@@ -334,14 +333,10 @@ class Forwarder:
     def _give_up(self, peer: str, text: str) -> None:
         denied = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
         lost = [sent for sent in self._sent.values() if sent.peer == peer]
-        for sent in lost:
-            self.deadlines.discard(sent)
         self._finish(lost, denied)
 
     def expire(self, now: float) -> None:
-        due = self.deadlines.take_due(now)
-        if due:
-            self._finish(due, late_proposed())
+        self._finish(self.deadlines.take_due(now), late_proposed())
 
     @property
     def idle(self) -> bool:
@@ -356,5 +351,6 @@ class Forwarder:
 
     def _finish(self, requests: Iterable[_Sent], outcome: Answer | Denied) -> None:
         for sent in requests:
+            self.deadlines.discard(sent)
             self._sent.pop(sent.request_id, None)
             sent.finish(outcome)

@@ -80,6 +80,8 @@ class Node(Protocol):
     name: str
     machine: StateMachine
     """The state, for reading only. Installing a snapshot replaces the object: keep no reference."""
+    leader: str | None
+    """The name of the leader, or None if this node knows no leader."""
     watches: WatchHub
     locks: LockHub
     contention: Contention
@@ -96,11 +98,6 @@ class Node(Protocol):
     @property
     def cluster_name(self) -> str:
         """The name of this node's cluster; empty if the cluster has no name."""
-        ...
-
-    @property
-    def leader(self) -> str | None:
-        """The name of the leader, or None if this node knows no leader."""
         ...
 
     def quorum_reachable(self) -> bool:

@@ -218,7 +218,7 @@ class Replica:
         self.timings = Timings(environment.now)
         self._majority_at = environment.now() - idle_s
         """Last time this node reached a quorum; initially, the time of its last disk write."""
-        self._leader: str | None = None
+        self.leader: str | None = None
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
         self._stopping = False
@@ -249,7 +249,7 @@ class Replica:
         )
         self._readers = Readers(consensus, limits, self.timings)
         self._forwarder = Forwarder(consensus, limits, first_id)
-        self.handover = LeadershipTransfer(consensus, lambda: self._leader, limits.free_disk_bytes)
+        self.handover = LeadershipTransfer(consensus, lambda: self.leader, limits.free_disk_bytes)
         self._snapshotter = Snapshotter(consensus, limits, self.now)
         self._hashes = Hashes(consensus, limits, self.name)
         self.reports = Reports(consensus, self.name)
@@ -298,11 +298,11 @@ class Replica:
             done(denied)
         elif self.consensus.role is Role.LEADER:
             self._enqueue(command, deadline, done)
-        elif self._leader is None:
+        elif self.leader is None:
             done(self._no_quorum("no leader is known"))
         else:
             self._forwarder.forward(
-                self._leader, command, now=self.now(), deadline=deadline, done=done
+                self.leader, command, now=self.now(), deadline=deadline, done=done
             )
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
@@ -337,7 +337,7 @@ class Replica:
         if self._leading:
             self._leading.upgrades.hold(self.machine, deadline, done, held=hold)
             return
-        said = self.consensus.known_peers().get(self._leader or "")
+        said = self.consensus.known_peers().get(self.leader or "")
         if said is not None and said.command_version == FIRST_VERSION:
             text = f"the leader {said.name} runs an older kvraft, which cannot hold an upgrade"
             advice = "transfer leadership to an upgraded node first (`kvraft transfer`)"
@@ -356,10 +356,6 @@ class Replica:
     def overloaded(self) -> Denied | None:
         overloaded = self._batcher.overloaded
         return overloaded if overloaded is None or self._denied() is None else None
-
-    @property
-    def leader(self) -> str | None:
-        return self._leader
 
     @property
     def cluster_name(self) -> str:
@@ -444,7 +440,7 @@ class Replica:
             self._leading.propose(self._batcher, self.machine, now)
         if self._readers.waiting:
             self._readers.flush()
-        is_led = self._leader is not None
+        is_led = self.leader is not None
         self.watches.tick(now, is_led=is_led)
         self.locks.tick(now, is_led=is_led)
         if now >= self._slice_at and (self._hashes.hashing or not self._snapshotter.is_idle):
@@ -548,7 +544,7 @@ class Replica:
 
     def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
         """Start proposing: this node is the leader and has applied an entry of its own term."""
-        self._leading, self._leader = self._build_leader_state(self.now()), self.name
+        self._leading, self.leader = self._build_leader_state(self.now()), self.name
         # Update the limits at once, or writes could overfill the smallest member for a second.
         self._update_limits()
         self._environment.wake()
@@ -556,7 +552,7 @@ class Replica:
     def on_following(self, leader: str | None, term: int, reason: str) -> None:  # noqa: ARG002
         """Drop the leader state, and fail the queued commands, which were never proposed."""
         now, led = self.now(), self._leading
-        self._leader, self._leading, self._has_accepted = leader, None, False
+        self.leader, self._leading, self._has_accepted = leader, None, False
         if leader is None:
             self._leader_lost_at = now
         self._forwarder.on_following(leader, now)
@@ -613,7 +609,7 @@ class Replica:
         """Return an error if the node is shutting down or has not joined a cluster."""
         if self._stopping:
             text = f"{self.name} is shutting down"
-            return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self._leader)
+            return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
         if not self.machine.cluster_id:
             return self._no_quorum(f"{self.name} belongs to no cluster yet: one is being formed")
         return None
@@ -635,7 +631,7 @@ class Replica:
         denied = None if self._has_accepted else self._denied()
         if denied is None and self.consensus.role is not Role.LEADER:
             text = f"{self.name} does not lead"
-            denied = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, self._leader)
+            denied = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, self.leader)
         if denied is not None:
             reply(denied)
             return
