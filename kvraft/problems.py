@@ -15,8 +15,8 @@ SEPARATOR: Final = "\x1f"
 """Separator of the parts of an encoded problem; the parts contain only printable characters."""
 
 COPY_ADVICE: Final = (
-    "to copy a cluster, save a backup of it (`kvraft snapshot save`), and start the copy from "
-    "that, with --restore, on empty directories"
+    "to copy a cluster, save a backup (`kvraft snapshot save`) and start the new nodes on empty "
+    "directories with --restore"
 )
 _REJOIN = "start it with --rejoin on an empty directory"
 _RESTORE = (
@@ -24,12 +24,12 @@ _RESTORE = (
     "with --restore"
 )
 _BOOTSTRAP = (
-    "for a new store, run `kvraft begin` once all members are there. If there was data before, do "
-    "not: mount its volumes, and check --data-dir on every node"
+    "for a new store, run `kvraft bootstrap` once all members are running. If the store had data, "
+    "mount its volumes and check --data-dir on every node instead"
 )
-_STOP_NONE = "stop no other node, or writes may have to wait for it"
-_CATCHING_UP = "{peer} is catching up, and lacks {lag_mib} MiB"
-_STALLED = "{peer} lacks {lag_mib} MiB, and gets no nearer"
+_STOP_NONE = "do not stop another node now, or writes may stall"
+_CATCHING_UP = "{peer} is catching up, and is {lag_mib} MiB behind"
+_STALLED = "{peer} is {lag_mib} MiB behind, and is not catching up"
 
 
 @unique
@@ -43,34 +43,38 @@ class Code(Enum):
     """A peer reports a problem without a code, or with a code that this version does not know."""
 
     # -- Refusals of a HELLO: `peer` refuses `node`
-    OWN_NAME = "it says it is {node}, which is this node"
+    OWN_NAME = "the peer uses this node's own name, {node}"
     """A connecting peer uses this node's own name, or this node has dialled its own address."""
     REMOVED = "{node} was removed from this cluster"
     """A node that was removed from the cluster tries to connect with its old data."""
-    NOT_A_MEMBER = "{node} is no member of this cluster, which is {members}"
+    NOT_A_MEMBER = "{node} is not a member of this cluster, whose members are {members}"
     """A node connects whose name is not in the cluster's member list."""
-    MEMBERS_UNKNOWN = "{peer} knows no members yet: it asks the node of --join for them"
+    MEMBERS_UNKNOWN = (
+        "{peer} does not know the members yet, and is asking the node at its --join address"
+    )
     """A peer connects to a node that has not yet learned the members through `--join`."""
-    MEMBERS_DIFFER = "--peers of {node} names {members}, that of {peer} {peer_members}"
+    MEMBERS_DIFFER = "--peers lists {members} on {node}, but {peer_members} on {peer}"
     """Two nodes were started with different node names in `--peers`."""
-    PROTOCOL_MISMATCH = "{node} speaks peer protocol {protocols}, {peer} {peer_protocols}"
+    PROTOCOL_MISMATCH = (
+        "{node} supports peer protocol {protocols}, but {peer} supports {peer_protocols}"
+    )
     """Two nodes support no common version of the peer protocol."""
     VERSION_TOO_OLD = (
-        "{node} runs an older kvraft, which cannot read what this cluster writes by now: it knows "
-        "version {version}, version {cluster_version} is in use"
+        "{node} runs an older kvraft that cannot read this cluster's log: it supports version "
+        "{version}, but version {cluster_version} is in use"
     )
     """A node runs a release that does not support the cluster version in use."""
-    NAME_CONTESTED = "another process runs as {node}, or did a moment ago"
+    NAME_CONTESTED = "another process is, or recently was, running as {node}"
     """A second process claims a node's name; it is disconnected and retries during the check."""
     DUPLICATE_PROCESS = (
-        "two processes run as {node}, with one disk: the one that says this of itself, and one at "
-        "the address of {node} in --peers of {peer}",
-        "stop the wrong one, or correct the address",
+        "two processes run as {node}, with the same disk ID: the refused process, and the process "
+        "at the address of {node} in --peers of {peer}",
+        "stop the duplicate, or correct the address",
     )
     """Two live processes use the same node name and disk ID, so one runs on a copied directory."""
     WRONG_NODE = (
-        "{peer} answers at its address in --peers of {node}",
-        "correct that, or replace the member",
+        "{node} dialled a member's address, but {peer} answers there",
+        "correct --peers of {node}, or replace the member",
     )
     """A node dials a member's address and reaches a node with a different name."""
     WRONG_ADDRESS = (
@@ -80,37 +84,37 @@ class Code(Enum):
     )
     """A process with a different disk claims the name of a member that is running."""
     CLUSTER_NAME_MISMATCH = (
-        "{node} is of the cluster {cluster}, this node of {peer_cluster}",
-        f"nodes that belong together need the same --cluster; {COPY_ADVICE}",
+        "{node} belongs to the cluster {cluster}, but this node to {peer_cluster}",
+        f"all nodes of a cluster need the same --cluster; {COPY_ADVICE}",
     )
     """Two nodes have different cluster names (`--cluster`)."""
     CLUSTER_ID_MISMATCH = (
         "{node} belongs to cluster {cluster_id}, this node to {peer_cluster_id}",
-        "delete neither: save a backup of each, and restore the right one on all nodes",
+        "delete nothing: back up both clusters, and restore the correct backup on all nodes",
     )
     """Two nodes have data from clusters that were bootstrapped separately."""
     FOREIGN_NODE = (
-        "{node} belongs to another cluster, which has another {peer}",
+        "{node} belongs to another cluster, in which {peer} is a different node",
         "correct the address of {node} in --peers of {peer}",
     )
     """A node with a member's name connects, but belongs to a different cluster."""
     BACKUP_MISMATCH = (
-        "{node} starts from another backup ({backup}, this node from {peer_backup})",
-        "restore all nodes from the same one",
+        "{node} was restored from another backup ({backup}) than this node ({peer_backup})",
+        "restore all nodes from the same backup",
     )
     """Two nodes of a cluster that is being restored were started from different backups."""
-    RESTORE_TOO_LATE = "{node} was restored from a backup, but this cluster runs already"
+    RESTORE_TOO_LATE = "{node} was restored from a backup, but this cluster is already running"
     """A node is restored from a backup while the rest of the cluster is running on other data."""
     DISK_MISMATCH = (
-        "{node} comes with a different disk, or a copy of it",
+        "{node} has a different disk than the registered one, or a copy of that disk",
         f"stop it if it is a copy; if its disk was lost, {_REJOIN}",
     )
     """A member connects with an unregistered disk, and was not started with `--rejoin`."""
     HISTORY_MISMATCH = (
-        "{node} comes with a different disk than {peer} knows, and {detail}: one of them was "
-        "replaced, or has gone on with a copy of this cluster",
-        "keep the one that works with the majority, and start the other with --rejoin on an empty "
-        "directory",
+        "{node} has a different disk than {peer} has registered, and {detail}: one of the two "
+        "nodes was replaced, or has run in a copy of this cluster",
+        "keep the node that works with the majority, and start the other node with --rejoin on an "
+        "empty directory",
     )
     """A member connects with an unregistered disk and a history that conflicts with the peer's."""
     LOST_ENTRIES = (
@@ -121,19 +125,19 @@ class Code(Enum):
     """A follower no longer has log entries that it acknowledged to the leader."""
 
     # -- Bootstrapping and joining
-    DIRECTORY_EMPTY = "{node} waits, as its data directory is empty{detail}", _BOOTSTRAP
+    DIRECTORY_EMPTY = "{node} is waiting, because its data directory is empty{detail}", _BOOTSTRAP
     """A node with `--rejoin` has an empty data directory, and has found no member with data."""
     MEMBERS_AWAIT_DATA = "{members} has rejoin = true, and waits for data", _BOOTSTRAP
     """A new cluster cannot bootstrap by itself, because some members have `rejoin = true`."""
     MEMBER_ABSENT = (
-        "{peer} is not there",
-        "start it; if there was data before, check --data-dir and its volume here too; only for a "
-        "new, empty store: `kvraft begin --without {peer}`",
+        "{peer} is not reachable",
+        "start it; if the store had data, also check this node's --data-dir and volume; only for a "
+        "new, empty store, run `kvraft bootstrap --without {peer}`",
     )
     """A new cluster cannot bootstrap, because one of its initial members is unreachable."""
     RESTORE_MEMBER_ABSENT = (
-        "{peer} is not there",
-        "start it; only if its machine and data are gone: `kvraft begin --without {peer}`",
+        "{peer} is not reachable",
+        "start it; only if its machine and data are gone, run `kvraft bootstrap --without {peer}`",
     )
     """A restored cluster cannot bootstrap, because one of its members is unreachable."""
     CLUSTER_EXISTS = (
@@ -144,33 +148,36 @@ class Code(Enum):
     """A node starts on an empty directory without `--rejoin`, but another member has data."""
     RESTORE_CLUSTER_EXISTS = (
         "{peer} {detail}",
-        "to join it, start this node on an empty directory with --rejoin; to replace it by the "
-        "backup, stop all nodes and restore on all",
+        "to join that cluster, start this node on an empty directory with --rejoin; to replace its "
+        "data with the backup, stop and restore all nodes",
     )
     """A node starts with `--restore`, but another member already has a cluster's data."""
     MEMBERS_CHANGED = (
         "{peer} has the data of cluster {cluster_id}",
-        "to return to it, start this node with --join and the address of a present member{detail}",
+        "to rejoin that cluster, start this node with --join and the address of a current "
+        "member{detail}",
     )
     """An empty node is listed by a cluster whose members differ from the node's `--peers`."""
-    JOIN_UNREACHABLE = "{node} has not reached the node of --join, at {address}"
+    JOIN_UNREACHABLE = "{node} cannot reach its --join address {address}"
     """A new node cannot reach the address given with `--join`."""
     NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
     """A node started with `--join` has reached the cluster, but has not been added as a member."""
     JOINING = "{node} is {detail}, and does not vote yet; leader: {leader}; not connected: {absent}"
     """A node with a new disk waits for the leader to register that disk, and cannot vote yet."""
     DATA_IN_MINORITY = (
-        "only {members} has data, and that is no majority",
-        f"mount the volumes of the others, or {_RESTORE}",
+        "only {members} has data, which is not a majority",
+        f"mount the volumes of the other members, or {_RESTORE}",
     )
     """All members are connected, but too few of them have data to elect a leader."""
     CANNOT_VOTE = (
-        "{absent} cannot vote until {members} have a leader: it was away when the cluster began, "
-        "or when a copy of a member's directory was in use",
+        "{absent} cannot vote until {members} have a leader: it was unreachable during the "
+        "bootstrap, or while a copy of a member's directory was in use",
         f"if too many of {{members}} are lost permanently, {_RESTORE}",
     )
     """The cluster has no leader, and a voter cannot vote because its disk is not registered."""
-    CLUSTER_NAME_PENDING = "the name {cluster} is not in force yet: {members} has no --cluster"
+    CLUSTER_NAME_PENDING = (
+        "the cluster name {cluster} is not in effect yet: {members} has no --cluster"
+    )
     """The cluster name has not taken effect, because some members lack the `--cluster` setting."""
 
     # -- Why a learner is not promoted: each text completes "waits for"
@@ -182,42 +189,44 @@ class Code(Enum):
     """A learner is not promoted, because it has not yet caught up with the leader."""
     PROMOTION_NEEDS_QUORUM = "other members: {detail}"
     """A learner is not promoted, because too few of the resulting voters are up to date."""
-    PROMOTION_NEEDS_LEARNER = "a second learner that has caught up: two voters would both be needed"
+    PROMOTION_NEEDS_LEARNER = (
+        "a second learner that has caught up, because two voters tolerate no failure"
+    )
     """A one-node cluster promotes no learner until a second learner has caught up."""
 
     # -- Network and replication
-    NO_QUORUM = "{node} reaches no majority, and refuses its clients: {detail}"
+    NO_QUORUM = "{node} cannot reach a majority, and rejects client requests: {detail}"
     """A node has lost contact with the leader or with a majority, and rejects requests."""
     PEER_UNREACHABLE = "cannot reach {peer} at {address}: {detail}"
     """A node has been unable to connect to a peer for several seconds."""
     ONE_WAY_CONNECTION = (
-        "{node} does not hear every member: its address {detail} {peers} does not lead here, or "
-        "their packets are lost on the way",
+        "{node} gets no connection from some members: its address {detail} {peers} is wrong, or "
+        "the network drops their packets",
         "see their logs, `kvraft member list`, and --peer-advertise of {node}",
     )
     """A node can connect to a peer, but that peer does not connect back."""
     PEER_PORT_LOOPBACK = (
-        "no other machine can reach the peer port: here the name {host} means {address} (see "
-        "/etc/hosts)",
-        "set --peer-listen, 0.0.0.0:PORT for example",
+        "no other machine can reach the peer port: on this machine, {host} resolves to {address} "
+        "(see /etc/hosts)",
+        "set --peer-listen, for example to 0.0.0.0:PORT",
     )
     """The host name of the peer listener resolves to a loopback address on this machine."""
     CLIENT_PORT_LOOPBACK = (
         "no client on another machine can reach {address}",
-        "set --listen to an address of this machine, or --advertise if a proxy leads here",
+        "set --listen to an address of this machine, or set --advertise if clients use a proxy",
     )
     """A node whose peers are on other machines serves clients only on a loopback address."""
-    ADDRESS_LOST = "no client reaches {address}: this machine does not have that address any more"
+    ADDRESS_LOST = "no client can reach {address}: this machine no longer has that address"
     """The machine no longer has the IP address on which the node listens for clients."""
     FOLLOWER_LAGGING = _CATCHING_UP, _STOP_NONE
     """A follower lags behind the leader by seconds, and is catching up."""
-    FOLLOWER_STALLED = _STALLED, f"check its link, disk and processor, and {_STOP_NONE}"
+    FOLLOWER_STALLED = _STALLED, f"check its network, disk and processor, and {_STOP_NONE}"
     """A lagging follower has not reduced its lag for 30 seconds."""
     LEARNER_LAGGING = _CATCHING_UP
     """A learner lags behind the leader by seconds, and is catching up."""
-    LEARNER_STALLED = _STALLED, "check its link, disk and processor"
+    LEARNER_STALLED = _STALLED, "check its network, disk and processor"
     """A lagging learner has not reduced its lag for 30 seconds."""
-    WRITES_SLOWED = "writes are slowed, to half at most, until {peers} has caught up"
+    WRITES_SLOWED = "writes are slowed by up to half until {peers} has caught up"
     """The leader throttles writes so that a lagging follower can catch up."""
 
     # -- Disk, memory and limits
@@ -230,50 +239,50 @@ class Code(Enum):
     """A node moved damaged data to a separate directory at startup, and that directory exists."""
     DISK_LOW = (
         "this node's disk has {free_mib} MiB free: with less than {needed_mib} MiB it cannot lead, "
-        "and it ends once the disk is full",
-        "free some space there",
+        "and it exits when the disk is full",
+        "free up space on that disk",
     )
     """A follower has too little free disk space to become leader."""
     LEADER_DISK_LOW = (
         "the leader's disk has {free_bytes} bytes free, but needs {needed_bytes}",
-        "free some space there",
+        "free up space on that disk",
     )
     """The leader has too little free disk space, and accepts only deletes."""
     MEMORY_LIMIT = (
-        "a node needs {needed_mib} MiB of memory for what the store holds, {member} may use "
+        "a node needs {needed_mib} MiB of memory for the store's data, but {member} may use "
         "{limit_mib} MiB",
-        "{detail}, or give {member} more",
+        "{detail}, or give {member} more memory",
     )
     """The data has outgrown a member's memory limit, so the cluster accepts only deletes."""
     STATE_LIMIT = (
-        "the store holds {used_bytes} bytes of keys and values, the limit is {limit_bytes}",
-        "delete something, or raise state_bytes (`kvraft limits`)",
+        "the store holds {used_bytes} bytes of keys and values, and the limit is {limit_bytes}",
+        "delete keys, or raise state_bytes (`kvraft limits`)",
     )
     """The store has reached the `state_bytes` limit, and accepts only deletes."""
     OUTCOME_LIMIT = (
         "writes with an idempotency key or a session are refused: the stored results of earlier "
-        "ones take {used_bytes} bytes, which is the limit",
+        "writes take {used_bytes} bytes, which is the limit",
         "wait until they expire, or raise outcome_bytes (`kvraft limits`)",
     )
     """The results stored for deduplicating retries have reached the `outcome_bytes` limit."""
     SESSION_LIMIT = (
         "new clients are refused: {sessions} sessions are open, which is the limit",
-        "look for programs that open too many, or raise sessions (`kvraft limits`)",
+        "find the programs that open too many sessions, or raise sessions (`kvraft limits`)",
     )
     """The number of open client sessions has reached the `sessions` limit."""
 
     # -- Settings and certificates
-    SETTINGS_INVALID = "{detail}; this node runs, but could not start again"
+    SETTINGS_INVALID = "{detail}; this node keeps running, but could not start again"
     """The settings of a running node have become invalid, so a restart would fail."""
     REJOIN_UNSET = (
-        "the settings do not have rejoin = true: if all data directories were missing one day, "
-        "because volumes are not mounted, an empty store would begin by itself",
-        "set it, or rejoin = false for a store that may do that",
+        "the settings do not have rejoin = true: if all data directories were ever missing, for "
+        "example with unmounted volumes, the nodes would bootstrap an empty store",
+        "set rejoin = true, or rejoin = false to accept that risk",
     )
     """A node of a multi-node cluster runs without an explicit `rejoin` setting."""
     REJOIN_UNSET_AFTER_GROWTH = (
         "this store has grown beyond one node, and its settings do not have rejoin = true: if this "
-        "node's directory were missing one day, it would begin an empty store beside the others"
+        "node's directory were ever missing, the node would bootstrap a separate, empty store"
     )
     """A node that started alone now has peers, but runs without `rejoin = true`."""
     SHARED_CA = (
@@ -287,13 +296,15 @@ class Code(Enum):
         "remove the option once all nodes have certificates",
     )
     """A node runs with `--peer-tls-optional`, and so accepts peers without TLS."""
-    TLS_FILES_INVALID = "{detail}; the node uses what it read before, and cannot start again"
+    TLS_FILES_INVALID = (
+        "{detail}; the node keeps using the previous files, but could not start again"
+    )
     """A node cannot reload its changed TLS files, and keeps using the previous files."""
     TLS_UNUSABLE_FOR_GRPC = "gRPC is unusable: {detail}"
     """The gRPC library cannot use the loaded TLS certificate or key."""
-    CERTIFICATE_EXPIRING = "{certificate} ends on {date}", "renew it"
+    CERTIFICATE_EXPIRING = "{certificate} expires on {date}", "renew it"
     """A TLS certificate that the node uses will expire soon."""
-    CERTIFICATE_EXPIRED = "{certificate} has ended on {date}", "renew it"
+    CERTIFICATE_EXPIRED = "{certificate} expired on {date}", "renew it"
     """A TLS certificate that the node uses has expired."""
 
     def __init__(self, fact: str, advice: str = "") -> None:

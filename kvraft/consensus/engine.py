@@ -74,7 +74,7 @@ class RaftEngine:
     ) -> None:
         """`peers` are the other initial members; a configuration in the log replaces them."""
         if name in peers or len(set(peers)) != len(peers):
-            raise ValueError(f"members have different names; these are {name}, {', '.join(peers)}")
+            raise ValueError(f"member names must be unique, got {name}, {', '.join(peers)}")
         by_the_log = identity.addresses.join or identity.metadata.addresses
         timing, flow, switches = timing or Timing(), flow or Flow(), switches or Switches()
         journal = Journal(
@@ -208,7 +208,7 @@ class RaftEngine:
         shared = self._shared
         index = shared.syncobj.applied
         term = shared.journal.term_at(index)
-        assert term is not None, "the log begins behind what is applied"
+        assert term is not None, "the applied entry is in the log"
         sink = shared.disk.create(index, term)
         return index, OwnSnapshot(shared, self._receiver, self._retention.trim, index, sink)
 
@@ -293,7 +293,7 @@ class RaftEngine:
         self._handshake.reached(ack)
         if restarted:
             self._suspect(peer)
-            self._unreachable(peer, "has started again")
+            self._unreachable(peer, "has restarted")
         elif peer == self._elections.leader:
             self._elections.leader_answered()
         self._compare_history(peer)
@@ -544,7 +544,7 @@ class RaftEngine:
     def _lead(self, leader: LeaderState, now: float) -> None:
         shared, limit_ms = self._shared, self._shared.timing.election_max_ms
         if not self._membership.permissions.may_replicate:
-            self._elections.reason = "this node must not lead any more"
+            self._elections.reason = "this node is no longer allowed to lead"
             shared.syncobj.resign()
             return
         if shared.switches.check_quorum and not leader.contact.has_quorum(now, limit_ms):
@@ -623,7 +623,9 @@ class RaftEngine:
         stalled = now - self._stalled_since > limit
         if stalled and not self._shared.disk_stalled:
             self._shared.counters["disk_stalls"] += 1
-            self._shared.runtime.event(f"its disk has not answered for {limit:.1f} s: goes silent")
+            self._shared.runtime.event(
+                f"the disk has hung for {limit:.1f} s: this node will not lead"
+            )
         self._shared.disk_stalled = stalled
 
     # -- SyncObj
@@ -637,7 +639,7 @@ class RaftEngine:
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
             # Dropped: `Elections` answers vote requests, `AppendReceiver` answers appends,
             # and `Proposals` has failed the pending commands when this node lost leadership.
-            self._shared.fatal(f"SyncObj sends a message of the unknown kind {kind}")
+            self._shared.fatal(f"SyncObj sent a message of the unknown type {kind}")
         return True
 
     def _apply(self, payload: bytes) -> None:
@@ -669,6 +671,7 @@ class RaftEngine:
         if new == LEADER:
             shared.counters["terms_led"] += 1
             shared.counters["leader_changes"] += 1
+            # The leader checker of `kvraft chaos` parses the start of this line.
             shared.runtime.event(f"leads term {shared.term}: {self._elections.reason}")
             for peer in shared.peers:
                 self._compare_history(peer)

@@ -272,7 +272,7 @@ def encode(message: Message) -> bytes:
         text = f"{message.name}\n{message.address}"
         return _HEAD.pack(_MOVED_TYPE, VERSION, message.term) + text.encode()
     except struct_error as error:
-        raise ValueError(f"{message!r} does not fit the wire: {error}") from error
+        raise ValueError(f"{message!r} cannot be encoded: {error}") from error
 
 
 def decode(data: bytes) -> Message:
@@ -280,11 +280,11 @@ def decode(data: bytes) -> Message:
     try:
         kind, version, term = _HEAD.unpack_from(data)
     except struct_error:
-        raise ProtocolError(f"message of {len(data)} bytes, too short for its head") from None
+        raise ProtocolError(f"message of {len(data)} bytes is too short for a header") from None
     if version != VERSION:
-        raise ProtocolError(f"message of version {version}; this node speaks {VERSION}")
+        raise ProtocolError(f"unsupported message version {version}; expected {VERSION}")
     if term > TERM_MAX:
-        raise ProtocolError(f"term {term} is no honest term")
+        raise ProtocolError(f"term {term} is implausibly high")
     reader = _READERS.get(kind)
     if reader is not None:
         return reader(data, term)
@@ -350,7 +350,7 @@ def _decode_append(data: bytes, term: int) -> Append:
     except struct_error:
         raise ProtocolError(f"append of {len(data)} bytes is cut short") from None
     if at != len(data):
-        raise ProtocolError(f"append with {len(data) - at} bytes behind its entries")
+        raise ProtocolError(f"append with {len(data) - at} bytes after its entries")
     return Append(term, sequence, previous, previous_term, commit, tuple(entries))
 
 
@@ -371,7 +371,7 @@ def _decode_application(data: bytes, term: int) -> ApplicationMessage:
 def _decode_moved(data: bytes, term: int) -> Moved:
     name, _, address = data[_HEAD.size :].decode(errors="surrogateescape").partition("\n")
     if not (name and address and (name + address).isprintable()):
-        raise ProtocolError("a member's address that is empty or unprintable")
+        raise ProtocolError("a member's name or address is empty or unprintable")
     return Moved(term, name, address)
 
 

@@ -92,7 +92,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     with new.client() as kv:
         warnings = {each.code: each.fields for each in kv.status()[0].warnings}
     assert warnings["NOT_ADDED"] == {"node": "n4", "address": new.peer}
-    with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that has begun"):
+    with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that is already"):
         kv.begin_cluster()
 
     with machines["n2"].client() as kv:
@@ -113,7 +113,7 @@ def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machi
     n1, n2, n3 = machines.values()
     n2.join(n1)
     n3.join(n2)
-    n3.says(f"n3 is refused by the node of --join, at {n2.peer}: n2 knows no members yet")
+    n3.says(f"n3 is refused by the node of --join, at {n2.peer}: n2 does not know the members")
     assert "waits to be added" not in n3.log
 
 
@@ -124,7 +124,7 @@ def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines
         kv.add_members({"n2": str(free_addresses(1)[0])})
     n2.join(n1)
     n2.says(
-        "n2 does not hear every member: its address at n1 does not lead here",
+        "n2 gets no connection from some members: its address at n1 is wrong",
         "`kvraft member list`",
     )
 

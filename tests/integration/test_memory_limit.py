@@ -118,5 +118,5 @@ def test_small_nodes_hold_a_state_that_larger_ones_wrote(idle_cluster: LocalClus
         overwrite(cluster, count, 30)
         start(cluster)  # with its old state it needs more than a node that rejoins
         wait_caught_up(cluster)
-        assert "receives snapshot" in small.log.read_text()
+        assert "receiving snapshot" in small.log.read_text()
         assert max(map(peak, nodes)) < LIMIT

@@ -212,8 +212,8 @@ def site(tmp_path):
 
 def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
     site.start("12")
-    until(lambda: "not there yet: n3; for a new store, run" in site.log("1"), LIMIT_S)
-    assert "n3 is not there" in site.run(STATUS)[1]
+    until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"), LIMIT_S)
+    assert "n3 is not reachable" in site.run(STATUS)[1]
     site.begin(BEGIN)
     site.done("kvraft put k v")
     site.start("3")
@@ -425,7 +425,7 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST), LIMIT_S)
     site.stop("3")
     site.done("kvraft put without n3")
-    until(lambda: "the log differs from the settings, and says: n1 is at" in site.log("2"), LIMIT_S)
+    until(lambda: "the settings differ from the log, in which n1 is at" in site.log("2"), LIMIT_S)
 
 
 def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
@@ -449,7 +449,7 @@ def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
 
     shutil.rmtree(site.data("1"))
     site.start("1", SERVE_FIRST)
-    until(lambda: "n1 waits, as its" in site.run("kvraft status")[1], LIMIT_S)
+    until(lambda: "n1 is waiting, because" in site.run("kvraft status")[1], LIMIT_S)
     status, told = site.run(BEGIN_FIRST)
     assert (status, "a cluster that does not include n1" in told) == (1, True), told
     site.stop("2", signal.SIGKILL)

@@ -75,7 +75,9 @@ def test_two_missing_data_directories_are_not_replaced_by_empty_ones(machines):
         machine.data.rename(away.with_suffix(f".{machine.name}"))
     for machine in machines.values():
         machine.start(list(machines.values()))
-    line = machines["n1"].says("WARNING", "n1 takes no part yet", "n3 has the data of cluster")
+    line = machines["n1"].says(
+        "WARNING", "n1 is not participating yet", "n3 has the data of cluster"
+    )
     assert "check --data-dir and its volume" in line
     machines["n2"].says("n3 has the data of cluster")
     assert not any(machine.leads_or_follows() for machine in machines.values())
@@ -96,8 +98,8 @@ def test_two_missing_data_directories_are_not_replaced_by_empty_ones(machines):
 def test_a_first_start_names_the_missing_member_and_can_go_on_without_it(machines):
     for machine in machines.of("n1 n2"):
         machine.start(list(machines.values()))
-    line = machines["n1"].says("WARNING", "n3 is not there")
-    assert "kvraft begin --without n3" in line
+    line = machines["n1"].says("WARNING", "n3 is not reachable")
+    assert "kvraft bootstrap --without n3" in line
     assert not machines["n1"].leads_or_follows()
     stranger = kvraft("--endpoints", machines["n1"].endpoint, "begin", "--without", "n4")
     assert stranger.exit_code == 1
@@ -190,7 +192,9 @@ def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):
         machine.stop()
         shutil.rmtree(machine.data)
         machine.start(everyone, "--restore", str(backup))
-        machine.says("takes no part yet", "was restored from a backup", "has the data of cluster")
+        machine.says(
+            "is not participating yet", "was restored from a backup", "has the data of cluster"
+        )
     assert not any(machine.leads_or_follows() for machine in everyone)
     saved = machines.folder / "newest.kvraft"
     machines["n3"].stop()
@@ -215,9 +219,11 @@ def test_changed_names_in_peers_change_nothing_and_the_node_says_so(machines, na
             machines.add(name, name)
     machines["n1"].stop()
     machines["n1"].start(machines.of(names))
-    machines["n1"].says("WARNING", "the log differs from the settings, and says: n4 is no member")
+    machines["n1"].says("WARNING", "the settings differ from the log, in which n4 is not a member")
     machines["n4"].start(machines.of(names))
-    machines["n4"].says("refuses us", "n4 is no member of this cluster, which is n1, n2, n3")
+    machines["n4"].says(
+        "refuses us", "n4 is not a member of this cluster, whose members are n1, n2, n3"
+    )
     machines["n2"].stop()
     put(machines["n1"], "k")
     assert value(machines["n3"], "k") == b"x"
@@ -294,7 +300,7 @@ def test_a_copied_cluster_with_one_address_of_production_harms_nothing(machines)
     until(lambda: len(writer.acknowledged) > 60)
     for copy in staging:  # the address of n3 is still production's
         copy.start([*staging, machines["n3"]])
-        copy.says("WARNING", "comes with a different disk, or a copy of it")
+        copy.says("WARNING", "has a different disk than the registered one, or a copy of that disk")
     written = len(writer.acknowledged)
     until(lambda: len(writer.acknowledged) > written + 50)
     acknowledged = writer.stop()
@@ -329,7 +335,10 @@ def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
     double = machines.add("new", "n1")
     machines["n1"].copy_to(double)
     double.start(machines.of("n1 n2 n3"))
-    double.says("WARNING", "n1 comes with a different disk, or a copy of it; stop it")
+    double.says(
+        "WARNING",
+        "n1 has a different disk than the registered one, or a copy of that disk; stop it",
+    )
     machines["n2"].says("WARNING", "refused n1", "stop it if it is a copy")
     put(machines["n1"], "k")
     machines["n1"].stop()
@@ -344,7 +353,10 @@ def test_who_was_away_while_a_copy_was_in_use_comes_back_by_itself(machines):
     double = machines.add("new", "n1")
     machines["n1"].copy_to(double)
     double.start(machines.of("n1 n2 n3"))
-    double.says("WARNING", "n1 comes with a different disk, or a copy of it; stop it")
+    double.says(
+        "WARNING",
+        "n1 has a different disk than the registered one, or a copy of that disk; stop it",
+    )
     double.stop()
     machines["n2"].stop()
     machines["n3"].start(machines.of("n1 n2 n3"))
@@ -434,7 +446,7 @@ def test_old_copies_on_two_nodes_do_not_truncate_the_third_log(machines):
 
 
 def stopped(machines):
-    return [machine for machine in machines if "it stays stopped until" in machine.log]
+    return [machine for machine in machines if "the node stays stopped until" in machine.log]
 
 
 # -- --rejoin in the settings
@@ -463,7 +475,7 @@ def test_nodes_with_rejoin_begin_a_cluster_only_on_command(machines):
     everyone = list(machines.values())
     for machine in everyone:
         machine.start(everyone, "--rejoin")
-    until(lambda: all("as its data directory is empty" in machine.log for machine in everyone))
+    until(lambda: all("its data directory is empty" in machine.log for machine in everyone))
     assert not any(machine.leads_or_follows() for machine in everyone)
     begin(machines["n2"])
     machines.serve()

@@ -149,7 +149,7 @@ def test_a_follower_still_tells_that_an_old_entry_is_another(world):
     tell(world, "A", "B", again)
     world.run(0.5)
 
-    assert "two clusters have gone on from one" in stopped(world, "B")
+    assert "two clusters have run on copies" in stopped(world, "B")
 
 
 @damages

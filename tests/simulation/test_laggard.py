@@ -229,7 +229,7 @@ def test_a_node_that_cannot_get_nearer_slows_nobody_and_holds_nothing_for_long(c
 
     cluster.world.until(lambda: cluster.kept() < TAIL_ENTRIES, PATIENCE_S + 2)
 
-    assert "gets no nearer" in cluster.warnings()
+    assert "is not catching up" in cluster.warnings()
     assert cluster.status().counters["writes_slowed"] == 0
 
 

@@ -186,7 +186,7 @@ def test_a_log_that_was_not_cut_after_a_snapshot_is_detected(world, nemesis):
     nemesis.schedule(fault("snapshot_in_lag", "C", "A", seconds=3.0, amount=0.2))
     with (
         MUTANTS["log_not_cut_after_snapshot_install"].apply(),
-        pytest.raises(RecordError, match="behind entry"),
+        pytest.raises(RecordError, match="after entry"),
     ):
         world.run(3.5)
 

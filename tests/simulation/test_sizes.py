@@ -46,7 +46,7 @@ def test_a_single_node_that_may_rejoin_begins_only_when_it_is_told_to():
         world.restart("A")
         world.run(5.0)
         assert world.leader() is None
-        assert "kvraft begin" in status(world, "A").problems[0].advice
+        assert "kvraft bootstrap" in status(world, "A").problems[0].advice
 
         assert ask(world, "A", lambda engine: engine.bootstrap(())) is None
 

@@ -188,7 +188,7 @@ class ScriptedNode:
         return {"n1": "127.0.0.1:4379", "n2": "127.0.0.1:4389"}
 
     def begin(self, without: Collection[str]) -> str | None:
-        return f"{self.name} belongs to a cluster that has begun already"
+        return f"{self.name} belongs to a cluster that is already bootstrapped"
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
         done(self.hashes)

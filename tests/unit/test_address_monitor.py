@@ -43,7 +43,7 @@ def test_a_lost_address_is_told_while_there_is_no_other_one(monkeypatch):
         watch = watched([])
         looking = asyncio.create_task(watch.run(0.001))
         await asyncio.to_thread(
-            until, lambda: "no client reaches n1:4379" in "".join(map(str, watch.problems()))
+            until, lambda: "no client can reach n1:4379" in "".join(map(str, watch.problems()))
         )
         looking.cancel()
         with suppress(asyncio.CancelledError):

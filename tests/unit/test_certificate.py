@@ -25,7 +25,7 @@ def test_the_end_is_read(year):
     assert (found.end, found.key) == (end, "P-256")
 
 
-@pytest.mark.parametrize(("days", "verb"), [(-1, "has ended"), (10, "ends"), (300, "")])
+@pytest.mark.parametrize(("days", "verb"), [(-1, "expired"), (10, "expires"), (300, "")])
 def test_a_node_warns_of_a_certificate_that_ends_soon(tmp_path, days, verb):
     authority = trustme.CA()
     now = datetime.now(UTC).replace(microsecond=0)

@@ -358,8 +358,11 @@ BAD = [
     (["--peers", "n1=127.0.0.1:1,n2=127.0.0.1:2"], "3, 5 or 7 members, got 2"),
     (["--peers", "n1"], "--peers: expected NAME=HOST:PORT, got 'n1'"),
     (["--peers", "n1=127.0.0.1"], "--peers n1: expected HOST:PORT, got '127.0.0.1'"),
-    (["--peers", "n1=127.0.0.1:99999"], "a port is 1 to 65535, got 99999"),
-    (["--peers", "n1=h:1,n2=n2..example:2,n3=h:3"], "--peers n2: 'n2..example' is no name"),
+    (["--peers", "n1=127.0.0.1:99999"], "the port must be 1 to 65535, got 99999"),
+    (
+        ["--peers", "n1=h:1,n2=n2..example:2,n3=h:3"],
+        "--peers n2: 'n2..example' is not a valid host name",
+    ),
     (["--peers", "n1=h:1,n1=h:2,n3=h:3"], "'n1' is given twice"),
     (["--peers", "n1=h:1,n2=h:1,n3=h:3"], "h:1 is given twice"),
     (["--peers", ""], "--peers is missing"),

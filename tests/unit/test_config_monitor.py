@@ -33,7 +33,7 @@ async def make_mistakes(tmp_path):
     await asyncio.sleep(0.1)
     assert not [*watch.problems()]
     file.write_text(GOOD.replace("name", "nmae", 1))
-    await told("unknown option 'nmae' (did you mean name?); this node runs, but could not start")
+    await told("unknown option 'nmae' (did you mean name?); this node keeps running, but")
     file.unlink()
     await told("cannot read")
     file.write_text(GOOD)

@@ -147,7 +147,7 @@ class Replay:
         if record.version != VERSION:
             raise RecordError(
                 f"log record {record.sequence} has version {record.version}, "
-                f"this node knows {VERSION}: run the version that wrote it, or a newer one"
+                f"but this node supports {VERSION}: run the release that wrote it, or a newer one"
             )
         try:
             self._apply(record)
@@ -181,7 +181,7 @@ class Replay:
         if self.entries and entry.log_index != self.entries[-1].log_index + 1:
             raise RecordError(
                 f"log record {sequence} adds entry {entry.log_index} "
-                f"behind entry {self.entries[-1].log_index}"
+                f"after entry {self.entries[-1].log_index}"
             )
         self.entries.append(entry)
         self.sequences.append(sequence)
@@ -210,7 +210,7 @@ def _members(data: bytes) -> Members:
         disks[data[at : at + size].decode()] = disk_id
         at += size
     if at != len(data):
-        raise RecordError(f"a member table with {len(data) - at} bytes behind it")
+        raise RecordError(f"the member table record has {len(data) - at} trailing bytes")
     return Members(cluster_id, index, disks)
 
 
@@ -356,7 +356,9 @@ class Journal:
             return
         entry = Entry(command, index, term)
         if index != self.entries[-1].log_index + 1:
-            raise JournalError(f"entry {index} behind entry {self.entries[-1].log_index}")
+            raise JournalError(
+                f"cannot append entry {index} after entry {self.entries[-1].log_index}"
+            )
         self._sequences.append(self._append(ADD, pack_add(entry)))
         self.entries.append(entry)
         self._on_add(entry)
@@ -364,7 +366,7 @@ class Journal:
     def clear(self) -> None:
         """Raise JournalError, except while SyncObj adopts a snapshot that `reset` has recorded."""
         if not self._adopting:
-            raise JournalError("SyncObj cleared the log on its own")
+            raise JournalError("SyncObj tried to clear the log")
 
     def deleteEntriesFrom(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
         """Truncate the log from list position `at`, where it conflicts with the leader's log."""
@@ -378,7 +380,7 @@ class Journal:
 
     def deleteEntriesTo(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
         """Raise JournalError, because SyncObj's own log compaction is disabled."""
-        raise JournalError(f"SyncObj compacted its log at {at}")
+        raise JournalError(f"SyncObj tried to compact the log at position {at}")
 
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
         """Return an entry, or a size-limited prefix of a slice.
@@ -419,7 +421,7 @@ class Journal:
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
         if term < self.vote.term:
-            raise JournalError(f"term {term} after term {self.vote.term}")
+            raise JournalError(f"the term cannot go back from {self.vote.term} to {term}")
         spent = self.vote.spent and term == self.vote.term
         self._set_vote(Vote(term, voted_for, spent, self.vote.rejoined))
 
@@ -503,8 +505,8 @@ class Journal:
             return
         if self.first_index > index and self.first_index > FIRST_INDEX:
             raise JournalError(
-                f"the log begins at entry {self.first_index}, the snapshot ends at {index}: "
-                "entries between are missing",
+                f"the log begins at entry {self.first_index}, but the snapshot ends at {index}: "
+                "the entries between are missing",
                 "restore the directory, or start with --rejoin",
             )
         if term > self.vote.term:
@@ -683,7 +685,7 @@ class QueuedSnapshot:
         self._writer.submit(lambda: self._opened().abort(), lambda _: None)
 
     def _opened(self) -> SnapshotWriter:
-        assert self._file is not None, "the writer created it first"
+        assert self._file is not None, "the writer thread creates the file first"
         return self._file
 
 

@@ -104,7 +104,9 @@ class NoPoller:
 
     def subscribe(self, descr: object, callback: object, mask: object) -> NoReturn:
         """Raise an error: SyncObj has no sockets here, and its notification pipe is disabled."""
-        raise UntestedLibraryError(f"SyncObj wants to wait for {descr}: {callback}, {mask}")
+        raise UntestedLibraryError(
+            f"SyncObj unexpectedly polls the descriptor {descr}: {callback}, {mask}"
+        )
 
     def unsubscribe(self, descr: object) -> None:
         """Do nothing, as nothing was subscribed."""
@@ -189,15 +191,13 @@ class SyncObjNode:
         finally:
             library.createJournal, library.createPoller = original
         if asked != [None, "auto"]:
-            raise UntestedLibraryError(
-                f"SyncObj did not take the journal and the poller given to it: {asked}"
-            )
+            raise UntestedLibraryError(f"SyncObj did not use kvraft's journal and poller: {asked}")
         if machine.raftCommitIndex != self._journal.commit:
-            raise UntestedLibraryError("SyncObj starts with another commit index than it was given")
+            raise UntestedLibraryError("SyncObj did not start with the journal's commit index")
         if machine.raftCurrentTerm != self._journal.vote.term:
-            raise UntestedLibraryError("SyncObj starts in another term than its journal says")
+            raise UntestedLibraryError("SyncObj did not start in the journal's term")
         if machine._methodToID.get("entry_v0") != 0:  # noqa: SLF001 (its decorators use it too)
-            raise UntestedLibraryError("SyncObj numbers replicated methods in another way")
+            raise UntestedLibraryError("SyncObj assigned an unexpected replicated method ID")
         return machine
 
     # -- state

@@ -67,7 +67,7 @@ class AddressBook:
         return [
             f"{name} is at {self.recorded[name]}, not at {address}"
             if name in self.recorded
-            else f"{name} is no member"
+            else f"{name} is not a member"
             for name, address in sorted(given.items())
             if address and self.recorded.get(name) not in ("", address)
         ]

@@ -85,7 +85,7 @@ def _data_of(hello: Hello, name: str) -> str | None:
         return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):
         other = "with another disk of" if hello.members.get(name) else "without"
-        return f"has begun {other} {name}"
+        return f"has bootstrapped {other} {name}"
     return None
 
 

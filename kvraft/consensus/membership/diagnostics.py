@@ -13,11 +13,12 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
 REMOVED_ADVICE: Final = (
-    "was removed from its cluster, and does not run on this data any more; to add it again, start "
+    "was removed from its cluster, and can no longer run on this data directory; to add it again, "
+    "start "
     "it on an empty directory with --join, and run `kvraft member add`"
 )
 STOPPED_ADVICE: Final = (
-    "it stays stopped until you have decided which data to keep: see `kvraft resume --help`"
+    "the node stays stopped until you have decided which data to keep: see `kvraft resume --help`"
 )
 
 
@@ -68,7 +69,9 @@ class Diagnostics:
             return unknown or self._joining(facts, mine, leader)
         if facts.is_uninitialized:
             what = "was restored from a backup" if self._local.identity.origin else "is empty"
-            context = f"{self._shared.name} takes no part yet. Its data directory {what}, and "
+            context = (
+                f"{self._shared.name} is not participating yet. Its data directory {what}, and "
+            )
             return [each.after(context) for each in self._bootstrap.obstacles(self._hello())]
         if leader is not None:
             # A one-way connection is harmless until a node fails, but hard to diagnose then.
@@ -107,7 +110,7 @@ class Diagnostics:
         with_data = sorted(hello.name for hello in self._links.seen() if hello.cluster_id)
         missing = ", ".join(peer for peer in self._shared.peers if not self._links[peer].up)
         if facts.is_uninitialized and leader is None and not with_data:
-            absent = f"; not there yet: {missing}" if missing else ""
+            absent = f"; not connected yet: {missing}" if missing else ""
             return [Code.DIRECTORY_EMPTY.of(node=mine.name, detail=absent)]
         doing = "joining" if mine.is_learner else "rejoining"
         joining = Code.JOINING.of(

@@ -43,7 +43,7 @@ class CommittedHistory:
                 f"the log ends at entry {journal.last_index}, but entry {kept.log_index} was "
                 "committed on this disk: the directory is damaged, or was copied while it was "
                 "in use",
-                "use a whole copy, or start on an empty directory with --rejoin",
+                "use a complete copy, or start on an empty directory with --rejoin",
             )
 
     @property
@@ -101,12 +101,13 @@ class CommittedHistory:
         parted = self._divergence_index(hello)
         if parted is not None:
             self._contradicted(
-                f"{hello.name} and this node have committed different entries, from {parted} on"
+                f"{hello.name} and this node have committed different entries from index {parted} "
+                "on"
             )
         elif self._leads_without(theirs):
             self._contradicted(
                 f"{hello.name} has committed entry {theirs.log_index}, which this node lacks "
-                "though it leads"
+                "although it is the leader"
             )
         else:
             self._learn(hello.term_starts)

@@ -73,7 +73,7 @@ class Handshake:
             if not view.holder_ignores_pings:
                 self._links.send(name, Ping(self._shared.term, hello.boot_id))
         if Effect.EVICT_HOLDER in effects:
-            why = "it does not answer any more, and another process has come under its name"
+            why = "the peer no longer responds, and another process has claimed its name"
             self._shared.runtime.reset(name, why, warning=True)
             link.asked_at = now
         if Effect.ROTATE_IDS in effects:
@@ -143,7 +143,7 @@ class Handshake:
         The process may run on an old copy, so other processes with the same disk ID are accepted.
         """
         hello = self._links[peer].hello
-        assert hello is not None, f"{peer} has answered"
+        assert hello is not None, f"{peer} has responded, so its HELLO is known"
         reason = Code.LOST_ENTRIES.of(node=peer, index=acknowledged)
         self._distrusted[self._distrust_key(hello)] = reason
         self._membership.suspect(hello.disk_id)
@@ -161,7 +161,7 @@ class Handshake:
         if hello is None:
             return True
         if not history.can_compare(hello):
-            why = "its history is to be compared before its snapshot is taken"
+            why = "a new HELLO is needed to compare histories before accepting its snapshot"
             self._shared.runtime.reset(peer, why)
             return False
         self._replacing.add(hello.boot_id)

@@ -60,7 +60,7 @@ class DiskIdRotation:
             return
         self._draw()
         self._shared.runtime.wake()
-        text = "a copy of a member's directory is in use: the members take identities that it lacks"
+        text = "a copy of a member's directory is in use: the members rotate their disk IDs"
         self._shared.runtime.event(text, warning=True)
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
@@ -106,7 +106,7 @@ class DiskIdRotation:
         if not self._local.identity.next_disk_id:  # the member table now lists the new ID
             self._since = None
             return
-        assert self._since is not None, "something is pending"
+        assert self._since is not None, "a rotation is pending"
         limit_s = shared.timing.election_max_ms / 1000
         if now - self._told_at > limit_s:  # a reconnecting peer may have missed the announcement
             self._told_at = now

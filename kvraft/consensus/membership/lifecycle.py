@@ -204,7 +204,7 @@ class Membership:
         """Reconnect for a new HELLO if a leader's or candidate's last HELLO said "rejoining"."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
-            self._shared.runtime.reset(peer, "it has joined since it connected")
+            self._shared.runtime.reset(peer, "its HELLO predates its rejoin")
 
     def suspect(self, disk_id: int) -> None:
         """Stop counting processes with this disk ID until their log is verified as complete."""
@@ -276,7 +276,7 @@ class Membership:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
             self._transition(Event.CONTRADICTED)
-            self._shared.runtime.event(f"takes part no more: {reason}", warning=True)
+            self._shared.runtime.event(f"this node stops participating: {reason}", warning=True)
 
     def stop_permanently(self, reason: str) -> NoReturn:
         """Stop until an operator decides which data to keep: this may be the only good copy."""
@@ -305,13 +305,13 @@ class Membership:
         if strangers:
             return f"{', '.join(strangers)}: not among the other members"
         if identity.cluster_id or not (self.facts.is_uninitialized or identity.rejoining):
-            return f"{self._shared.name} belongs to a cluster that has begun already"
+            return f"{self._shared.name} belongs to a cluster that is already bootstrapped"
         if not self._shared.configuration.voters or self.configurations.is_recorded:
-            return f"{self._shared.name} joins a cluster that has begun already"
+            return f"{self._shared.name} joins a cluster that is already bootstrapped"
         initial = self.bootstrap_check.members(self.hello(), without)
         if initial is None:
             obstacles = self.bootstrap_check.obstacles(self.hello(), without)
-            return "; ".join(map(str, obstacles)) or "a majority must be heard"
+            return "; ".join(map(str, obstacles)) or "a majority of the members must be reachable"
         self._record_initial(initial)
         self._greet_again()
         return None
@@ -325,14 +325,14 @@ class Membership:
         self._transition(Event.BOOTSTRAPPED)
         self._greet_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
         self._shared.runtime.event(
-            f"{self._shared.name} may vote: it has heard all that it needs to"
+            f"{self._shared.name} may vote: it has recorded the initial members"
         )
 
     def _greet_again(self) -> None:
         """Reconnect once, so that peers that cannot reach everyone learn the initial members."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
-            self._shared.runtime.reset(peer, "says again who is heard")
+            self._shared.runtime.reset(peer, "reconnecting to announce the initial members")
 
     def _finish_joining(self) -> None:
         """Become an active member once this node's whole log is durable."""

@@ -34,7 +34,8 @@ class ClusterName:
             return None
         if self.name not in ("", name):
             return (
-                f"the cluster {name} keeps its name, and --cluster says {self.name}; {COPY_ADVICE}"
+                f"the cluster {name} cannot be renamed, but --cluster says {self.name}; "
+                f"{COPY_ADVICE}"
             )
         self._save(name)
         self.name, self._is_agreed = name, True

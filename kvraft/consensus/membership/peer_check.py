@@ -172,7 +172,9 @@ def check_disk(view: View, hello: Hello) -> Problem | None:
     name, mine = hello.name, view.own.name
     same_cluster = hello.cluster_id == view.own.cluster_id != 0
     knows_another = hello.members.get(mine, 0) not in (0, *view.own_disk_ids)
-    detail = f"knows another one of {mine}" if knows_another and not view.must_join else ""
+    detail = (
+        f"has registered another disk for {mine}" if knows_another and not view.must_join else ""
+    )
     if same_cluster and (detail := detail or _history_fault(view, hello)):
         return Code.HISTORY_MISMATCH.of(node=name, peer=mine, detail=detail)
     if not view.expected_disk or (same_cluster and hello.members_index > view.own.members_index):
@@ -189,7 +191,7 @@ def _history_fault(view: View, hello: Hello) -> str:
     if view.own_history_is_old:
         return ""  # this node may be the outdated copy, and then stops itself
     if view.history_differs:
-        return "has committed other entries"
+        return "has committed different entries"
     # Trust a member that lists the new disk, or a node that missed many terms could never follow
     # it.
     is_vouched_for = any(
@@ -197,7 +199,7 @@ def _history_fault(view: View, hello: Hello) -> str:
         for peer, other in view.hellos.items()
     )
     if view.sends_snapshot and not (view.shows_history or is_vouched_for):
-        return f"does not show that it has what {view.own.name} has committed"
+        return f"cannot prove that it has the committed entries of {view.own.name}"
     return ""
 
 

@@ -219,6 +219,6 @@ class PeerSet:
     def _warn_of_differences(self) -> None:
         found = self._book.differences()
         if found and found != self._told:
-            text = f"the log differs from the settings, and says: {'; '.join(found)}"
+            text = f"the settings differ from the log, in which {'; '.join(found)}"
             self._shared.runtime.event(text, warning=True)
         self._told = found

@@ -97,7 +97,7 @@ class Dispatcher:
         message = m.decode(data)
         term = self._shared.term
         if message.term > term + TERM_JUMP_MAX and term > 0:
-            raise ProtocolError(f"{peer} speaks in term {message.term}, this node is in {term}")
+            raise ProtocolError(f"{peer} sent term {message.term}, implausibly far above {term}")
         kind = type(message)
         self._routes[kind](peer, message)
         if kind not in _NO_WAKE:

@@ -405,7 +405,7 @@ class Elections:
         """Let SyncObj decide the vote; grant a repeated request too, as responses can be lost."""
         syncobj, journal = self._shared.syncobj, self._shared.journal
         if message.term > self._shared.term:
-            self.reason = f"{peer} stands for election in it"
+            self.reason = f"{peer} started an election"
         syncobj.request_vote(peer, message.term, message.last_index, message.last_term)
         return journal.vote.term == message.term and journal.vote.voted_for == peer
 

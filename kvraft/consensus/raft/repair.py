@@ -16,8 +16,8 @@ from kvraft.storage.errors import StorageError
 from kvraft.storage.scrub import Damage, Part, Progress
 from kvraft.storage.snapshot_file import SnapshotFile
 
-REPAIRING: Final = "this node goes on, and replaces the file by what it has in memory"
-REPAIRED: Final = "the damaged files are replaced, and a pass over all files has found no more"
+REPAIRING: Final = "this node keeps running, and rewrites the file from memory"
+REPAIRED: Final = "the damaged files were replaced, and a check of all files found no more damage"
 
 
 class Repair:

@@ -63,7 +63,7 @@ class Proposals:
         command, done = self._queued.popleft() if self._queued else (b"", None)
         if done is None or command is not entry.command:
             self._shared.fatal(
-                f"SyncObj appends entry {entry.log_index}, which nobody proposed now"
+                f"SyncObj appended entry {entry.log_index}, which matches no pending proposal"
             )
         self._appended[entry.log_index] = done
 
@@ -147,8 +147,8 @@ class AppendReceiver:
         while skip < len(entries) and journal.term_at(base + skip + 1) == entries[skip].term:
             if not journal.holds(base + skip + 1, entries[skip].command):
                 self._membership.stop_permanently(
-                    f"{peer} has another entry {base + skip + 1} of the same term: two clusters "
-                    "have gone on from one"
+                    f"{peer} has a different entry {base + skip + 1} in the same term: two "
+                    "clusters have run on copies of the same data"
                 )
             skip += 1
         self._shared.counters["duplicates_trimmed"] += skip - first_given
@@ -231,8 +231,8 @@ class AppendReceiver:
 class State(Enum):
     """How appends are sent to a follower."""
 
-    PROBE = "one at a time, until an answer shows where its log matches ours"
-    REPLICATE = "ahead of the answers, up to a window"
+    PROBE = "one append at a time, until the follower's match index is known"
+    REPLICATE = "pipelined appends, up to the window size"
 
 
 class Pause(Enum):
@@ -240,8 +240,8 @@ class Pause(Enum):
 
     PROBE = "a probe is unanswered"
     WINDOW = "too many appends are unanswered"
-    LINK = "its link is full"
-    SNAPSHOT = "it is receiving a snapshot"
+    LINK = "the follower's connection is full"
+    SNAPSHOT = "the follower is receiving a snapshot"
 
 
 @dataclass(slots=True)
@@ -415,7 +415,7 @@ class Replication:
     ) -> Pause | None:
         shared = self._shared
         previous_term = shared.journal.term_at(previous)
-        assert previous_term is not None, f"entry {previous} is sent and not in the log"
+        assert previous_term is not None, f"the previous entry {previous} is not in the log"
         shared.last_append += 1
         append = Append(
             shared.term, shared.last_append, previous, previous_term, shared.syncobj.commit, part
@@ -469,8 +469,8 @@ class Replication:
         if message.index > shared.journal.last_index:
             if shared.switches.term_on_acks and self._membership.counts(peer):
                 shared.fatal(
-                    f"{peer} acknowledges entry {message.index}, our log ends at "
-                    f"{shared.journal.last_index}: one of the two logs is not what it claims"
+                    f"{peer} acknowledges entry {message.index}, but this log ends at "
+                    f"{shared.journal.last_index}: the two logs have diverged"
                 )
             return
         self._membership.has_compared(peer)

@@ -56,9 +56,9 @@ class SnapshotSender:
             self._repair.take_snapshot()
             return
         snapshot = self._shared.disk.pin()
-        assert snapshot is not None, "there is a newest one"
+        assert snapshot is not None, "a current snapshot exists"
         self._shared.counters["snapshots_sent"] += 1
-        self._shared.runtime.event(f"sends snapshot {snapshot.index} to {peer}")
+        self._shared.runtime.event(f"sending snapshot {snapshot.index} to {peer}")
         patience_s = self._shared.timing.election_min_ms / 1000
         self._to[peer] = Outgoing(snapshot, patience_s=patience_s)
         self.pump(peer)
@@ -282,7 +282,7 @@ class SnapshotReceiver:
         if self.incoming is not None:
             self.incoming.sink.abort()
         sink = self._shared.disk.create(message.index, message.snapshot_term)
-        self._shared.runtime.event(f"receives snapshot {message.index} from {peer}")
+        self._shared.runtime.event(f"receiving snapshot {message.index} from {peer}")
         self.incoming = _Incoming(
             peer, message.term, message.index, message.snapshot_term, message.total, sink
         )
@@ -313,7 +313,7 @@ class SnapshotReceiver:
     def _adopt(self, incoming: _Incoming, loading: Loading) -> None:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
-            shared.fatal(f"leads, and lacks snapshot {index} that another leader sent")
+            shared.fatal(f"this leader lacks snapshot {index}, which another leader sent")
         # A log that lacks the snapshot's last entry has no committed entries after the snapshot.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):

@@ -36,7 +36,7 @@ class Transfer:
         elif to == shared.name:
             done(None)
         elif to is not None and to not in shared.peers:
-            done(NotHandedOver(f"{to} is no member of this cluster"))
+            done(NotHandedOver(f"{to} is not a member of this cluster"))
         elif to in shared.configuration.learners:
             done(NotHandedOver(f"{to} is a learner, and cannot lead yet", silent=True))
         elif not shared.peers:
@@ -48,12 +48,14 @@ class Transfer:
         now = self._shared.runtime.now()
         if to is None or not self._in_contact(leader, to, now):
             who = "no follower answers" if to is None else f"{to} does not answer"
-            done(NotHandedOver(f"{who} as a voter; {self._shared.name} leads on", silent=True))
+            done(
+                NotHandedOver(f"{who} as a voter; {self._shared.name} remains leader", silent=True)
+            )
             return
         limit = self._shared.timing.election_max_ms / 1000
         self.current = _Transfer(to, now + limit, done)
         leader.proposals.holding = True
-        self._shared.runtime.event(f"hands leadership to {to}")
+        self._shared.runtime.event(f"transferring leadership to {to}")
         self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:

@@ -39,7 +39,7 @@ HELLO_VERSION = 1
 _MAGIC = b"KVRF"
 TLS_RECORDS = (b"\x15", b"\x16")
 """First bytes of a TLS alert and of a TLS handshake."""
-SAME_ON_ALL = "give --peer-tls-* to all nodes or to none"
+SAME_ON_ALL = "set --peer-tls-* on all nodes or on none"
 _PRELUDE = struct.Struct(">4sHBHI")
 _CHECKED = struct.Struct(">4sHBH")  # the prelude without its checksum
 _HELLO, _ACK, _REFUSED = 1, 2, 3
@@ -105,21 +105,21 @@ class HelloReader:
             return None
         _, version, kind, length, checksum = _PRELUDE.unpack_from(self._held)
         if kind not in self._kinds:
-            raise ProtocolError(f"handshake message of kind {kind} where {self._kinds} were due")
+            raise ProtocolError(f"handshake message of kind {kind}; expected one of {self._kinds}")
         if length > MAX_BODY_BYTES:
-            raise ProtocolError(f"a handshake of {length} bytes; at most {MAX_BODY_BYTES}")
+            raise ProtocolError(f"the handshake has {length} bytes; the limit is {MAX_BODY_BYTES}")
         if version != HELLO_VERSION and kind != _REFUSED:
             raise UnknownHelloVersionError(
-                f"HELLO version {version} is not spoken here, only {HELLO_VERSION}: "
-                "run versions of kvraft that are neighbours"
+                f"HELLO version {version} is not supported, only {HELLO_VERSION}: run adjacent "
+                "releases of kvraft on all nodes"
             )
         body = self._held[_PRELUDE.size :]
         if len(body) < length:
             return None
         if len(body) > length:
-            raise ProtocolError("bytes behind the handshake message")
+            raise ProtocolError("unexpected bytes after the handshake message")
         if crc32(body, crc32(self._held[: _CHECKED.size])) != checksum:
-            raise ProtocolError("a handshake message with a wrong checksum")
+            raise ProtocolError("the handshake message has a wrong checksum")
         return read_refusal(_text(body)) if kind == _REFUSED else _hello(body)
 
 
@@ -192,12 +192,12 @@ def _bounded(what: str, text: str, limit: int) -> bytes:
 
 def _hello(body: bytes) -> Hello:
     if len(body) < _FIXED.size:
-        raise ProtocolError(f"a HELLO of {len(body)} bytes; at least {_FIXED.size}")
+        raise ProtocolError(f"the HELLO has {len(body)} bytes; the minimum is {_FIXED.size}")
     *ids, rejoining, members_index, name_size, endpoint_size = _FIXED.unpack_from(body)
     cluster_id, origin, disk_id, boot_id, low, high, command = ids
     endpoint_at = _FIXED.size + name_size
     if len(body) < endpoint_at + endpoint_size:
-        raise ProtocolError("a HELLO that is shorter than it says")
+        raise ProtocolError("the HELLO is shorter than its length fields say")
     name = _text(body[_FIXED.size : endpoint_at])
     if not name or name_size > MAX_NAME_BYTES:
         raise ProtocolError(f"a node name of {name_size} bytes; must be 1 to {MAX_NAME_BYTES}")
@@ -219,7 +219,7 @@ def _hello(body: bytes) -> Hello:
     hello = _with_added(first, added) if added else first
     texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
     if not "".join(texts).isprintable():  # these texts are written to the log
-        raise ProtocolError("a HELLO with unprintable text")
+        raise ProtocolError("the HELLO contains unprintable text")
     return hello
 
 
@@ -233,12 +233,12 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
             disk_id, size = _MEMBER.unpack_from(data, at)
             at += _MEMBER.size + size
             if at > len(data):
-                raise ProtocolError("a HELLO that is shorter than it says")
+                raise ProtocolError("the HELLO is shorter than its length fields say")
             members[_text(data[at - size : at])] = disk_id
         found = [_START.unpack_from(data, at + number * _START.size) for number in range(starts)]
         fields = _read_tagged(data, at + starts * _START.size)
     except struct.error:
-        raise ProtocolError("a HELLO that is shorter than it says") from None
+        raise ProtocolError("the HELLO is shorter than its length fields say") from None
     flags = int.from_bytes(fields.get(_FLAGS_OF_NODE, b""))
     return replace(
         hello,
@@ -263,7 +263,7 @@ def _read_tagged(data: bytes, at: int) -> dict[int, bytes]:
         tag, size = _TAG.unpack_from(data, at)
         at += _TAG.size + size
         if at > len(data):
-            raise ProtocolError("a HELLO that is shorter than it says")
+            raise ProtocolError("the HELLO is shorter than its length fields say")
         fields[tag] = data[at - size : at]
     return fields
 
@@ -272,7 +272,7 @@ def _text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise ProtocolError("a handshake with text that is not UTF-8") from None
+        raise ProtocolError("the handshake contains text that is not UTF-8") from None
 
 
 # -- The byte stream of one direction, without I/O
@@ -447,7 +447,7 @@ class LinkReceiver:
             counter, word, checksum = unpack_from(data, offset)
             length = word >> 8
             if counter != self.pieces:
-                raise ProtocolError(f"piece {counter} where {self.pieces} was due")
+                raise ProtocolError(f"received piece {counter}, expected piece {self.pieces}")
             if not 0 < length <= piece_bytes:
                 raise ProtocolError(f"a piece of {length} bytes; must be 1 to {piece_bytes}")
             start = offset + HEADER_BYTES
@@ -474,7 +474,7 @@ class LinkReceiver:
         size = self._sizes[lane] + len(payload)
         limit = self._flow.message_bytes
         if size > limit:
-            raise ProtocolError(f"a message longer than {limit} bytes")
+            raise ProtocolError(f"a message is longer than {limit} bytes")
         parts = self._parts[lane]
         parts.append(payload)
         self._sizes[lane] = size
@@ -524,7 +524,7 @@ class EventLimiter:
             self._said[subject] = (last, left_out + 1)
             return
         self._said[subject] = (now, 0)
-        more = f" ({left_out} more like it before)" if left_out else ""
+        more = f" ({left_out} similar lines suppressed)" if left_out else ""
         self._event(text + more, warning=warning)
 
 
@@ -634,7 +634,7 @@ def read_address(text: str) -> Address:
     if not colon or not host or not port.isascii() or not port.isdigit():
         raise ValueError(f"expected HOST:PORT, got {text!r}")
     if not 0 < int(port) < 1 << 16:
-        raise ValueError(f"a port is 1 to 65535, got {port}")
+        raise ValueError(f"the port must be 1 to 65535, got {port}")
     address = Address(host.removeprefix("[").removesuffix("]"), int(port))
     host = address.host
     if re.search(r"[\s/=;,@'\"]", host) or (":" in host and address.is_named):
@@ -642,7 +642,7 @@ def read_address(text: str) -> Address:
     try:
         host.encode("idna")  # raises the same error as a DNS lookup would
     except UnicodeError:
-        raise ValueError(f"{host!r} is no name that a host can have") from None
+        raise ValueError(f"{host!r} is not a valid host name") from None
     return address
 
 

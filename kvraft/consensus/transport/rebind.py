@@ -57,9 +57,9 @@ class ListenerRebinder:
             try:
                 self._listener.move(present, await listen(here))
             except PeerListenError as error:
-                text = f"{self._at.host} leads to {host} now, but this node {error}"
+                text = f"{self._at.host} now resolves to {host}, but this node {error}"
                 self._events.say("own address", text, warning=True)
             else:
                 self._events.say(
-                    "moved", f"listening for peers on {here}, as {self._at.host} leads there now"
+                    "moved", f"listening for peers on {here}, the new address of {self._at.host}"
                 )

@@ -76,7 +76,7 @@ class InboundConnection(asyncio.Protocol):
         if self.hello is not None:
             return self.hello.name
         name = self._transport.get_extra_info("peername") if self._transport else None
-        return f"a stranger at {Address(*name[:2])}" if name else "a stranger"
+        return f"an unknown host at {Address(*name[:2])}" if name else "an unknown host"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -103,7 +103,7 @@ class InboundConnection(asyncio.Protocol):
         except OSError as error:
             # This OSError comes from the node itself; asyncio would mistake it for a network error.
             self._loop.call_exception_handler(
-                {"message": f"a message of {self.peer} failed", "exception": error}
+                {"message": f"handling a message from {self.peer} failed", "exception": error}
             )
             self.abort()
 
@@ -136,7 +136,7 @@ class InboundConnection(asyncio.Protocol):
             self.abort()
             return
         if refused is not None:
-            who = hello.name if hello.name in self._plane.peers else "a stranger"
+            who = hello.name if hello.name in self._plane.peers else "an unknown host"
             self._refuse(refused, who, with_code=hello.reads_codes)
             return
         assert self._transport is not None
@@ -265,7 +265,7 @@ class OutboundConnection(asyncio.Protocol):
         if not self._sender.push(message, bulk=bulk):
             if not bulk:
                 self._plane.counters["control_overflows"] += 1
-                self.abort("its control buffer is full: the peer does not read")
+                self.abort("the control buffer is full: the peer is not reading")
             return False
         self._plane.counters["messages_sent"] += 1
         if not (self._is_in_outbox or self._paused):
@@ -304,7 +304,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def _take_answer(self, data: bytes) -> None:
         if self.ack is not None:
-            raise ProtocolError("bytes flow backwards after HELLO-ACK")
+            raise ProtocolError("the peer sent data on our outbound connection")
         answer = self._reader.feed(data)
         if answer is None:
             return
@@ -505,7 +505,9 @@ class Acceptor:
             self._plane.counters["handshakes_timed_out"] += 1
         except OSError as error:
             self._plane.counters["handshakes_failed"] += 1
-            self._plane.events.say("handshake", f"a stranger's connection failed: {cause(error)}")
+            self._plane.events.say(
+                "handshake", f"an inbound connection failed before its HELLO: {cause(error)}"
+            )
 
     def _accepted(self, connection: InboundConnection) -> None:
         hello = connection.hello
@@ -559,7 +561,7 @@ class Dialer:
         self._task.cancel()
         self._lookup.close()
         if self.connection is not None:
-            self.connection.abort("it is no member")
+            self.connection.abort("the peer is not a member")
 
     async def close(self) -> None:
         """Stop dialling, and close after sending the queued messages for at most `close_ms`."""
@@ -640,7 +642,7 @@ class Dialer:
             self.failing_since = asyncio.get_running_loop().time()
         why = failure.reason
         if self._peer == ANY_MEMBER:
-            why += " (it must be a member's port for peers, with TLS on both sides or on none)"
+            why += " (--join must name a member's peer port, with TLS on both sides or on none)"
         problem = Code.PEER_UNREACHABLE.of(peer=self._peer, address=self._address, detail=why)
         self.failure = problem if failure.by_peer is None else None
         if not failure.refused:  # a refusal has already been logged

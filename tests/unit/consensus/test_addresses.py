@@ -62,7 +62,7 @@ def test_a_copy_with_addresses_of_its_own_does_not_dial_the_original():
 def test_differences_are_named():
     found = book_of(Addresses("a:1", {"b": "b:0", "x": "x:1"})).differences()
 
-    assert found == ["b is at b:1, not at b:0", "x is no member"]
+    assert found == ["b is at b:1, not at b:0", "x is not a member"]
 
 
 def test_a_joining_node_rejoins_and_tells_where_it_listens():

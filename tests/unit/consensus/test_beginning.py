@@ -22,9 +22,9 @@ def test_nobody_votes_before_all_have_been_heard(cluster):
     cluster.restart("A", "B")
     cluster.run(8.0)
     assert cluster.leader() is None
-    assert "A takes no part yet" in problems(cluster, "A")
-    assert "C is not there" in problems(cluster, "A")
-    assert "`kvraft begin --without C`" in problems(cluster, "A")
+    assert "A is not participating yet" in problems(cluster, "A")
+    assert "C is not reachable" in problems(cluster, "A")
+    assert "`kvraft bootstrap --without C`" in problems(cluster, "A")
     cluster.restart("C")
     cluster.until(cluster.leader)
     cluster.run(1.0)
@@ -39,7 +39,9 @@ def test_a_restored_cluster_gets_its_own_advice_for_a_missing_member(cluster):
         disk.kill()
     cluster.restart("A", "B")
     cluster.run(1.0)
-    advice = "C is not there; start it; only if its machine and data are gone: `kvraft begin"
+    advice = (
+        "C is not reachable; start it; only if its machine and data are gone, run `kvraft bootstrap"
+    )
     assert advice in problems(cluster, "A")
 
 
@@ -47,10 +49,10 @@ def test_a_missing_member_can_be_given_up_once(cluster):
     cluster.restart("A", "B")
     cluster.run(1.0)
     assert begin(cluster, "A", "X") == "X: not among the other members"
-    assert "C is not there" in begin(cluster, "A")
+    assert "C is not reachable" in begin(cluster, "A")
     assert begin(cluster, "A", "C") is None
     cluster.until(lambda: ledger(cluster, "A").state.cluster_id)  # B has heard that it may vote too
-    assert begin(cluster, "A", "C") == "A belongs to a cluster that has begun already"
+    assert begin(cluster, "A", "C") == "A belongs to a cluster that is already bootstrapped"
     cluster.restart("C")
     cluster.until(process(cluster, "C").is_member)
     assert problems(cluster, "C") == ""
@@ -59,7 +61,7 @@ def test_a_missing_member_can_be_given_up_once(cluster):
 def test_one_node_alone_begins_no_cluster(cluster):
     cluster.restart("A")
     cluster.run(1.0)
-    assert "a majority must be heard" in begin(cluster, "A", "B", "C")
+    assert "a majority of the members must be reachable" in begin(cluster, "A", "B", "C")
 
 
 def test_all_nodes_may_crash_after_the_first_has_heard_everybody(cluster):
@@ -111,7 +113,7 @@ def test_two_lost_disks_of_three_are_not_for_rejoin(cluster):
     cluster.restart(*cluster.names)
     cluster.run(6.0)
     assert cluster.leader() is None
-    assert "only A has data, and that is no majority" in problems(cluster, "B")
+    assert "only A has data, which is not a majority" in problems(cluster, "B")
 
 
 def test_a_member_with_an_old_address_of_another_is_named_before_it_matters(cluster):
@@ -121,7 +123,7 @@ def test_a_member_with_an_old_address_of_another_is_named_before_it_matters(clus
     cluster.network.reset("B", "A")
     cluster.run(cluster.settings.timing.rejoin_report_ms / 1000 + 1.0)
     assert status(cluster, "A").leader == status(cluster, "B").leader == "C"
-    assert "its address in --peers of B does not lead here" in problems(cluster, "A")
+    assert "its address in --peers of B is wrong" in problems(cluster, "A")
     assert not problems(cluster, "B")
     assert not problems(cluster, "C")
     cluster.heal()

@@ -59,7 +59,7 @@ def handed_over(world, to):
 def test_a_transfer_to_a_dead_node_is_refused_and_writes_go_on(world):
     world.crash("B")
     (refused,) = handed_over(world, "B")
-    assert (refused.silent, refused.why) == (True, "B does not answer as a voter; A leads on")
+    assert (refused.silent, refused.why) == (True, "B does not answer as a voter; A remains leader")
     write(world)
 
 

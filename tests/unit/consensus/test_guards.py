@@ -74,7 +74,7 @@ def test_an_exception_in_apply_stops_the_node(world, monkeypatch):
 def test_a_name_twice_is_refused():
     with World(3) as world:
         world["A"].peers = ("A", "B", "B", "C")
-        with pytest.raises(ValueError, match="members have different names"):
+        with pytest.raises(ValueError, match="member names must be unique"):
             world.boot()
 
 
@@ -101,7 +101,7 @@ def test_malformed_bytes_are_counted_and_nothing_else(world, data):
 
 
 def test_an_impossibly_high_term_is_refused(world):
-    with pytest.raises(ProtocolError, match="speaks in term"):
+    with pytest.raises(ProtocolError, match="implausibly far above"):
         tell(world, "A", "B", HigherTerm(world["B"].term + (1 << 20) + 1))
     assert world["B"].term < 100
 
@@ -117,7 +117,7 @@ def test_a_leader_that_votes_for_another_says_why_it_leads_no_more(world):
     term, last = world["A"].term, world["A"].log.last_index
     tell(world, "B", "A", VoteRequest(term + 1, last, term, forced=True))
     assert status(world, "A").role is Role.FOLLOWER
-    lost = f"has no leader in term {term + 1}: B stands for election in it"
+    lost = f"has no leader in term {term + 1}: B started an election"
     assert lost in process(world, "A").events
 
 
@@ -199,7 +199,7 @@ def test_a_newcomer_with_other_committed_entries_is_refused(world, newcomer):
     begin, first, *later = newcomer.term_starts
     other = replace(newcomer, term_starts=[begin, first._replace(term=first.term + 1), *later])
     refused = ask(world, "A", lambda engine: engine.check_hello(other))
-    assert "has committed other entries" in refused.fact
+    assert "has committed different entries" in refused.fact
 
 
 def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcomer):
@@ -209,7 +209,7 @@ def test_a_newcomer_shows_its_history_before_its_snapshot_is_taken(world, newcom
     term = world["A"].term + 1
     tell(world, "B", "A", messages.SnapshotChunk(term, 1000, term, 0, 1, 1000, b"x"))
     refused = ask(world, "A", lambda engine: engine.check_hello(silent))
-    assert "does not show that it has what A has committed" in refused.fact
+    assert "cannot prove that it has the committed entries of A" in refused.fact
     assert ask(world, "A", lambda engine: engine.check_hello(newcomer)) is None
 
 

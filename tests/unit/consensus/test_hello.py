@@ -102,7 +102,7 @@ def test_an_unknown_version_is_recognised_and_a_refusal_of_any_version_is_read(m
     monkeypatch.setattr(codec, "HELLO_VERSION", 9)
     hello, refused = encode_hello(HELLO), encode_refused(as_text("too old"), with_code=False)
     monkeypatch.undo()
-    with pytest.raises(UnknownHelloVersionError, match=r"version 9 is not spoken here, only 1"):
+    with pytest.raises(UnknownHelloVersionError, match=r"version 9 is not supported, only 1"):
         HelloReader(answer=False).feed(hello)
     assert HelloReader(answer=True).feed(refused) == as_text("too old")
 
@@ -131,12 +131,12 @@ def body(name=b"n1", name_size=None, endpoint_size=0):
         (b"\x16\x03\x01", "it uses TLS, and this node does not"),
         (encode_ack(HELLO), "kind 2"),
         (encode_refused(as_text("no"), with_code=True), "kind 3"),
-        (encode_hello(HELLO) + b"x", "bytes behind"),
+        (encode_hello(HELLO) + b"x", "bytes after"),
         (encode_hello(HELLO)[:-1] + b"\x00", "wrong checksum"),
-        (codec._framed(1, bytes(2_049)), "handshake of 2049 bytes; at most 2048"),
-        (codec._framed(1, b""), "HELLO of 0 bytes; at least 50"),
-        (codec._framed(1, body(name_size=3)), "shorter than it says"),
-        (codec._framed(1, body(endpoint_size=1)), "shorter than it says"),
+        (codec._framed(1, bytes(2_049)), "handshake has 2049 bytes; the limit is 2048"),
+        (codec._framed(1, b""), "HELLO has 0 bytes; the minimum is 50"),
+        (codec._framed(1, body(name_size=3)), "shorter than its length fields say"),
+        (codec._framed(1, body(endpoint_size=1)), "shorter than its length fields say"),
         (codec._framed(1, body(name=b"")), "node name of 0 bytes"),
         (codec._framed(1, body(name=b"x" * 65)), "node name of 65 bytes; must be 1 to 64"),
         (codec._framed(1, body(name=b"\xff\xfe")), "not UTF-8"),
@@ -210,7 +210,7 @@ def test_a_hello_without_the_added_fields_leaves_them_unknown():
 def test_added_fields_that_end_early_are_malformed(cut):
     body = codec._hello_body(HELLO)
     if cut < len(codec._added(HELLO, 1_000)):
-        with pytest.raises(ProtocolError, match="shorter than it says"):
+        with pytest.raises(ProtocolError, match="shorter than its length fields say"):
             HelloReader(answer=False).feed(codec._framed(1, body[:-cut]))
 
 

@@ -112,14 +112,14 @@ def test_durable_index_follows_the_disk_through_cuts():
 
 
 def test_a_gap_is_refused():
-    with pytest.raises(JournalError, match="entry 9 behind entry 3"):
+    with pytest.raises(JournalError, match="entry 9 after entry 3"):
         filled(2).add(command("x"), 9, 1)
 
 
 def test_the_term_never_falls():
     journal = Journal(Log())
     journal.setCurrentTerm(3, None)
-    with pytest.raises(JournalError, match="term 2 after term 3"):
+    with pytest.raises(JournalError, match="from 3 to 2"):
         journal.setCurrentTerm(2, None)
 
 
@@ -248,7 +248,7 @@ def test_a_spent_vote_lasts_for_its_term_only():
         (Rec(1, TERM, 1, pack_vote(Vote(1)) + b"\xff"), "malformed"),
         (
             Rec(1, MEMBERS, 1, pack_members(Members(1, 1, {"a": 1})) + b"x"),
-            "behind",
+            "trailing bytes",
         ),
     ],
 )
@@ -260,7 +260,7 @@ def test_a_record_that_makes_no_sense_stops_the_start(record, text):
 def test_entries_out_of_order_stop_the_start():
     journal = filled(3)
     del journal._log.found[1]
-    with pytest.raises(RecordError, match="adds entry 4 behind entry 2"):
+    with pytest.raises(RecordError, match="adds entry 4 after entry 2"):
         reopened(journal)
 
 

@@ -147,9 +147,9 @@ def test_impossible_piece_size_is_refused(piece_bytes):
 @pytest.mark.parametrize(
     ("stream", "why"),
     [
-        (piece(1, b"x"), "piece 1 where 0 was due"),
-        (piece(0, b"x") + piece(0, b"x"), "piece 0 where 1 was due"),
-        (piece(0, b"x") + piece(2, b"x"), "piece 2 where 1 was due"),
+        (piece(1, b"x"), "piece 1, expected piece 0"),
+        (piece(0, b"x") + piece(0, b"x"), "piece 0, expected piece 1"),
+        (piece(0, b"x") + piece(2, b"x"), "piece 2, expected piece 1"),
         (piece(0, b""), "piece of 0 bytes"),
         (piece(0, b"x" * 17)[:HEADER_BYTES], "piece of 17 bytes"),
         (piece(0, b"x", flags=4 | LAST), "unknown piece flags 0x6"),

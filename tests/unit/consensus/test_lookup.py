@@ -154,7 +154,7 @@ async def test_a_name_that_leads_to_another_machine_is_told_and_not_followed(mon
         names.hosts = []
         await b.saw.until(lambda: any("cannot look up b.example" in each for each in b.saw.lines))
         names.hosts = ["192.0.2.1"]
-        told = "b.example leads to 192.0.2.1 now, but this node cannot listen for peers on"
+        told = "b.example now resolves to 192.0.2.1, but this node cannot listen for peers on"
         await b.saw.until(lambda: any(told in each for each in b.saw.lines))
         names.hosts = ["127.0.0.1"]
         async with running(a):

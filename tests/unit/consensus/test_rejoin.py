@@ -38,7 +38,7 @@ def test_the_former_disk_is_refused_after_the_rejoin(world):
     ("other", "says"),
     [
         ({"cluster_id": 78}, "belongs to cluster"),
-        ({"name": "Z"}, "Z is no member"),
+        ({"name": "Z"}, "Z is not a member"),
         ({"cluster_id": 0, "origin": 5}, "backup"),
         ({"protocol_min": 9, "protocol_max": 9}, "protocol"),
     ],
@@ -63,4 +63,4 @@ def test_a_rejoining_node_says_who_cannot_reach_it(world):
     rejoin(world, "B")
     world.run(6.0)
     said = process(world, "B").events
-    assert any("address in --peers of A does not lead here" in text for text in said)
+    assert any("address in --peers of A is wrong" in text for text in said)

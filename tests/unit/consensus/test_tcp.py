@@ -205,7 +205,7 @@ async def test_a_silent_cut_keeps_the_other_direction_talking():
             await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
             assert b.saw.messages == []
             assert b.counters["malformed_frames"] == 1
-            assert "piece 1 where 0 was due" in b.saw.lines[-1]
+            assert "piece 1, expected piece 0" in b.saw.lines[-1]
             await b.saw.until(lambda: b.saw.count("in up", "a") == 2)
     finally:
         await relay.close()
@@ -299,7 +299,7 @@ async def test_the_wrong_node_is_named_and_keeps_the_connection_that_is_meant_fo
     addresses = dict(zip("abc", free_addresses(3), strict=True))
     a, c = make("a", addresses, dial={"b": addresses["c"]}), make("c", addresses)
     async with running(c, a):
-        refusal = "b refuses us: c answers at its address in --peers of a; correct that"
+        refusal = "b refuses us: a dialled a member's address, but c answers there; correct --peers"
         await a.saw.until(lambda: refusal in str(a.saw.lines))
         await c.saw.until_up("a")
         assert (a.saw.count("out up", "b"), c.saw.count("in up", "a")) == (0, 1)
@@ -407,7 +407,7 @@ async def test_data_in_the_wrong_direction_closes_the_connection():
         b.transport._acceptor.connection("a")._transport.write(b"hello?")
         await a.saw.until(lambda: a.saw.count("out down", "b") == 1)
         assert a.counters["malformed_frames"] == 1
-        assert "bytes flow backwards" in a.saw.lines[-1]
+        assert "sent data on our outbound connection" in a.saw.lines[-1]
 
 
 async def test_close_delivers_what_was_sent_and_calls_no_handler():

@@ -28,14 +28,15 @@ async def test_both_logs_name_the_side_without_tls(contexts):
     secured, plain = make("a", addresses, **contexts), make("b", addresses)
     async with running(plain, secured):
         for node, words in (
-            (secured, "a stranger's connection failed: it does not use TLS, and this node does;"),
+            (secured, "an inbound connection failed .*: it does not use TLS, and this node does;"),
             (secured, "cannot reach b at .*: it ended the TLS handshake, and may not use TLS;"),
             (
                 plain,
-                "closed a connection of a stranger at .*: it uses TLS, and this node does not;",
+                "closed a connection of an unknown host at .*: it uses TLS, "
+                "and this node does not;",
             ),
         ):
-            told = re.compile(f"{words} give --peer-tls-\\* to all nodes or to none")
+            told = re.compile(f"{words} set --peer-tls-\\* on all nodes or on none")
             await node.saw.until(lambda node=node, told=told: any(map(told.match, node.saw.lines)))
 
 

@@ -110,12 +110,12 @@ def test_damage_is_a_protocol_error_or_another_message(message, data):
         (b"", "too short"),
         (b"\x0a\x02" + bytes(8), "version 2"),
         (b"\xff\x01" + bytes(8), "unknown message type 255"),
-        (b"\x0a\x01" + b"\xff" * 8, "no honest term"),
+        (b"\x0a\x01" + b"\xff" * 8, "implausibly high"),
         (b"\x0a\x01" + bytes(9), "must be 10"),
         (messages.encode(Append(5, 1, 1, 1, 1, ()))[:-1] + b"\xff", "claims"),
         (
             messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"x"), 2, 4),))) + b"!",
-            "behind",
+            "after its entries",
         ),
         (messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))), "entry of term 6"),
         (messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))), "entry of term 2"),
@@ -129,7 +129,7 @@ def test_errors_name_the_malformed_part(data, text):
 
 
 def test_numbers_out_of_range_are_an_error_of_the_sender():
-    with pytest.raises(ValueError, match="does not fit the wire"):
+    with pytest.raises(ValueError, match="cannot be encoded"):
         messages.encode(messages.HigherTerm(-1))
 
 

@@ -43,7 +43,7 @@ def test_the_smallest_member_decides_and_is_named(rig):
 
     assert (denied.reason, denied.outcome) == (Reason.NO_SPACE, Outcome.NOT_APPLIED)
     assert "n2 may use 100 MiB" in denied.message
-    assert denied.advice == "delete something, or give n2 more"
+    assert denied.advice == "delete something, or give n2 more memory"
 
     tell(rig, n2=400)
     assert put(rig, 1, 1) is None
