@@ -408,7 +408,6 @@ class RaftEngine:
         self._tick_syncobj(now)
 
     def _tick_syncobj(self, now: float) -> None:
-        """Let SyncObj commit, apply and send."""
         left = self._shared.syncobj.tick_if_needed(now)
         self._after_tick()
         if left:

@@ -30,7 +30,7 @@ class Failure(Enum):
     NOT_LEADER = "not the leader"
     NO_QUORUM = "no quorum"
     LEADERSHIP_LOST = "leadership lost after proposing"
-    """The entry may still commit: the outcome is unknown."""
+    """The proposed entry may still commit, so the outcome is unknown."""
 
 
 @dataclass(frozen=True, slots=True)

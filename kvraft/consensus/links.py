@@ -93,7 +93,7 @@ class Links:
         return self._of[peer]
 
     def add(self, peer: str) -> None:
-        """Track a new member. Its refusals are listed after those of older members."""
+        """Register a new member, so that refusals are listed in the order of the members' age."""
         self._of.setdefault(peer, Link())
 
     def peek(self, name: str) -> Link:

@@ -34,7 +34,6 @@ class Configuration:
         return len(self.voters) // 2 + 1
 
     def is_quorum(self, names: Iterable[str]) -> bool:
-        """Return whether a majority of the voters is among these names."""
         return len(self.voters.intersection(names)) >= self.majority
 
     def reached(self, positions: Mapping[str, Position], start: Position) -> Position:

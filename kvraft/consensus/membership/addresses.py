@@ -21,7 +21,6 @@ class Addresses:
 
     @property
     def given(self) -> dict[str, str]:
-        """The addresses of `peers` and of `join`."""
         return {**self.peers, ANY_MEMBER: self.join} if self.join else {**self.peers}
 
 

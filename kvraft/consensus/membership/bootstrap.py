@@ -15,8 +15,6 @@ from kvraft.problems import Code, Problem
 
 
 class InitialMembers(NamedTuple):
-    """The members with which a cluster is bootstrapped."""
-
     disks: Mapping[str, int]  # 0 for a member that was not reached
     origin: int  # digest of the backup that a member was restored from; 0 if all are empty
 

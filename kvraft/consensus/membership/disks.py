@@ -17,8 +17,6 @@ _KEPT_DISK_IDS: Final = 64
 
 
 class DiskTable:
-    """Maps the names of the members to their disk IDs."""
-
     def __init__(self, shared: Shared, local: LocalNode) -> None:
         self._shared = shared
         self._local = local

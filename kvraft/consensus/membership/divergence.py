@@ -66,7 +66,7 @@ class CommittedHistory:
 
     @property
     def newest(self) -> Committed | None:
-        """The newest entry that is committed and durable here."""
+        """The newest entry that is committed and durable on this node."""
         shared, journal = self._shared, self._shared.journal
         index = min(shared.syncobj.commit, journal.durable_index)
         term = journal.term_at(index)

@@ -82,7 +82,7 @@ class DiskIdRotation:
         """
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
-        # After a restart, old entries are applied again.
+        # The index check skips old entries, which are applied again after a restart.
         if index >= old.index and is_listed and name in old.disks and name not in disks:
             self._draw()
 

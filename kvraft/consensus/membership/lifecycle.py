@@ -251,7 +251,7 @@ class Membership:
         is_at_home = addresses.get(self._shared.name) == settings.own
         given = settings.given if is_at_home else metadata.given
         noted = replace(metadata, addresses=addresses, given=given)
-        # After a restart, old entries are applied again.
+        # The index check skips old entries, which are applied again after a restart.
         if is_recorded and noted != metadata and index >= self.disks.stored.index:
             self.local.save_metadata(noted)
         self._transition(Event.MEMBERS_APPLIED)

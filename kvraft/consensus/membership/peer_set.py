@@ -108,7 +108,6 @@ class PeerSet:
             self._shared.runtime.dial_now(hello.name)
 
     def on_dial_failed(self, peer: str, address: str) -> None:
-        """Try the peer's next address."""
         if peer in self._dialled:
             self._book.failed(peer, address)
             self._dial(peer)

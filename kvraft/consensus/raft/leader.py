@@ -27,7 +27,7 @@ class LeaderState:
         peers: Sequence[str],
     ) -> None:
         self.may_propose = False
-        """Whether an entry of this term has been applied."""
+        """Whether this leader has applied an entry of its own term, and so may propose."""
         self.contact = LeaderContact(shared, links, membership)
         self.sender = SnapshotSender(shared, links, repair)
         self.replication = Replication(

@@ -38,8 +38,6 @@ class _Attempt:
 
 
 class Reads:
-    """All read barriers of one node."""
-
     def __init__(
         self, shared: Shared, links: Links, leadership: Leadership, first_nonce: int
     ) -> None:

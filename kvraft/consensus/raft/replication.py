@@ -434,7 +434,7 @@ class Replication:
         return Pause.WINDOW if len(follower.in_flight) >= shared.flow.window_appends else None
 
     def _parts(self, entries: Sequence[Entry]) -> list[tuple[Entry, ...]]:
-        """Split entries into appends of at most `append_bytes`."""
+        """Split entries into append messages of at most `append_bytes` each."""
         if len(entries) == 1:  # the hot path; `Proposals.propose` ensures that one entry fits
             return [tuple(entries)]
         limit, parts = self._shared.flow.append_bytes, []

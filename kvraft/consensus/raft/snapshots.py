@@ -188,7 +188,6 @@ class SnapshotReceiver:
         self._membership = membership
         self._handshake = handshake
         self.incoming: _Incoming | None = None
-        """The snapshot that is being received or installed."""
         self.disk_busy = False
         """Whether a local snapshot is being committed. Two commits must not overlap, because the
         older snapshot could end up as the current snapshot.

@@ -72,7 +72,6 @@ class InboundConnection(asyncio.Protocol):
 
     @property
     def peer(self) -> str:
-        """The peer's name, for log lines and callbacks."""
         if self.hello is not None:
             return self.hello.name
         name = self._transport.get_extra_info("peername") if self._transport else None
