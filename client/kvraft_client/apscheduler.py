@@ -1,12 +1,13 @@
-"""APScheduler 3 in several processes: together they run what one process with a persistent job
-store would run.
+"""Executors that let several APScheduler 3 processes share their jobs.
+
+Together, the processes produce the same runs as one process with a persistent job store.
 
     scheduler = BackgroundScheduler(executors={"default": OnceExecutor("shop")})
 
-For `AsyncIOScheduler` there is `AsyncIOOnceExecutor`.
+For `AsyncIOScheduler`, use `AsyncIOOnceExecutor`.
 """
 # mypy: disable-error-code="misc"
-# APScheduler has no types.
+# APScheduler has no type annotations, so mypy would reject subclasses of its classes.
 
 import asyncio
 import atexit
@@ -38,7 +39,7 @@ from kvraft_client.schedules import Schedule
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
 
 LOOP_ALIVE_S = 0.25
-"""A job is claimed only if its event loop has answered within this time."""
+"""The asyncio executor claims a job only if the event loop has responded within this time."""
 
 _CHANGES = {
     events.EVENT_JOB_ADDED: Change.ADDED,
@@ -54,23 +55,38 @@ _SCHEDULER_EVENTS = (
 )
 
 _exiting = Event()
-"""Set before the shared client is closed, so that no dispatcher opens another."""
+"""Set at exit before the shared client is closed, so that dispatchers do not open a new client."""
 atexit.register(_exiting.set)
 
 
 class OnceExecutor(BaseExecutor):
-    """An executor that runs each due job in a thread of one of the processes that have the job."""
+    """An APScheduler executor that runs each due job in exactly one of the processes that have it.
+
+    Jobs run in threads. The store holds each job's next fire time, so these options apply across
+    all processes:
+
+    - `misfire_grace_time`: a run that was due while no process was up still starts within this
+      time. None means no limit.
+    - `coalesce`: several missed runs become one run, or with False run one after another.
+    - `max_instances`: running instances in all processes count.
+    - `jitter`: one process draws the delay, and all processes use that delay.
+
+    An interval trigger whose `start_date` is missing or has microseconds continues from the stored
+    fire time. After `resume_job`, such an interval is counted from the start of this process
+    instead. A job that is added again after `remove_job` starts from the current time.
+    `EVENT_JOB_SUBMITTED` occurs in every process, but the events for a run's outcome occur in only
+    one.
+    """
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 10) -> None:
-        """Create the executor. It contacts the cluster in the background once it has jobs.
+        """The executor connects to the cluster in the background once it has jobs.
 
         Args:
-            name: processes with the same name share their jobs. A job is recognized by its ID, or
-                else by its function, arguments and trigger.
-            endpoints: the cluster; by default `KVRAFT_ENDPOINTS`.
-            max_workers: how many jobs run at once in threads. While all threads are busy, this
-                process leaves due jobs to the other processes.
-
+            name: The name of the schedule. Executors with the same name share their jobs; see
+                `name_of` for how jobs are matched.
+            endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+            max_workers: The number of threads for jobs. While all threads are busy, this process
+                leaves due jobs to the other processes.
         """
         super().__init__()
         self._schedule = Schedule(f"apscheduler/{name}", endpoints)
@@ -78,7 +94,12 @@ class OnceExecutor(BaseExecutor):
         self._in_threads: set[Future[Any]] = set()
 
     def start(self, scheduler: Any, alias: str) -> None:
-        """Begin to follow the jobs of a scheduler; the scheduler calls this."""
+        """Start tracking the jobs of a scheduler. APScheduler calls this method.
+
+        Args:
+            scheduler: The scheduler that owns this executor.
+            alias: The executor's name in that scheduler.
+        """
         super().start(scheduler, alias)
         self._alias = alias
         self._pool = ThreadPoolExecutor(self._max_workers)
@@ -90,12 +111,16 @@ class OnceExecutor(BaseExecutor):
         self._start_thread()
 
     def shutdown(self, wait: bool = True) -> None:  # noqa: FBT001, FBT002 - APScheduler's signature
-        """Stop claiming jobs; the scheduler calls this.
+        """Stop claiming jobs. APScheduler calls this method.
 
-        With `wait`, the jobs that are already due still run, and the call returns when they have
-        ended. It stops waiting for jobs to start if the store does not answer for 3 s.
+        A `date` job that is due but has not started is logged as a warning.
+
+        Args:
+            wait: Whether to run the jobs that are already due, and wait until they finish. If the
+                store does not respond for 3 s, the executor stops waiting for jobs that have not
+                started.
         """
-        if self._scheduler is None:  # it was removed before the scheduler started
+        if self._scheduler is None:  # the executor was removed before the scheduler started
             return
         self._scheduler.remove_listener(self._on_job_event)
         self._scheduler.remove_listener(self._on_scheduler_event)
@@ -115,11 +140,17 @@ class OnceExecutor(BaseExecutor):
         self._pool.shutdown(wait)
 
     def submit_job(self, job: Any, run_times: list[datetime]) -> None:
-        """Note that the scheduler has found a job due; the store decides when and where it runs.
+        """Accept a job that is due locally. APScheduler calls this method.
+
+        The job's record in the store decides when and in which process the job runs.
+
+        Args:
+            job: The job.
+            run_times: The fire times that the local scheduler considers due.
 
         Raises:
-            InvalidRequest: the job cannot be run by this executor. The scheduler logs the error.
-
+            InvalidRequest: The job needs an ID, or is a coroutine that this executor cannot await.
+                The scheduler logs the error.
         """
         self._check(job)
         now, last = datetime.now(UTC), run_times[-1]
@@ -131,7 +162,7 @@ class OnceExecutor(BaseExecutor):
 
     def _check(self, job: Any) -> None:
         name_of(job)
-        if iscoroutinefunction_partial(job.func):  # it would count as done without having run
+        if iscoroutinefunction_partial(job.func):  # a thread would never await the coroutine
             raise InvalidRequest(
                 f"{job.name} is a coroutine, which a thread does not await: use AsyncIOScheduler "
                 "with AsyncIOOnceExecutor"
@@ -141,7 +172,7 @@ class OnceExecutor(BaseExecutor):
 
     def _on_job_event(self, event: Any) -> None:
         change, key = _CHANGES[event.code], (event.jobstore, event.job_id)
-        if self._scheduler.running:  # else the jobs are read when the scheduler has started
+        if self._scheduler.running:  # jobs added earlier are read when the scheduler starts
             is_gone = change is Change.REMOVED
             self._notify(change, key, None if is_gone else self._scheduler.get_job(key[1], key[0]))
 
@@ -158,14 +189,15 @@ class OnceExecutor(BaseExecutor):
             self._send(Notice(change, now, key))
         else:
             at = job.next_run_time
-            is_new = change in (Change.ADDED, Change.SEEN)  # else the program has paused the job
+            # Any other change without a next run time means that the program paused the job.
+            is_new = change in (Change.ADDED, Change.SEEN)
             has_ended = is_new and not (at or job.trigger.get_next_fire_time(None, now))
             self._send(Notice(change, now, key, job, at, is_final=has_ended))
 
     def _can_run(self, job: Any) -> bool:
         try:
             self._check(job)
-        except InvalidRequest:  # `submit_job` reports it whenever the job is due
+        except InvalidRequest:  # `submit_job` raises this error whenever the job is due
             return False
         return bool(job.executor == self._alias)
 
@@ -173,7 +205,7 @@ class OnceExecutor(BaseExecutor):
         self._dispatcher.notices.append(notice)
         self._wakeup.set()
 
-    # -- The dispatcher's thread, and its view of the executor (`Host`)
+    # -- The dispatcher's thread, and the `Host` interface that the dispatcher calls
 
     def _start_thread(self) -> None:
         given = self._dispatcher, self._wakeup
@@ -181,8 +213,16 @@ class OnceExecutor(BaseExecutor):
         self._thread.start()
 
     def poll(self, key: tuple[str, str]) -> bool:
-        """See `Host`."""
-        if self._scheduler.running:  # else `shutdown` holds the lock that `get_job` needs
+        """Send a job's current state to the dispatcher. For internal use.
+
+        Args:
+            key: The alias of the job store, and the job's ID.
+
+        Returns:
+            False if APScheduler's job store failed.
+        """
+        # during shutdown, `get_job` would block on the scheduler's lock
+        if self._scheduler.running:
             try:
                 job = self._scheduler.get_job(key[1], key[0])
                 if self._scheduler.running:
@@ -193,7 +233,12 @@ class OnceExecutor(BaseExecutor):
         return True
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """See `Host`."""
+        """Return whether a thread is free for a job. For internal use.
+
+        Args:
+            job: The job that is due.
+            ahead: The number of other jobs that will start first.
+        """
         try:
             self._pool.submit(bool).cancel()
         except RuntimeError:  # the executor or the interpreter is shutting down
@@ -202,7 +247,11 @@ class OnceExecutor(BaseExecutor):
         return is_free or iscoroutinefunction_partial(job.func)
 
     def launch(self, batch: Batch) -> bool:
-        """See `Host`."""
+        """Start claimed runs. Return False if the executor has shut down. For internal use.
+
+        Args:
+            batch: The claimed runs of one job.
+        """
         try:
             super().submit_job(batch, batch.times)
         except RuntimeError:  # the pool, the event loop or the interpreter has shut down
@@ -230,22 +279,41 @@ class OnceExecutor(BaseExecutor):
 
 
 class AsyncIOOnceExecutor(OnceExecutor):
-    """For `AsyncIOScheduler`: coroutines run on its event loop, and functions in threads."""
+    """An `OnceExecutor` for `AsyncIOScheduler`.
+
+    Coroutines run on the scheduler's event loop, and plain functions run in threads. While the
+    event loop is blocked, this process leaves due jobs to the other processes.
+    """
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 32) -> None:
-        """Create the executor; the arguments are those of `OnceExecutor`."""
+        """The executor connects to the cluster in the background once it has jobs.
+
+        Args:
+            name: The name of the schedule. Executors with the same name share their jobs.
+            endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+            max_workers: The number of threads for jobs that are not coroutines.
+        """
         super().__init__(name, endpoints=endpoints, max_workers=max_workers)
         self._tasks: set[asyncio.Task[Any] | None] = set()
 
     def start(self, scheduler: Any, alias: str) -> None:
-        """Begin to follow the jobs of a scheduler; the scheduler calls this."""
+        """Start tracking the jobs of a scheduler. APScheduler calls this method.
+
+        Args:
+            scheduler: The scheduler that owns this executor.
+            alias: The executor's name in that scheduler.
+        """
         self._loop = scheduler._eventloop  # noqa: SLF001 - as APScheduler's own executor does
         self._context = copy_context()
         self._answered_at, self._is_asked = -inf, False
         super().start(scheduler, alias)
 
     def shutdown(self, wait: bool = True) -> None:  # noqa: ARG002, FBT001, FBT002 - as above
-        """Stop claiming jobs and cancel running coroutines, without blocking the event loop."""
+        """Stop claiming jobs and cancel running coroutines. APScheduler calls this method.
+
+        Args:
+            wait: Ignored, because waiting would block the event loop.
+        """
         super().shutdown(wait=False)
         for task in self._tasks:
             if task is not None:
@@ -255,7 +323,12 @@ class AsyncIOOnceExecutor(OnceExecutor):
         name_of(job)
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """See `Host`. A blocked or stopped event loop leaves its jobs to the other processes."""
+        """Return whether the event loop responds and the job can start. For internal use.
+
+        Args:
+            job: The job that is due.
+            ahead: The number of other jobs that will start first.
+        """
         if monotonic() - self._answered_at < LOOP_ALIVE_S:
             return super().has_room(job, ahead)
         if not self._is_asked:
@@ -293,7 +366,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         return await batch.run_coroutine()
 
     def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
-        """Call the listeners on the event loop, as APScheduler does."""
+        """Call the scheduler's listeners on the event loop, as APScheduler's own executor does."""
         if not self._loop.is_closed():
             self._call_soon(super()._report, batch, future)
 
@@ -303,7 +376,7 @@ def _key_of(job: Any) -> tuple[str, str]:
 
 
 def _dispatch(dispatcher: Dispatcher, wakeup: Event) -> None:
-    """Run the dispatcher until it has stopped and no job is due."""
+    """Run the dispatcher until shutdown has been requested and no job is still due."""
     while not _exiting.is_set():
         wakeup.clear()
         is_stopping = dispatcher.stop_at != NEVER

@@ -1,9 +1,11 @@
-"""Celery beat on several machines: together, the beats send what a single beat would send.
+"""A Celery beat scheduler that can run on several machines at once.
 
-app.conf.beat_scheduler = "kvraft_client.celery:Scheduler"
+Together, the beat processes send the same tasks as a single beat process.
+
+    app.conf.beat_scheduler = "kvraft_client.celery:Scheduler"
 """
 # mypy: disable-error-code="misc"
-# Celery has no types.
+# Celery has no type annotations, so mypy would reject subclasses of its classes.
 
 import logging
 from concurrent.futures import wait
@@ -25,31 +27,39 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Scheduler(beat.Scheduler):
-    """A beat scheduler that keeps its state in kvraft. Any number of beats may run at once.
+    """A beat scheduler that keeps its state in kvraft. Any number of beat processes can run it.
 
-    Celery settings:
-        kvraft_endpoints: the cluster; by default `KVRAFT_ENDPOINTS`.
-        kvraft_schedule_name: beats with the same name share their entries; by default the name of
-            the Celery application.
+    Celery creates the scheduler, which reads two settings of the Celery application:
+
+    - `kvraft_schedule_name`: beat processes with the same name share their entries. Defaults to the
+      application's name, or "celery". A schedule with a new name has no record of earlier runs.
+    - `kvraft_endpoints`: the cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+
+    If running beat processes have different tasks under one entry name, both tasks are sent. The
+    second task is recorded under the name `ENTRY (TASK)` from then on. A beat process that was
+    killed counts as running for up to six hours.
+
+    The scheduler opens a new broker connection whenever tasks are due. If the broker is
+    unreachable, the tasks stay due until a beat process can send them.
     """
 
     def __init__(self, app: Any, *given: Any, **named: Any) -> None:
-        """Take the arguments of `celery.beat.Scheduler`."""
         name = app.conf.get("kvraft_schedule_name") or app.main or "celery"
         self._records = Schedule(f"beat/{name}", app.conf.get("kvraft_endpoints"))
         self._roster = Roster(self._records, app.now())
         self._renewed_at = -inf
         self._built_in: set[str] = set()
-        """Celery's own entries. As in its own scheduler, they count from the start of the beat."""
+        """Celery's built-in entries. Their schedules count from the start of this process, as in
+        Celery's own scheduler.
+        """
         self._send_error: Exception | None = None
         super().__init__(app, *given, **named)
 
     def setup_schedule(self) -> None:
-        """Load the entries of the settings, and continue from their last runs in the store.
+        """Load the configured entries and their last run times. Celery calls this method.
 
         Raises:
-            InvalidRequest: the cluster is not configured.
-
+            InvalidRequest: The cluster's endpoints are not configured.
         """
         self.merge_inplace(self.app.conf.beat_schedule)
         configured = set(self.schedule)
@@ -63,7 +73,11 @@ class Scheduler(beat.Scheduler):
             self._records.report(error)
 
     def tick(self, *_given: Any, **_named: Any) -> float:
-        """Send the tasks that are due, and return the number of seconds until the next call."""
+        """Send the tasks that are due. Celery calls this method.
+
+        Returns:
+            The number of seconds until the next call.
+        """
         try:
             self._declare()
             with ExitStack() as connections:
@@ -75,7 +89,7 @@ class Scheduler(beat.Scheduler):
         return pause_s
 
     def close(self) -> None:
-        """Tell the other beats that this one has stopped; an outage delays that by 3 s at most."""
+        """Record in the store that this beat process has stopped, waiting at most 3 s."""
         if self._renewed_at > -inf and not self._records.is_unavailable:
             self._renewed_at = -inf  # Celery calls this twice, once from a signal handler
             leave = partial(self._roster.renew, self.app.now(), is_closing=True)
@@ -83,7 +97,13 @@ class Scheduler(beat.Scheduler):
         super().close()
 
     def apply_async(self, entry: Any, *given: Any, **named: Any) -> Any:
-        """Send a task, and keep the error, which `apply_entry` only logs."""
+        """Send an entry's task, and keep any error for the run record. Celery calls this method.
+
+        Args:
+            entry: The schedule entry.
+            given: Positional arguments for Celery's `Scheduler.apply_async`.
+            named: Keyword arguments for Celery's `Scheduler.apply_async`.
+        """
         try:
             return super().apply_async(entry, *given, **named)
         except Exception as error:
@@ -91,7 +111,9 @@ class Scheduler(beat.Scheduler):
             raise
 
     def _declare(self) -> None:
-        """Declare the entries that are new in this beat, and renew the declarations in time."""
+        """Register this process's new entries in the store, and renew the registrations
+        periodically.
+        """
         now, declared = self.app.now(), self._roster.declared
         for name in declared.keys() - self.schedule.keys():
             del declared[name]
@@ -99,7 +121,8 @@ class Scheduler(beat.Scheduler):
             self._roster.renew(now)
             self._renewed_at = now.timestamp()
             for name, entry in self.schedule.items():
-                # A wrong clock has written a last run in the future; an operator may delete it.
+                # A last run in the future comes from a wrong clock. Read the record again, because
+                # an operator may have deleted it.
                 if entry.last_run_at.timestamp() > now.timestamp() + CLOCKS_S:
                     self._roster.declared.pop(name, None)
         for name in self.schedule.keys() - self._roster.declared.keys() - self._built_in:
@@ -119,7 +142,7 @@ class Scheduler(beat.Scheduler):
             job = entry.name if declared is None else declared.job
             record = self._records.read(job, entry.default_now())
             if record.last is not None and record.last.timestamp() > entry.last_run_at.timestamp():
-                _set_last_run(entry, record.last)  # another beat has sent it
+                _set_last_run(entry, record.last)  # another beat process has already sent the task
                 continue
             producer = producer or self._connect(connections)
             if producer is None:
@@ -128,11 +151,12 @@ class Scheduler(beat.Scheduler):
         return float(pause_s)
 
     def _check(self, entry: Any) -> tuple[bool, float]:
-        """Return whether an entry is due, and else in how many seconds to check it again."""
+        """Return whether an entry is due, and the number of seconds until the next check."""
         try:
             is_due, next_s = self.is_due(entry)
             now = entry.default_now()
-            if is_due and entry.schedule.is_due(now)[0]:  # it would be due again at once
+            # sending the task would leave the entry due
+            if is_due and entry.schedule.is_due(now)[0]:
                 return _pace(entry, now, next_s or 0)
         except Exception:  # noqa: BLE001 - a faulty schedule must not stop the other entries
             _LOG.exception("the next run of entry %r cannot be computed", entry.name)
@@ -142,10 +166,11 @@ class Scheduler(beat.Scheduler):
     def _connect(self, connections: ExitStack) -> Any:
         """Return a producer on a new connection, or None if the broker is unreachable.
 
-        A beat that cannot send must leave the task to the other beats. An old connection can look
-        open although the broker is gone.
+        A process that cannot reach the broker must not claim a task, so that another process can
+        send it. An existing connection is no proof, because it can appear open after the broker has
+        failed.
         """
-        connection = self.connection  # it remembers which of several broker URLs worked
+        connection = self.connection  # this object remembers which of several broker URLs worked
         connections.callback(connection.release)
         try:
             connection.ensure_connection(
@@ -166,10 +191,11 @@ class Scheduler(beat.Scheduler):
 
 
 def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
-    """Decide for a schedule that is due whatever its last run is; return what `_check` returns.
+    """Rate-limit an entry that is due regardless of its last run. Return (is due, seconds to wait).
 
-    A custom schedule sets its pace by `pause_s`. A crontab gets into this state in the hour that is
-    repeated in autumn, where Celery's own scheduler sends the task without pause.
+    A custom schedule is sent every `pause_s` seconds. A crontab is sent once per matching minute:
+    it is always due during the repeated hour at the end of daylight saving time, when Celery's own
+    scheduler sends the task continuously.
     """
     since_s, schedule = now.timestamp() - entry.last_run_at.timestamp(), entry.schedule
     if not isinstance(schedule, crontab):
@@ -180,6 +206,8 @@ def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
 
 
 def _set_last_run(entry: Any, last: datetime) -> None:
-    """Set the last run in the schedule's time zone: Celery 5.5 and 5.6 read crontabs in it."""
+    """Set an entry's last run time, converted to the schedule's time zone. Celery 5.5 and 5.6
+    evaluate a crontab in the time zone of that value.
+    """
     zone = entry.default_now().tzinfo
     entry.last_run_at = last if zone is None else last.astimezone(zone)

@@ -1,13 +1,13 @@
-"""The records through which the processes of one schedule agree on each run of a job.
+"""The records in the store that let scheduler processes agree on which process runs a job.
 
 A job has up to three kinds of keys:
 
     kvraft/last/SCHEDULE/JOB         the time of the last run, in ISO 8601
-    kvraft/jobs/SCHEDULE/JOB         JSON: what else the scheduler keeps across restarts
+    kvraft/jobs/SCHEDULE/JOB         other scheduler state, as JSON
     kvraft/once/SCHEDULE/JOB/TIME    the record of one run
 
-One transaction claims a run and writes all three. Release 0.3.0 knows the first and the third, so
-its processes and newer ones exclude each other.
+One transaction claims a run and writes all three keys. Release 0.3.0 uses the same `last` and
+`once` keys, so a job does not run twice when old and new processes run side by side.
 """
 
 import json
@@ -33,7 +33,7 @@ from kvraft_client.values import Entry
 
 _LOG = logging.getLogger("kvraft_client")
 CLOCKS_S = 60.0
-"""The clocks of machines may differ by this much without a warning."""
+"""Clock skew between machines that is tolerated without a warning."""
 RETRY_S = 1.0
 """The pause between two attempts while the store is unavailable."""
 LAST_PREFIX = "kvraft/last/"
@@ -51,17 +51,17 @@ class Stored:
 
     @property
     def text(self) -> str | None:
-        """The value, or None."""
+        """The value as text, or None if the key did not exist."""
         return None if self.entry is None else self.entry.value.decode()
 
     def is_unchanged(self) -> Condition:
-        """Return the condition that the key is still as it was read."""
+        """Return the condition that the key has not changed since it was read."""
         if self.entry is None:
             return ~exists(self.key)
         return mod_revision(self.key) == self.entry.mod_revision
 
     def restore(self) -> Operation:
-        """Return the operation that makes the key as it was read."""
+        """Return the operation that restores the key to the value that was read."""
         if self.entry is None:
             return operations.delete(self.key)
         return operations.put(self.key, self.entry.value)
@@ -69,7 +69,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What the store has of one job."""
+    """The stored last run time and scheduler state of one job."""
 
     job: str
     last_key: Stored
@@ -92,7 +92,7 @@ class Record:
         return self.last_key.is_unchanged() & self.state_key.is_unchanged()
 
     def changes(self, last: datetime | None, state: State | None) -> Iterator[Operation]:
-        """Yield the operations that store the parts which are not None."""
+        """Yield the operations that store `last` and `state`, skipping an argument that is None."""
         if last is not None:
             yield operations.put(self.last_key.key, last.isoformat())
         if state is not None:
@@ -111,25 +111,24 @@ class Claim:
 
 
 class Schedule:
-    """The records of one schedule. Each method makes one attempt, and raises KvraftError."""
+    """The job records of one schedule. Methods raise KvraftError on an outage; callers retry."""
 
     def __init__(self, name: str, endpoints: str | None = None) -> None:
-        """Name the schedule and its cluster; nothing is sent yet."""
         self.name, self._endpoints = name, endpoints
         self._state_prefix = f"{STATE_PREFIX}{quote(name, safe='')}/"
         self._unused: list[Claim] = []
-        """Claims whose jobs were not started, and which are still to be withdrawn."""
+        """Claims with an unknown outcome. Their jobs did not start, so they must be withdrawn."""
         self._withdrawing = Lock()
         self.is_unavailable = False
 
     @property
     def kv(self) -> Client:
-        """The client of this process."""
+        """The shared client of this process."""
         return shared.runs(self._endpoints).kv
 
     def read(self, job: str, now: datetime) -> Record:
         """Return the record of a job; warn if its last run is later than `now`."""
-        self._withdraw_unused()  # such a claim would hide a run that is still due
+        self._withdraw_unused()  # a leftover claim would make a due run appear to be done
         keys = f"{LAST_PREFIX}{self.name}/{job}", self._state_prefix + job
         record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
         if record.last is not None and record.last.timestamp() > now.timestamp() + CLOCKS_S:
@@ -151,7 +150,9 @@ class Schedule:
     def write(
         self, record: Record, *, last: datetime | None = None, state: State | None = None
     ) -> bool:
-        """Change a record without a run. Return False if another process has changed it."""
+        """Update a record without claiming a run. Return False if the record changed since it was
+        read.
+        """
         return self.kv.txn(when=record.is_unchanged(), then=record.changes(last, state)).succeeded
 
     def claim(self, record: Record, at: datetime, state: State | None = None) -> Claim | None:
@@ -183,7 +184,8 @@ class Schedule:
         run, before = claim.run, claim.before
         if claim.request_id is not None:
             with suppress(SessionExpired):
-                self.kv.outcome(claim.request_id)  # a delayed copy can no longer be applied
+                # ensures that a delayed claim cannot be applied later
+                self.kv.outcome(claim.request_id)
         restore = operations.txn(
             when=value(before.last_key.key) == claim.at.isoformat(),
             then=[before.last_key.restore(), before.state_key.restore()],
@@ -200,7 +202,7 @@ class Schedule:
                 self._unused.remove(claim)
 
     def begin(self, job: str, at: datetime) -> Run:
-        """Write the run record for a time that a claim for a later time includes."""
+        """Write the run record for an earlier fire time of a batch that is already claimed."""
         run = shared.runs(self._endpoints).prepare(f"{self.name}/{job}", at.isoformat())
         try:
             self.kv.put(run.marker, run.mark.text)
@@ -215,7 +217,7 @@ class Schedule:
         return marker is not None and state_of(self.kv, marker) == "running"
 
     def report(self, error: KvraftError | None) -> None:
-        """Log the start and the end of an outage, given the result of each attempt."""
+        """Log when an outage starts or ends. `error` is the last attempt's error, or None."""
         if error is not None and not self.is_unavailable:
             _LOG.warning("due jobs of schedule %r wait for the store: %s", self.name, error)
         elif error is None and self.is_unavailable:
@@ -224,7 +226,7 @@ class Schedule:
 
 
 def end(run: Run, error: BaseException | None) -> None:
-    """Record a run as done, or as failed with `error`. A failure of the store is logged."""
+    """Record a run as done, or as failed with `error`. Errors from the store are only logged."""
     if error is None:
         try:
             run.done(ended(run.mark, None))

@@ -1,4 +1,4 @@
-"""Locally cached settings that follow the keys under a prefix."""
+"""A local cache of the keys under a prefix, kept up to date by a watch."""
 
 import logging
 from collections.abc import Iterator, Mapping
@@ -22,26 +22,31 @@ from kvraft_client.requests import Data, as_prefix
 
 _LOG = logging.getLogger("kvraft_client")
 OUTAGE_S = 1.0
-"""Longer outages are reported; a leader change is usually shorter."""
+"""Outages longer than this are reported. A leader election is usually shorter."""
 RETRY_S = 1.0
-"""Pause after a failure: a refusal, such as that of an older node, is immediate every time."""
+"""Delay before retrying a failed watch. Without it, a node that rejects the watch immediately would
+cause a busy loop.
+"""
 HEARTBEAT_S = 0.5
 """How often an idle watch thread records that it is running."""
 STALL_S = 5.0
 """A watch thread that has not run for this long counts as stalled."""
 POLL_S = 1.0
-"""Age at which a copy without a watch is read again."""
+"""In the uWSGI master, which has no watch thread, cached values older than this are reloaded."""
 
 
 class Settings(Mapping[str, str]):
-    """The keys with a prefix: `Settings("shop/")["colour"]` is the value of `shop/colour`.
+    """A read-only mapping that caches the keys under a prefix.
 
-    Each process loads a copy at its first read, and a thread keeps that copy fresh with a watch.
-    The copy lags by some milliseconds: call `refresh()` where that matters. During an outage it
-    keeps its values, and `cut_off_s` says for how long.
+    `Settings("shop/")["colour"]` is the value of the key `shop/colour`, as a string. Each process
+    loads the values at its first read, and a background thread then updates them through a watch.
+    The cache lags behind the store by some milliseconds; call `refresh()` if that matters. After a
+    fork, or if the thread has died, the next read starts a new thread and waits for current values.
 
-    If the settings were never loaded and have no `fallback`, reads raise Unavailable. They wait for
-    the cluster only during the first 5 seconds; loading continues in the background.
+    During an outage, reads return the last known values, and `cut_off_s` gives their age. If the
+    settings were never loaded and there is no `fallback`, reads raise Unavailable. Such reads wait
+    for the cluster only during the first 5 seconds. Failures are logged as warnings, and loading
+    continues in the background.
     """
 
     _copy: "_Copy"
@@ -53,11 +58,17 @@ class Settings(Mapping[str, str]):
         endpoints: str | None = None,
         fallback: Mapping[str, str] | None = None,
     ) -> None:
-        """Check the arguments; nothing is read yet.
+        """Creating the object does not contact the cluster.
 
-        `prefix` includes its separator, as in "shop/"; otherwise InvalidRequest is raised.
-        `endpoints` defaults to `KVRAFT_ENDPOINTS`. `fallback` replaces the settings while the
-        process has never been able to load them; with `{}`, `get` then returns its default.
+        Args:
+            prefix: The key prefix, including its separator, as in "shop/".
+            endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+            fallback: Values to use until the process has loaded the settings once. With `{}`, `get`
+                returns its default instead of raising Unavailable.
+
+        Raises:
+            InvalidRequest: `prefix` ends with a letter or digit instead of a separator.
+            TypeError: A name or value in `fallback` is not a string.
         """
         self._copy = _Copy(as_prefix(prefix))
         text = self._copy.prefix.decode(errors="replace")
@@ -74,18 +85,26 @@ class Settings(Mapping[str, str]):
         _every[id(self)] = self
 
     def __del__(self) -> None:
-        """End the watch of settings that are no longer referenced."""
+        """Stop the watch when the object is garbage-collected."""
         if hasattr(self, "_copy"):  # the constructor may have failed
             self._copy.close()
 
-    # Reads check the copy themselves, which saves a function call.
+    # The read methods inline the check for a running watch thread, to save a function call.
 
     def __getitem__(self, name: str) -> str:
         copy = self._copy
         return (copy.values if copy.watched_by == getpid() else self._values())[name]
 
     def get(self, name: str, default: Any = None) -> Any:
-        """Return the setting `name`, or `default` if the store has no such setting."""
+        """Return one setting from the cache.
+
+        Args:
+            name: The key without the prefix.
+            default: The value to return if the setting does not exist.
+
+        Raises:
+            Unavailable: The settings were never loaded, and there is no `fallback`.
+        """
         copy = self._copy
         return (copy.values if copy.watched_by == getpid() else self._values()).get(name, default)
 
@@ -99,28 +118,39 @@ class Settings(Mapping[str, str]):
         return f"Settings({self._copy.prefix!r})"
 
     def all(self) -> Mapping[str, str]:
-        """Return all settings as of one revision, for settings that belong together."""
+        """Return all settings at one store revision, so that related settings are consistent.
+
+        Raises:
+            Unavailable: The settings were never loaded, and there is no `fallback`.
+        """
         copy = self._copy
         return MappingProxyType(copy.values if copy.watched_by == getpid() else self._values())
 
     @property
     def cut_off_s(self) -> float:
-        """Seconds for which changes may have been missed: 0 if fresh, infinity if never loaded."""
+        """The staleness of the cache in seconds: 0 while the watch works, and infinity if the
+        settings were never loaded. The value grows during an outage, or if the watch thread has not
+        run for 5 s.
+        """
         copy = self._copy if self._copy.watched_by == getpid() else self._prepared_copy()
         age_s = boot_time() - copy.fresh_at
         return age_s if copy.is_cut_off or age_s > STALL_S else 0.0
 
     def refresh(self) -> Mapping[str, str]:
-        """Load and return the settings, with every change that was acknowledged before this call.
+        """Reload the settings from the cluster, blocking the calling thread.
 
-        Raises Unavailable if no majority answers in time; the copy then keeps its values.
+        Returns:
+            All settings, including every change that was acknowledged before this call.
+
+        Raises:
+            Unavailable: No quorum responded in time. The cache keeps its values.
         """
         copy = self._running_copy()
         copy.refresh()
         return MappingProxyType(copy.values)
 
     def close(self) -> None:
-        """End the watch and discard the copy; the next read loads a new one."""
+        """Stop the watch and discard the cached values. The next read loads them again."""
         detect_fork()
         with _lock:
             copy, self._copy = self._copy, _Copy(self._copy.prefix)
@@ -138,11 +168,11 @@ class Settings(Mapping[str, str]):
         while True:
             copy = self._running_copy()
             copy.prepare()
-            if copy is self._copy:  # otherwise another thread has closed it in the meantime
+            if copy is self._copy:  # retry if another thread closed the cache meanwhile
                 return copy
 
     def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
-        """Return the copy, after replacing one that this process does not keep fresh."""
+        """Return the cache. Replace it first if it was inherited by a fork or no longer updates."""
         detect_fork()
         kind = _PolledCopy if is_uwsgi_master() else _WatchedCopy
         with _lock:
@@ -154,17 +184,17 @@ class Settings(Mapping[str, str]):
 
 
 class _Copy:
-    """The values that a process has, and how fresh they are. This base class loads nothing."""
+    """A process's cached values and their freshness. Subclasses load the values."""
 
     def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
         """Start with the values of `previous`, which count as stale until they are loaded again."""
         self.prefix, self.pid = prefix, getpid()
         self.values: dict[str, str] = {} if previous is None else previous.values
-        """Never changed, only replaced, so that readers see one revision."""
+        """Replaced as a whole and never mutated, so that readers see a single revision."""
         self.fresh_at: float = -inf if previous is None else previous.fresh_at
         self.is_cut_off = True
         self.watched_by = 0
-        """The process whose thread keeps `values` fresh; 0: none."""
+        """The PID of the process whose watch thread updates `values`, or 0 if there is none."""
         self._error: BaseException | None = None
         self.has_warned: bool = previous is not None and previous.has_warned
 
@@ -183,7 +213,7 @@ class _Copy:
             _LOG.warning("the settings under %r are fresh again", self.prefix)
 
     def _failed(self, error: BaseException) -> None:
-        if not self.is_cut_off:  # a failure is reported only after this delay
+        if not self.is_cut_off:  # the outage began at least OUTAGE_S before it was reported
             self.fresh_at = min(self.fresh_at, boot_time() - OUTAGE_S)
         self.is_cut_off, self._error = True, error
         if not self.has_warned:
@@ -197,7 +227,7 @@ class _Copy:
 
 
 class _PolledCopy(_Copy):
-    """The copy of uWSGI's master, which must keep no thread: readers load it when it is old."""
+    """The cache in the uWSGI master, which must not run threads. Reads reload outdated values."""
 
     def __init__(self, previous: _Copy, kv: Client) -> None:
         super().__init__(previous.prefix, previous)
@@ -209,7 +239,7 @@ class _PolledCopy(_Copy):
         return self._kv.is_closed
 
     def prepare(self) -> None:
-        """Load the values if that is due. During an outage, most reads do not try."""
+        """Reload the values if they are outdated. After a failure, wait longer before retrying."""
         with self._lock:
             if boot_time() >= self._due_at:
                 self._load(DEFAULT_TIMEOUT_S if self._due_at == -inf else OUTAGE_S)
@@ -232,14 +262,14 @@ class _PolledCopy(_Copy):
 
 
 class _WatchedCopy(_Copy):
-    """A copy with a thread that follows the changes."""
+    """A cache that a background thread updates from a watch."""
 
     def __init__(self, previous: _Copy, kv: Client) -> None:
         super().__init__(previous.prefix, previous)
         self._kv, self._started_at = kv, boot_time()
         self._news = Condition()
         self._requested, self._served = 1, 0
-        """The number of the latest request to load the values, and of the latest one served."""
+        """Sequence numbers of the latest requested reload and of the latest completed reload."""
         self._watch: Watch | None = None
         self._is_closed = self._is_thread_over = False
         try:
@@ -250,12 +280,14 @@ class _WatchedCopy(_Copy):
 
     @property
     def has_ended(self) -> bool:
-        """Whether a new thread is needed; one that never loaded is not replaced immediately."""
+        """Whether the watch thread has exited and should be replaced. A thread that never loaded
+        the values is replaced only after RETRY_S.
+        """
         is_due = self._served > 0 or boot_time() >= self._started_at + RETRY_S
         return self._is_thread_over and is_due
 
     def prepare(self) -> None:
-        """Wait for the first load, or for the first failure if there are older values.
+        """Wait for the first load. If older values exist, also stop waiting at the first failure.
 
         All readers share one deadline, so an outage blocks a process only once.
         """
@@ -277,12 +309,14 @@ class _WatchedCopy(_Copy):
                 raise self.unavailable()
 
     def close(self) -> None:
-        if self.pid == getpid():  # otherwise the thread and the watch are the parent's
+        if self.pid == getpid():  # after a fork, the thread and the watch belong to the parent
             self._is_closed = True
             self._interrupt()
 
     def _interrupt(self) -> int:
-        """Make the thread leave its watch; return the number of this request."""
+        """Close the current watch, so that the thread reloads. Return the reload's sequence
+        number.
+        """
         with self._news:
             self._requested += 1
             self._news.notify_all()
@@ -331,7 +365,8 @@ class _WatchedCopy(_Copy):
         while request == self._requested and not self._is_closed:
             event = watch.next(timeout=HEARTBEAT_S)
             if boot_time() - self.fresh_at > STALL_S:
-                # gRPC's threads may have stalled too, so only a new load proves freshness.
+                # This thread was stalled. gRPC's threads may have stalled too and missed events, so
+                # reload the values.
                 self.is_cut_off = True
                 return
             if event is not None:
@@ -357,7 +392,7 @@ def _text(data: bytes) -> str:
 
 
 _lock = RLock()
-"""Guards the replacement of copies."""
+"""Held while a Settings object replaces its cache."""
 _every: WeakValueDictionary[int, Settings] = WeakValueDictionary()
 
 

@@ -1,1 +1,1 @@
-"""The parts of the APScheduler and Celery integrations."""
+"""Internals of the APScheduler and Celery integrations."""

@@ -1,4 +1,4 @@
-"""Store calls on daemon threads, so that an outage cannot keep a process from exiting."""
+"""Runs calls to the store on daemon threads, so that an outage cannot block process exit."""
 
 from collections.abc import Callable
 from concurrent.futures import Future, wait
@@ -9,7 +9,7 @@ from kvraft_client import shared
 from kvraft_client.forks import reset_in_child
 
 WAIT_S = 3.0
-"""The longest that a job's thread, a shutdown or the exit waits for such a call."""
+"""Maximum time that a job thread, a shutdown or process exit waits for a background call."""
 
 Result = TypeVar("Result")
 _pending: "set[Future[Any]]" = set()
@@ -30,13 +30,15 @@ def in_background(function: Callable[[], Result]) -> "Future[Result]":
 
     try:
         Thread(target=call, name="kvraft-schedule-call", daemon=True).start()
-    except RuntimeError:  # Python 3.12 starts no thread while the interpreter exits
+    except RuntimeError:  # Python 3.12 cannot start threads during interpreter shutdown
         call()
     return future
 
 
 def _wait_for_pending() -> None:
-    """Let pending calls finish before the client closes, or their runs would count as crashed."""
+    """Wait for background calls before the shared client closes. Otherwise finished runs could go
+    unrecorded and be reported as crashed.
+    """
     wait(_pending.copy(), WAIT_S)
 
 

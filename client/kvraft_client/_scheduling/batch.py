@@ -34,7 +34,7 @@ def is_missed(job: Any, at: datetime, now: datetime) -> bool:
 
 
 class _OnTime:
-    """A job as `run_job` needs it, without a grace time: the batch has checked that already."""
+    """A job wrapper that disables APScheduler's misfire check, which the batch has already done."""
 
     misfire_grace_time = None
 
@@ -48,18 +48,22 @@ class _OnTime:
 
 @dataclass(eq=False)
 class Batch:
-    """Consecutive runs that count as one instance of their job. They are several without
-    `coalesce`, and none if the batch only carries events for the scheduler's listeners.
+    """Consecutive runs of a job that count as one instance for `max_instances`.
+
+    A batch has several runs if `coalesce` is off, and no runs if it only carries events for the
+    scheduler's listeners.
     """
 
     max_instances: ClassVar[float] = inf
-    """For `BaseExecutor.submit_job`: the dispatcher has counted the instances of all processes."""
+    """Disables the check in `BaseExecutor.submit_job`. The dispatcher has already applied the job's
+    limit across all processes.
+    """
     job: Any
     jobstore: str
     schedule: Schedule
     logger: logging.Logger
     claim: Claim | None = None
-    """The claim for the last of `times`; it includes the earlier ones."""
+    """The claim for the last fire time in `times`, which also covers the earlier fire times."""
     times: list[datetime] = field(default_factory=list)
     waited: timedelta = timedelta()
     """The time spent waiting for the store, which does not count towards a misfire."""
@@ -78,7 +82,7 @@ class Batch:
         self.logger.warning('Run time of job "%s" was missed by %s', self.job, late)
 
     def skip(self, times: list[datetime]) -> None:
-        """Report fire times at which the job had `max_instances` instances, as APScheduler does."""
+        """Report fire times that were skipped because of `max_instances`, as APScheduler does."""
         event = JobSubmissionEvent(EVENT_JOB_MAX_INSTANCES, self.id, self.jobstore, times)
         self.events.append(event)
         self.logger.warning(
@@ -97,9 +101,9 @@ class Batch:
         return self.events
 
     async def run_coroutine(self) -> list[Any]:
-        """Await the job, and return the events. The event loop never waits for the store.
+        """Await the job and return its APScheduler events. Store calls never block the event loop.
 
-        As in APScheduler, a cancellation ends only the job's current run.
+        As in APScheduler, cancellation interrupts only the current run, not the rest of the batch.
         """
         for at in self._in_time():
             run = self.claim.run if self.claim is not None and at is self.times[-1] else None
@@ -114,7 +118,9 @@ class Batch:
         return self.events
 
     def _in_time(self) -> Iterator[datetime]:
-        """Yield the fire times that the duration of the earlier runs has not made late."""
+        """Yield the batch's fire times, skipping any that were missed while earlier runs
+        executed.
+        """
         for at in self.times:
             if at is self.times[0] or not is_missed(self.job, at, datetime.now(UTC) - self.waited):
                 yield at
@@ -124,7 +130,7 @@ class Batch:
                     self._end(self._begin(at), [])
 
     def _begin(self, at: datetime) -> Run | None:
-        """Return the run for a fire time; None if an outage leaves it without a record."""
+        """Return the run for a fire time, or None if an outage prevents creating its run record."""
         assert self.claim is not None
         if at is self.times[-1]:
             return self.claim.run
@@ -149,7 +155,7 @@ class Batch:
 
 @contextmanager
 def _inside(run: Run | None) -> Iterator[None]:
-    """Make `this_run()` return a run."""
+    """Make `this_run()` return `run` inside the block."""
     before = running.set(run)
     try:
         yield

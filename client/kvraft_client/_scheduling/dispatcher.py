@@ -20,45 +20,55 @@ from kvraft_client.errors import InvalidRequest, KvraftError
 from kvraft_client.schedules import RETRY_S, Record, Schedule
 
 PATIENCE = timedelta(minutes=4)
-"""For this long, waiting for the store or for a free thread does not count towards a misfire."""
+"""Time spent waiting for the store or a free thread is not counted towards a misfire, up to this
+limit.
+"""
 FAULT_PAUSE = timedelta(minutes=1)
-"""The pause after an error that concerns one job, such as an exception of its trigger."""
+"""Delay before retrying a job after a job-specific error, such as an exception in its trigger."""
 STALLED = timedelta(seconds=1)
-"""A scheduler that is this late for a job has stopped or hangs, so no job is claimed for it."""
+"""If the local scheduler is this late for a job, it is assumed to be stopped or hung, and this
+process does not claim the job.
+"""
 AT_ONCE = 16
-"""How many jobs wait for the store at the same time."""
+"""Maximum number of jobs whose store requests are in flight at the same time."""
 
 
 class Host(Protocol):
-    """The executor, as the dispatcher sees it."""
+    """The interface through which the dispatcher uses its executor."""
 
     def poll(self, key: tuple[str, str]) -> bool:
-        """Send a notice with the current state of a job. Return False if its job store fails."""
+        """Send the dispatcher a job's current state. Return False if APScheduler's job store
+        fails.
+        """
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """Return whether the job could start at once, after `ahead` other jobs."""
+        """Return whether the executor has capacity for this job in addition to `ahead` other
+        jobs.
+        """
 
     def launch(self, batch: Batch) -> bool:
         """Start a batch. Return False if the executor has shut down."""
 
 
 class Dispatcher:
-    """The jobs of one executor. Other threads use only the public attributes."""
+    """Claims and launches the due jobs of one executor.
+
+    The dispatcher runs on its own thread. Other threads use only its public attributes.
+    """
 
     def __init__(self, schedule: Schedule, host: Host, logger: logging.Logger) -> None:
-        """Begin paused and without jobs."""
         self.notices: deque[Notice] = deque()
         self.is_paused = True
         self.stop_at = NEVER
-        """Set at shutdown: jobs that become due later are left to other processes."""
+        """The time of shutdown. Jobs that become due later are left to other processes."""
         self.due: list[Timeline] = []
-        """The jobs that were due when the last step began."""
+        """The jobs that were due at the start of the last `step`."""
         self.answered_at = monotonic()
-        """When a step last ended without an error of the store."""
+        """The last time that `step` finished without an error from the store."""
         self._schedule, self._host, self._logger = schedule, host, logger
         self._timelines = Timelines()
         self._busy_since: datetime | None = None
-        """Since when due jobs have been waiting without interruption."""
+        """The start of the current period in which some job has always been due."""
 
     def step(self) -> float:
         """Handle some jobs that are due, and return the number of seconds until the next call."""
@@ -88,11 +98,11 @@ class Dispatcher:
             notice = self.notices.popleft()
             try:
                 self._timelines.apply(notice, is_paused=self.is_paused)
-            except Exception:  # from a program's trigger or repr; the other jobs must go on
+            except Exception:  # a faulty trigger or repr must not stop the other jobs
                 self._logger.exception("Job %r cannot be scheduled", notice.key[1])
 
     def _select(self, now: datetime) -> list[Timeline]:
-        """Return the due jobs that can be handled now; of jobs with one record, the earliest."""
+        """Return the due jobs that can be handled now, with at most one job for each record."""
         ready: list[Timeline] = []
         names = set()
         for timeline in self.due:
@@ -107,8 +117,8 @@ class Dispatcher:
     def _is_ready(self, timeline: Timeline, now: datetime, ahead: int) -> bool:
         if timeline.is_over:
             return True
-        # A job that only this process has must queue for a thread here. A job whose instances run
-        # here is skipped, which needs no thread.
+        # Two kinds of job do not need a free thread now. A job that only this process has must be
+        # queued here anyway. A job that has reached `max_instances` here will be skipped.
         own = sum(not each.is_over for each in timeline.batches.values())
         may_start = timeline.next <= now and own < timeline.job.max_instances
         if may_start and not timeline.is_private and not self._host.has_room(timeline.job, ahead):
@@ -122,7 +132,7 @@ class Dispatcher:
         return self.stop_at != NEVER or local is None or now - local < STALLED
 
     def _handle_all(self, ready: list[Timeline]) -> None:
-        """Handle jobs concurrently. Raises KvraftError if the store has failed for one of them."""
+        """Handle jobs concurrently. Raises KvraftError if a store request fails for any job."""
         futures = [in_background(partial(self._handle, each)) for each in ready]
         wait(futures)
         outage = None
@@ -141,7 +151,9 @@ class Dispatcher:
             raise outage
 
     def _handle(self, timeline: Timeline) -> bool:
-        """Take the next step for one job. Return True if its timeline is finished."""
+        """Read a job's record and run the job if it is due. Return True if the job has no fire
+        times left and can be forgotten.
+        """
         if timeline.is_over and not timeline.is_removed and (timeline.read_at or timeline.is_empty):
             return True
         record = self._schedule.read(timeline.name, datetime.now(UTC))
@@ -150,18 +162,22 @@ class Dispatcher:
         if not timeline.is_empty and not self._follow(timeline, record, now):
             return False
         if timeline.is_over:
-            # A job that is added again after its removal counts from then.
+            # Clear the stored trigger of a removed job, so that adding the job again starts a new
+            # schedule instead of catching up on missed runs.
             is_stored = record.state.get("trigger") == timeline.description
             forgotten = record.state | {"trigger": ""}
             return not (timeline.is_removed and is_stored) or self._schedule.write(
                 record, state=forgotten
             )
-        if was_due and timeline.next <= now:  # else the next step checks for a free thread first
+        # A job that only just became due waits for the next step, which checks for a free thread.
+        if was_due and timeline.next <= now:
             self._fire(timeline, record, now)
         return False
 
     def _follow(self, timeline: Timeline, record: Record, now: datetime) -> bool:
-        """Bring a timeline and its record into agreement. Return False if the record is stale."""
+        """Synchronize a job's timeline with its stored record. Return False if `record` is now
+        outdated and must be read again.
+        """
         is_written = timeline.follow(record, now)
         if is_written:
             running = record.state.get("running", [])
@@ -178,7 +194,9 @@ class Dispatcher:
         return not is_written
 
     def _fire(self, timeline: Timeline, record: Record, now: datetime) -> None:
-        """Run, miss or skip the due fire times, unless another process is faster."""
+        """Run a job's due fire times or report them as missed or skipped, unless another process
+        handles them first.
+        """
         job = timeline.job
         times, following = timeline.fire_times(now)
         noticed = max(self._busy_since or now, timeline.since, now - PATIENCE)
@@ -205,7 +223,9 @@ class Dispatcher:
         following: datetime,
         running: list[str],
     ) -> bool:
-        """Store the next fire time and claim the batch. Return False if another process has."""
+        """Store the next fire time and claim the batch. Return False if another process was
+        first.
+        """
         last = record.last_key.text
         if batch.times:
             last = batch.times[-1].isoformat()
@@ -222,13 +242,14 @@ class Dispatcher:
         return True
 
     def _running(self, timeline: Timeline, record: Record) -> list[str]:
-        """Return the fire times of the job's instances that run in any process."""
+        """Return the fire times of the job's running instances, across all processes."""
         if timeline.is_private:
             return []
         candidates = {*record.state.get("running", ()), record.last_key.text} - {None}
         found = []
         for at in sorted(candidates):
-            # This process knows its own runs better than the store does after an outage.
+            # For this process's own runs, use local state: after an outage, the run record may be
+            # outdated.
             own = timeline.batches.get(at)
             if self._schedule.is_running(timeline.name, at) if own is None else not own.is_over:
                 found.append(at)

@@ -1,4 +1,4 @@
-"""How processes recognize the same APScheduler job and the same trigger."""
+"""Names for APScheduler jobs and triggers that are the same in every process."""
 
 import re
 from datetime import date, datetime
@@ -14,16 +14,24 @@ from kvraft_client.errors import InvalidRequest
 
 
 def has_id(job: Any) -> bool:
-    """Return whether the program chose the job's ID; a generated one differs between processes."""
+    """Return whether the application chose the job's ID. Generated IDs differ between processes."""
     return not re.fullmatch("[0-9a-f]{32}", job.id)
 
 
 def name_of(job: Any) -> str:
-    """Return the name of a job's record, which is the same in every process.
+    """Return the name under which a job is recorded, which is the same in every process.
+
+    The name is the job's ID if the application chose one. Otherwise the name is built from the
+    function and the printed form of the arguments and trigger. Two jobs of one process can have the
+    same name only if their times differ: different dates, separate date ranges, or cron triggers in
+    different time zones.
+
+    Args:
+        job: The APScheduler job.
 
     Raises:
-        InvalidRequest: the job has no such name without an ID.
-
+        InvalidRequest: The job needs an ID, because its function is a lambda or a partial function,
+            or an argument prints its memory address.
     """
     if has_id(job):
         return str(job.id)
@@ -38,12 +46,12 @@ def name_of(job: Any) -> str:
 
 
 def recurs(trigger: Any) -> bool:
-    """Return whether a trigger needs a state; every process knows the time of a date trigger."""
+    """Return whether a trigger can fire repeatedly, and therefore needs a stored next fire time."""
     return not isinstance(trigger, DateTrigger)
 
 
 def can_share_record(trigger: Any, other: Any) -> bool:
-    """Return whether two jobs with the same name can both run, because their times differ."""
+    """Return whether two triggers fire at different times, so that their jobs can share a name."""
     if not recurs(trigger) or not recurs(other):
         return describe(trigger) != describe(other)
     if isinstance(trigger, CronTrigger) and str(trigger.timezone) != str(other.timezone):
@@ -57,7 +65,7 @@ def _ends_before(trigger: Any, other: Any) -> bool:
 
 
 def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
-    """Return whether a job's first fire time comes from the program instead of its trigger."""
+    """Return whether the application set a job's first fire time, overriding the trigger."""
     if first.timestamp() <= now.timestamp():
         return True
     if not isinstance(trigger, CronTrigger | IntervalTrigger):
@@ -67,7 +75,7 @@ def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
 
 
 def describe(trigger: Any) -> str:
-    """Return a text that changes when the program changes a trigger, but not when it restarts.
+    """Return a description of a trigger that stays the same across process restarts.
 
     APScheduler derives a default start date from the current time, so such a date is left out.
     """

@@ -1,8 +1,9 @@
-"""Which entries the beats of one Celery schedule have, and which entries were removed.
+"""Tracks which entries the beat processes of one Celery schedule have, and detects removed entries.
 
-Celery's own scheduler forgets an entry when it starts without it. Here, another beat may still have
-that entry. So each beat declares its entries for a limited time, and an entry counts as removed
-only after a beat has run for a while during which no beat declared it.
+Celery's own scheduler forgets an entry when it starts without that entry. With several beat
+processes, another process may still have the entry. Each process therefore declares its entries in
+the store, with an expiry time. An entry counts as removed only after no process has declared it for
+some time while a process was running.
 
 The state of an entry is `{"task": NAME, "until": TIMESTAMP}`; `until` is null once it is removed.
 """
@@ -18,37 +19,37 @@ from kvraft_client.schedules import Record, Schedule
 
 _LOG = logging.getLogger("kvraft_client")
 RENEW_S = 3 * 3_600.0
-"""How often a beat declares its entries."""
+"""Interval at which a beat process renews the declarations of its entries."""
 DECLARED_S = 2 * RENEW_S
-"""How long a declaration lasts if its beat is killed."""
+"""Time until the declarations of a killed beat process expire."""
 ABSENT_S = 6 * 3_600.0
-"""An entry counts as removed after a beat has run this long without any declaration of it."""
+"""An entry counts as removed if no process declares it for this long while a beat process runs."""
 BATCH = 25
-"""Entries changed in one transaction."""
+"""Maximum number of entries that one transaction updates."""
 
 
 class Declared(NamedTuple):
-    """An entry of this beat."""
+    """A schedule entry that this beat process has declared in the store."""
 
     job: str
-    """The name of its record."""
+    """The name of the entry's record in the store."""
     task: str
 
 
 class Roster:
-    """The entries of one beat."""
+    """Declares the schedule entries of one beat process in the store."""
 
     def __init__(self, schedule: Schedule, started: datetime) -> None:
-        """Begin without entries; `started` is the start time of the beat."""
+        """`started` is the start time of the beat process."""
         self._schedule, self._started = schedule, started.timestamp()
         self.declared: dict[str, Declared] = {}
-        """By the name of the entry."""
+        """The declared entries, by entry name."""
 
     def declare(self, name: str, task: str, since: datetime, now: datetime) -> datetime:
-        """Declare an entry, and return the time from which its schedule counts.
+        """Declare an entry in the store, and return its last run time.
 
-        That is the time of the last run. A new entry, and a removed one that is back, counts from
-        `since`; this time is stored, so that restarts do not postpone the first run.
+        For a new or restored entry, `since` is stored as the last run time, so that restarts do not
+        postpone the first run.
         """
         while True:
             record, last = self._find(name, task, now)
@@ -62,10 +63,10 @@ class Roster:
                 return last
 
     def _find(self, name: str, task: str, now: datetime) -> tuple[Record, datetime | None]:
-        """Return the record of an entry and its last run.
+        """Return the record of an entry and its last run time.
 
-        If a running beat sends another task under the same name, this entry gets a record of its
-        own, and keeps that record from then on.
+        If another running beat process uses the same entry name for a different task, this entry
+        permanently gets a separate record named `ENTRY (TASK)`.
         """
         common = self._schedule.read(name, now)
         own = self._schedule.read(f"{name} ({task})", now)
@@ -86,10 +87,10 @@ class Roster:
         return own, common.last
 
     def renew(self, now: datetime, *, is_closing: bool = False) -> None:
-        """Renew the declarations of this beat, and mark the entries that no beat has as removed.
+        """Renew this process's declarations, and mark entries that no process declares as removed.
 
-        A beat that closes ends its declarations instead, and also marks the entries that no beat
-        had during its whole life, however short that was. Last runs always stay recorded.
+        With `is_closing`, expire this process's declarations instead, and also mark the entries
+        that no process declared during this process's lifetime. Last run times are never deleted.
         """
         own, found, changes = set(self.declared.values()), set(), []
         for job, stored in self._schedule.states():

@@ -1,14 +1,15 @@
-"""The fire times of one APScheduler job, derived from its record. Nothing here does I/O.
+"""Computes the fire times of one APScheduler job from its stored record, without I/O.
 
-The state of a recurring job is what a persistent job store would keep:
+The stored state of a recurring job has these fields:
 
     trigger   the description of the trigger; empty once the job was removed
-    next      the next fire time, with its jitter; null if the trigger has ended
-    last      the last run when `next` was computed
+    next      the next fire time, with its jitter; null if the trigger has finished
+    last      the last run time when `next` was computed
     running   the fire times of the runs that may still be in progress
-    written   the time of this state by its writer's clock
+    written   the time of this write, by the writer's clock
 
-All comparisons use UTC, because Python compares times of one zone by their wall clock.
+All comparisons use UTC, because Python ignores daylight saving shifts when it compares two times in
+the same zone.
 """
 
 from copy import copy
@@ -26,12 +27,12 @@ from kvraft_client.schedules import CLOCKS_S, Record, State
 NEVER = datetime.max.replace(tzinfo=UTC)
 LONG_AGO = datetime.min.replace(tzinfo=UTC)
 REREAD = timedelta(hours=1)
-"""How often the record of a job is read while the job is not due: an operator may repair it."""
+"""Interval at which a job's record is read while the job is not due, to notice manual repairs."""
 
 
 @dataclass(eq=False, slots=True)
 class Timeline:
-    """One job with one trigger, from the moment at which this process learned of them."""
+    """The fire times of one job with one trigger. Changing the trigger starts a new timeline."""
 
     key: tuple[str, str]
     """The alias of the job store, and the job's ID."""
@@ -39,18 +40,19 @@ class Timeline:
     since: datetime
     """When this process learned of the job."""
     local_next: datetime | None
-    """The next fire time according to this process's scheduler; None if the trigger has ended."""
+    """The next fire time according to the local scheduler; None if the trigger has finished."""
     requested: datetime | None
-    """A fire time that the program has set, as by `resume_job` or `next_run_time=`, until it is
-    in the store."""
+    """A fire time that the application set with `resume_job` or `next_run_time=`, and that has not
+    been stored yet.
+    """
     submitted: datetime = LONG_AGO
     """The latest fire time that this process's scheduler has submitted."""
     until: datetime | None = None
-    """Set once the scheduler no longer has the job in this form: later fire times are dropped."""
+    """The time at which the job was changed, paused or removed. Later fire times are dropped."""
     is_removed: bool = False
     """Whether the program has removed the job."""
     batches: dict[str, Batch] = field(default_factory=dict)
-    """The recent runs of this process, by the time of their claim."""
+    """The job's recent batches in this process, by claimed fire time."""
     retry_at: datetime = LONG_AGO
     read_at: datetime | None = None
     name: str = field(init=False)
@@ -60,7 +62,7 @@ class Timeline:
     """The next fire time that the processes agree on."""
     _zone: tzinfo | None = None
     _last: str | None = None
-    """The last run when `next` was computed."""
+    """The job's last run time when `next` was computed."""
 
     def __post_init__(self) -> None:
         self.name, self.trigger = name_of(self.job), self.job.trigger
@@ -81,17 +83,19 @@ class Timeline:
 
     @property
     def is_private(self) -> bool:
-        """Whether the job runs once and has no ID: it is a new job, even if it equals another."""
+        """Whether this is a one-off job without an ID. Such a job is exempt from `max_instances`
+        across processes, because equal jobs may be unrelated.
+        """
         return not self.recurs and not has_id(self.job)
 
     @property
     def is_empty(self) -> bool:
-        """Whether the timeline has ended without a fire time."""
+        """Whether the job was changed, paused or removed before any of its fire times was due."""
         return self.until == LONG_AGO
 
     @property
     def wake_at(self) -> datetime:
-        """When the job's record is needed next."""
+        """The time at which the dispatcher must next read the job's record."""
         if self.read_at is None or self.is_over:
             return self.retry_at
         return max(min(self.next, self.read_at + REREAD), self.retry_at)
@@ -108,16 +112,18 @@ class Timeline:
             self.next = stored = _parse(state["next"])
             self._last = state["last"]
         elif is_new and state:
-            self._last = last_text  # a changed trigger counts from now
-        # The last run moves without the state if release 0.3.0 or a process with another trigger
-        # has run the job, or if an operator has deleted it.
+            self._last = last_text  # a changed trigger does not catch up on earlier times
+        # The stored last run time can change while the stored state does not: a 0.3.0 process or a
+        # process with a different trigger ran the job, or an operator deleted the key.
         has_moved, self._last = self._last != last_text, last_text
         if has_moved or (last is not None and last >= self.next):
             self.next = self.after(last, now)
         if self.requested is not None:
-            # Every process may make the same request, so only the first run is brought forward.
+            # Every process may request the same early run, which would run the job repeatedly. An
+            # earlier time is therefore accepted only if the job has never run.
             self.next = self.requested if last is None else max(self.next, self.requested)
-        # Two triggers that run side by side do not overwrite each other's state all the time.
+        # If processes have different triggers for the job, each process overwrites the other's
+        # state only once, at startup.
         return (is_new or is_same) and (has_moved or self.next != stored)
 
     def fire_times(self, now: datetime) -> tuple[list[datetime], datetime]:
@@ -131,7 +137,7 @@ class Timeline:
         return [self.local(each) for each in times], at
 
     def advance(self, following: datetime, last: str | None) -> None:
-        """Note that the fire times before `following` were handled."""
+        """Record that all fire times before `following` have been handled."""
         self.next, self._last = following, last
 
     def state(self, following: datetime, last: str | None, running: list[str]) -> State | None:
@@ -150,7 +156,8 @@ class Timeline:
         """Return the trigger's fire time after `previous`, or its first one."""
         if previous is None:
             return self._ask(None, now)
-        # Before 3.11.2, a cron trigger returns an earlier time in the hour repeated in autumn.
+        # Before APScheduler 3.11.2, a cron trigger can return an earlier time during the repeated
+        # hour at the end of daylight saving time. In that case, ask again from one hour later.
         for start in previous, previous + timedelta(hours=1):
             if (at := self._ask(start, max(start, now))) > previous:
                 return at
@@ -160,12 +167,13 @@ class Timeline:
         given = previous and self.local(previous), self.local(now)
         at: datetime | None = self.trigger.get_next_fire_time(*given)
         if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
-            # Adding the jitter moves a time from the second pass of the repeated hour to the first.
+            # When daylight saving time ends, adding jitter loses `fold` and moves a time back by an
+            # hour. Recover `fold` from the same trigger without jitter.
             plain = copy(self.trigger)
             plain.jitter = None
             slot = plain.get_next_fire_time(*given)
             is_new = previous is None or slot.timestamp() > previous.timestamp()
-            at = at.replace(fold=slot.fold) if is_new else slot  # new jitter makes no new run
+            at = at.replace(fold=slot.fold) if is_new else slot  # the same slot must not run twice
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:

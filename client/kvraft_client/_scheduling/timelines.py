@@ -1,4 +1,4 @@
-"""The jobs of one APScheduler executor, kept current by the notices of its scheduler."""
+"""The timelines of one APScheduler executor's jobs, updated from the scheduler's events."""
 
 import logging
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Change(Enum):
-    """Why a notice was sent."""
+    """The scheduler event that caused a Notice."""
 
     ADDED = auto()
     MODIFIED = auto()
@@ -30,7 +30,7 @@ class Change(Enum):
     SEEN = auto()
     """The scheduler has started, or has advanced the job's `next_run_time`."""
     POLLED = auto()
-    """The dispatcher has asked, because a job store in a database can change without events."""
+    """The dispatcher polled the job, because a database job store can change without events."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,31 +42,36 @@ class Notice:
     key: tuple[str, str]
     """The alias of the job store, and the job's ID."""
     job: Any = None
-    """None if the job is gone, or belongs to another executor."""
+    """The APScheduler job, or None if it was removed or belongs to another executor."""
     next_run_time: datetime | None = None
-    """None if the job is paused or has ended. For SUBMITTED: the first of the submitted times."""
+    """The next fire time, or None if the job is paused or finished. For SUBMITTED, the first
+    submitted fire time.
+    """
     submitted: datetime = LONG_AGO
-    """The last of the submitted times."""
+    """The last fire time that the scheduler submitted."""
     is_final: bool = False
-    """Whether the trigger has no later fire time. The store may still have one that is due."""
+    """Whether the local trigger has no later fire time. A stored fire time may still be due."""
 
 
 class Timelines:
     """The timelines of each job, oldest first. Only the newest can be active."""
 
     def __init__(self) -> None:
-        """Begin without jobs."""
         self._by_key: dict[tuple[str, str], list[Timeline]] = {}
         self._by_name: dict[str, list[Timeline]] = {}
         self._paused: dict[tuple[str, str], Timeline] = {}
         """The last timeline of each paused job, so that the job's removal can be recorded."""
 
     def __iter__(self) -> Iterator[Timeline]:
-        """Yield the oldest timeline of each job: its due runs precede those of its successors."""
+        """Yield the oldest timeline of each job, whose due runs must precede those of newer
+        ones.
+        """
         return (timelines[0] for timelines in self._by_key.values())
 
     def apply(self, notice: Notice, *, is_paused: bool) -> None:
-        """Start, update or end the timeline of a job. `is_paused`: the scheduler is paused."""
+        """Start, update or close a job's timeline. `is_paused` says whether the scheduler is
+        paused.
+        """
         before = self._by_key.get(notice.key, [None])[-1]
         timeline = before if before is not None and before.until is None else None
         if timeline is not None and not _continues(timeline, notice):
@@ -84,7 +89,7 @@ class Timelines:
         if timeline is None:
             return
         timeline.job = notice.job
-        if notice.change is not Change.POLLED:  # a poll can overtake the event of a modification
+        if notice.change is not Change.POLLED:  # a poll may arrive before the MODIFIED event
             timeline.local_next = notice.next_run_time
         if notice.change is Change.SUBMITTED:
             timeline.submitted = notice.submitted
@@ -93,7 +98,6 @@ class Timelines:
                 _log_collision(timeline)
 
     def drop(self, timeline: Timeline) -> None:
-        """Forget a timeline."""
         _remove(self._by_key, timeline.key, timeline)
         _remove(self._by_name, timeline.name, timeline)
 
@@ -110,7 +114,7 @@ class Timelines:
 
     def _start(self, notice: Notice, before: Timeline | None) -> Timeline | None:
         if not recurs(notice.job.trigger) and notice.change is not Change.SUBMITTED:
-            return None  # the scheduler's own timer is sufficient
+            return None  # a one-off job needs no timeline until the scheduler submits it
         first = notice.next_run_time
         at = None if first is None else first.astimezone(UTC)
         is_replacement = notice.change is Change.ADDED and before is not None
@@ -143,13 +147,14 @@ def _remove(index: dict[Any, list[Timeline]], key: object, timeline: Timeline) -
 
 
 def _continues(timeline: Timeline, notice: Notice) -> bool:
-    """Return whether a notice leaves the name and the fire times of a job as they are."""
+    """Return whether a job's name and fire times are unchanged, so that its timeline continues."""
     job = notice.job
     if job is None or notice.change is Change.ADDED:
         return False
     if notice.next_run_time is None and timeline.local_next is not None:
         return False  # the job is paused
-    # Only a modification renames a job: its arguments may print differently after each run.
+    # Compare names only after an explicit modification. A derived name includes the job's
+    # arguments, whose printed form may change after each run.
     if notice.change is Change.MODIFIED and (
         notice.next_run_time != timeline.local_next or name_of(job) != timeline.name
     ):

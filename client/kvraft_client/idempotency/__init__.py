@@ -1,10 +1,10 @@
-"""Functions whose effect happens once, however often they are called with one key.
+"""A decorator that runs a function once for each idempotency key, across all processes.
 
     @idempotent("charge", key="order")
     def charge(order: str, cents: int) -> str: ...
 
-The middleware in `asgi` and `wsgi` does the same for HTTP requests with an `Idempotency-Key`. The
-cluster is found by `KVRAFT_ENDPOINTS`, unless you give `endpoints`.
+The middleware in the `asgi` and `wsgi` submodules does the same for HTTP requests with an
+`Idempotency-Key` header.
 """
 
 from collections.abc import Callable, Sequence
@@ -66,20 +66,59 @@ def idempotent(
     endpoints: str | None = None,
     typed: bool | None = None,
 ) -> Callable[[Callable[Arguments, Result]], Callable[Arguments, Result]]:
-    """Let a function or coroutine take effect once for each key; later calls get its result.
+    """Decorate a function or coroutine so that it runs once for each key.
 
-    `name` identifies the function in the cluster at `endpoints` (default: `KVRAFT_ENDPOINTS`).
-    `key` names one or several parameters, or is a function of the arguments. A repeated call must
-    have the same objects in its key and equal arguments, except those in `ignore` (KeyReused). It
-    waits at most `wait` seconds for a call that is still running (StillRunning).
+    Later calls with the same key return the stored result.
 
-    The result is kept for `keep` seconds (None: permanently), unless it would come back altered
-    (AnswerNotKept). It comes back as the annotated type if that is one pydantic model, if it has no
-    JSON form (a dataclass), or with `typed=True`. Otherwise every call gets its JSON form.
+    The key is converted to text. If a key object is not a plain value such as a string, number,
+    UUID, date, enum, path or IP address, a fingerprint of the object is stored too, to detect
+    different objects with the same text. The fingerprint covers:
 
-    A call that raised an error, or whose process died, is not repeated (Unfinished). `retry` names
-    the errors that mean that nothing was done. `retry=True` repeats after all errors and crashes,
-    which is safe if all effects are committed by `this_run().write(...)`.
+    - for a Django or SQLAlchemy model, its table and primary key, or its column values if the model
+      has not been saved;
+    - for a secret, such as `SecretStr`, a SHA-256 digest of its value;
+    - for an object whose `id` is a UUID, a non-zero integer or a non-empty string, its class name,
+      its `id`, and the secrets and models among its attributes;
+    - for any other object, its class name and all attributes. A repeated call must pass the object
+      as it was before or after the first call.
+
+    Fingerprints are compared only if both calls have one, so an object also matches its own text. A
+    key whose text contains a set causes a `MisleadingUse` warning, because each process may print
+    the set in a different order; use `sorted()`.
+
+    The other arguments are compared by value. The order of a set and the trailing zeros of a
+    `Decimal` do not matter, and a secret in a model is compared by its digest.
+
+    Args:
+        name: The function's name in the store. All applications on a cluster share these names.
+        key: The name of the parameter that holds the idempotency key, a sequence of such names, or
+            a function that takes the same arguments and returns the key.
+        ignore: Parameters that may differ between calls with the same key, or cannot be compared.
+        retry: Exception classes that prove that the call had no effect, so that the next call runs
+            the function again. True repeats after every exception and crash, which is safe if all
+            effects are committed with `this_run().write(...)`.
+        wait: Seconds to wait for a running call with the same key. None waits without a limit.
+        keep: Seconds to keep the result, at most a day. None keeps the result permanently.
+        endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+        typed: With True, every result is rebuilt as the annotated return type. Otherwise only a
+            single pydantic model and types without a JSON form (such as dataclasses, `Decimal`,
+            UUIDs, dates, sets and bytes) are rebuilt. Other results are returned as JSON data, even
+            by the first call: tuples become lists, `str` and `int` enums become their values, and
+            models in a union or container become dictionaries. The default logs one warning about
+            such models; False disables that warning.
+
+    Returns:
+        The decorator. The errors below are raised by calls of the decorated function.
+
+    Raises:
+        KeyReused: The key was used before with different arguments or a different key object.
+        StillRunning: Another call with this key did not finish within `wait` seconds.
+        Unfinished: An earlier call with this key failed or crashed, and `retry` does not allow a
+            repeat.
+        AnswerNotKept: An earlier call succeeded, but its result could not be stored unchanged.
+        InvalidRequest: The key is None, empty, a dictionary, a set, or an object without a stable
+            text form.
+        TypeError: An argument cannot be compared, and is not listed in `ignore`.
     """
     store, keep_s, wait_s = text_of("the name", name), as_keep(keep), as_wait_s(wait)
     harmless = _harmless_errors(retry)
@@ -101,7 +140,7 @@ def idempotent(
 
 
 def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
-    """Return the errors that `retry` names. TypeError: one is no exception class."""
+    """Return the exception classes in the `retry` option. Raises TypeError for other values."""
     harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
     for each in harmless:
         if not (isinstance(each, type) and issubclass(each, BaseException)):
@@ -112,7 +151,9 @@ def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
 def _wrapped(
     function: Callable[..., Any], plan: Callable[..., Plan], endpoints: str | None
 ) -> Callable[..., Any]:
-    """Return a function or coroutine that runs `function` as `plan` says for its arguments."""
+    """Wrap a function or coroutine so that each call runs under the Plan built from its
+    arguments.
+    """
 
     @wraps(function)
     def call(*given: Any, **named: Any) -> Any:
@@ -128,10 +169,15 @@ def _wrapped(
 
 
 def this_run() -> Running:
-    """Return the run that the calling function is part of.
+    """Return the current run of an idempotent function, middleware request or scheduled job.
 
-    `this_run().write(operation, ...)` commits changes with its end, and `fence=this_run()` is for
-    other writes.
+    Returns:
+        An object whose `write(*operations)` method commits operations in one transaction with the
+            run's result. Pass the object as `fence=` to any other write. A repeated run has a
+            larger fencing token than the first run.
+
+    Raises:
+        InvalidRequest: The caller is not inside a run.
     """
     found = running.get()
     if found is None:
@@ -144,7 +190,7 @@ def this_run() -> Running:
 
 
 class _Reader:
-    """Reads the key of a call: its text, the values behind that text, and the other arguments."""
+    """Splits a call's arguments into the key's text, the key's objects and the other arguments."""
 
     def __init__(
         self,
@@ -152,7 +198,7 @@ class _Reader:
         key: str | Sequence[str] | Callable[..., object],
         ignore: Sequence[str],
     ) -> None:
-        """Refuse names that the function does not have."""
+        """Raise TypeError if `key` or `ignore` does not fit the function's signature."""
         if isgeneratorfunction(function) or isasyncgenfunction(function):
             raise TypeError(f"{function.__qualname__} yields, and only a return value can be kept")
         self._signature = signature(function)

@@ -1,7 +1,9 @@
-"""ASGI middleware (FastAPI, Django) that handles each request with an `Idempotency-Key` once.
+"""ASGI middleware (FastAPI, Django) that runs a handler once for each `Idempotency-Key`.
 
-app.add_middleware(IdempotencyMiddleware, caller="X-Api-Key")                    # FastAPI
-application = IdempotencyMiddleware(get_asgi_application(), caller="X-Api-Key")  # Django
+For example:
+
+    app.add_middleware(IdempotencyMiddleware, caller="X-Api-Key")  # FastAPI
+    application = IdempotencyMiddleware(get_asgi_application(), caller="X-Api-Key")  # Django
 """
 
 import asyncio
@@ -31,14 +33,16 @@ from kvraft_client.marks import ANSWER_MAX_BYTES, KEEP_S
 
 _LOG = logging.getLogger("kvraft_client")
 STREAM_ERROR_WAIT_S = 0.25
-"""How long an error after the end of a stream without a length still counts as its failure.
+"""Time to wait for an application error after a streamed response without `Content-Length`.
 
-Starlette's `BaseHTTPMiddleware` ends a stream that failed like a complete one, and then raises the
-error at once. The wait has a limit because background tasks run before the application returns.
+Starlette's `BaseHTTPMiddleware` finishes a failed stream as if it were complete, and raises the
+error just afterwards. The wait is limited because background tasks may keep the application
+running.
 """
 STREAM_ERROR_STEPS = 25
-"""The wait is divided into this many steps, so that a blocked event loop cannot use it up: the
-error needs a few loop iterations to pass each middleware."""
+"""Number of steps into which STREAM_ERROR_WAIT_S is divided. An error needs several event loop
+iterations to propagate, and a blocked loop could use up a single timeout in one iteration.
+"""
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -48,10 +52,15 @@ Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 class IdempotencyMiddleware:
-    """Stores the response to a request with an `Idempotency-Key`, and replays it to repeats.
+    """Stores the response to a request with an `Idempotency-Key`, and replays it to retries.
 
     A key is scoped to one caller, method and path. The handler starts only when the whole request
-    has arrived, and runs to its end even if the client disconnects.
+    has arrived, and runs to completion even if the client disconnects: the application receives
+    `http.disconnect` only after its response is complete.
+
+    A response is buffered until it is stored. Once a response exceeds the storage limit of 1 MB, it
+    is streamed to the client instead. The `http.response.*` extensions are hidden from the
+    application; all other extensions, including `tls`, stay visible.
     """
 
     def __init__(
@@ -66,17 +75,41 @@ class IdempotencyMiddleware:
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """Wrap an ASGI application. The store is first contacted when a request needs it.
+        """The middleware connects to the cluster when the first request needs it.
 
-        Parameters and errors are those of `kvraft_client.idempotency.wsgi.IdempotencyMiddleware`.
-        A function given as `caller` or `required` receives the ASGI scope.
+        Args:
+            app: The ASGI application.
+            caller: The name of the header that identifies the caller, a function of the ASGI scope
+                that returns the caller, or None if all clients may see each other's responses. The
+                value must stay the same across retries. Return an ID if possible: if two different
+                objects have the same text and use the same key, the second caller gets status 422.
+            retry: The statuses that mean that the request had no effect, so that a retry runs the
+                handler again. The default, and False, mean 401, 403, 429 and 503. True also runs
+                the handler again after every error and crash, which is safe only if handlers commit
+                all their effects with `this_run().write(...)`. With True, `this_run()` also works
+                in requests without a key.
+            required: Whether to reject a request without a key with status 400, or a function of
+                the scope that decides for each request. GET, HEAD, OPTIONS and TRACE never need a
+                key.
+            omit_headers: Response headers that are neither stored nor replayed, such as
+                `Set-Cookie`.
+            wait: Seconds that a retry waits for the first request before it gets status 409. None
+                waits without a limit.
+            keep: Seconds to keep a response, at most a day. None keeps the response permanently.
+            endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+
+        Raises:
+            TypeError: `retry`, `wait` or `keep` has the wrong type.
+            InvalidRequest: `wait` or `keep` is out of range.
         """
         self._app, self._endpoints = app, endpoints
         self._rules = Rules(
             caller, retry=retry, required=required, omit_headers=omit_headers, wait=wait, keep=keep
         )
         self._detached: set[asyncio.Task[None]] = set()
-        """Requests that outlive their connection. An event loop holds its tasks only weakly."""
+        """Strong references to tasks whose client has disconnected. The event loop keeps only weak
+        references to tasks.
+        """
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request."""
@@ -89,7 +122,8 @@ class IdempotencyMiddleware:
         except Refused as refused:
             await connection.send(refused.response)
             return
-        # Some servers cancel this task after a disconnect, so the work has a task of its own.
+        # Some servers cancel the request's task on a disconnect, so run the handler in a separate
+        # task.
         task = asyncio.create_task(self._serve(request, scope, connection))
         try:
             await asyncio.wait([task])
@@ -148,7 +182,7 @@ class IdempotencyMiddleware:
 
 
 class _Connection:
-    """The connection to the client. Sending on it never fails because the client has left."""
+    """The connection to the HTTP client. Sending does nothing once the client has disconnected."""
 
     def __init__(self, receive: Receive, send: Send) -> None:
         self._receive, self._send = receive, send
@@ -181,7 +215,7 @@ class _Connection:
 
 
 class _Handler:
-    """One call of the application, which sees no disconnect before its response is complete."""
+    """One call of the ASGI application. Disconnects are hidden until the response is complete."""
 
     def __init__(
         self, app: Application, scope: Scope, body: bytes, connection: _Connection
@@ -237,9 +271,11 @@ class _Handler:
                 await self._connection.send(self._take_unsent(), more_body=True)
 
     def _can_send_early(self) -> bool:
-        """Return whether the response is too large to store, and its end is still to come.
+        """Return whether to stream a chunk now: the response is too large to store, and more
+        follows.
 
-        The end is held back, so a client never has a whole response before the run has ended.
+        The last chunk is held back, so that the client never gets a complete response before the
+        run is recorded.
         """
         if self._head is None or self.size <= ANSWER_MAX_BYTES:
             return False
@@ -276,7 +312,7 @@ def _decoded(headers: Iterable[tuple[bytes, bytes]]) -> tuple[tuple[str, str], .
 
 
 async def _read_request(scope: Scope, receive: Receive) -> Request:
-    """Read the whole request. Refused: its body is incomplete or too large."""
+    """Read the whole request. Raises Refused if the body is incomplete or too large."""
     headers: dict[str, list[str]] = {}
     for name, value in _decoded(scope["headers"]):
         headers.setdefault(name.lower(), []).append(value)

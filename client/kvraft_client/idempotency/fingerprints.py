@@ -1,7 +1,8 @@
-"""Digests that tell whether a call repeats an earlier one. They are equal in every process.
+"""Digests of keys and arguments, used to check that a call really is a retry of an earlier call.
 
-A record is named by the text of its key, and different objects can have the same text: two
-customers with one name, or any two secrets. A fingerprint in the record tells them apart.
+A run record is named after the text of its idempotency key, but different objects can have the same
+text: two customers with the same name, or any two masked secrets. A fingerprint in the record
+distinguishes such objects. All digests are the same in every process.
 """
 
 import json
@@ -31,17 +32,19 @@ _ADDRESSES = (IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 _PLAIN = (str, Number, Enum, type(None), *_BUFFERS, *_WITH_TEXT, *_ADDRESSES)
 """Types whose text identifies the value."""
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
-"""Removes the trailing zeros of a decimal without rounding it."""
+"""A decimal context in which `normalize` removes trailing zeros without rounding."""
 _OBJECTS_MAX = 1_000
-"""A key that refers to more objects than this holds a part of the program, such as a client."""
+"""Maximum number of objects reachable from a key. A larger graph probably includes application
+state, such as a client.
+"""
 
 
 def fingerprint_of(*parts: object) -> str:
-    """Return a digest of the objects in a key, for `Plan.fingerprint`.
+    """Return a digest of the objects in an idempotency key, for `Plan.fingerprint`.
 
-    `parts` are the values whose text makes up the key. The result is empty if the text identifies
-    all of them. A Django or SQLAlchemy model counts by its primary key, a secret by its value, and
-    any other object by its class and its `id`, or by all its attributes if it has no `id`.
+    The result is empty if all `parts` are plain values. A Django or SQLAlchemy model is identified
+    by its primary key, and a secret by its value. Any other object is identified by its class and
+    its `id`, or by all its attributes if it has no `id`.
 
     Raises InvalidRequest if the state of an object cannot be read.
     """
@@ -103,7 +106,7 @@ class _Content:
         self._objects = 0
 
     def of(self, value: Any) -> Any:
-        """Return the content. TypeError: the state of an object cannot be read."""
+        """Return a value as canonical JSON data. Raises TypeError if an object cannot be read."""
         if isinstance(value, _PLAIN):
             return self._of_plain(value)
         if id(value) in self._parents:
@@ -158,7 +161,9 @@ class _Content:
 
 
 class _KeyContent(_Content):
-    """The content of a key, in which an object with an ID stays the same when it is updated."""
+    """Converts key objects to JSON data. An object with an ID is represented by that ID, so its
+    fingerprint survives updates.
+    """
 
     _is_attribute = False
 
@@ -175,7 +180,7 @@ class _KeyContent(_Content):
         except TypeError:
             if not is_attribute:
                 raise
-            return value.__class__.__name__  # a lock or a connection identifies nothing
+            return value.__class__.__name__  # ignore unpicklable attributes, such as locks
         finally:
             self._is_attribute = is_attribute
 
@@ -200,9 +205,9 @@ def _id_of(value: object) -> str:
 
 
 def _pickled_state(value: Any) -> object:
-    """Return what `copy` and `pickle` would take from an object, without cached properties."""
+    """Return the state that `pickle` would save for an object, without cached properties."""
     try:
-        if type(value) is not value.__class__:  # a proxy, which copies the object behind it
+        if type(value) is not value.__class__:  # copying a proxy returns the wrapped object
             value = copy(value)
         reduced = value.__reduce_ex__(4)
     except Exception as error:  # classes refuse pickling with errors of many types
@@ -222,7 +227,7 @@ def _pickled_state(value: Any) -> object:
 
 
 _Row = tuple[str, tuple[object, ...], dict[str, object]]
-"""The table, the primary key and, for a row that has none yet, the loaded columns."""
+"""An ORM row: its table, primary key and loaded columns. The columns identify an unsaved row."""
 
 
 def _row_of(value: Any) -> _Row | None:
@@ -262,16 +267,16 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
         values = content.of(arguments)
     except (TypeError, RecursionError):  # a field that only its model's serializer can read
         return Digests(request, objects)
-    if content.secrets:  # `request` covers only their asterisks
+    if content.secrets:  # `request` hashes only the masked form of secrets
         objects = _digest([objects, *sorted(content.secrets)])
     can_print_differently = content.sets or content.has_decimals
     return Digests(request, objects, _digest(values) if can_print_differently else "")
 
 
 def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str, Any]) -> str:
-    """Return the fingerprint of a call that has ended, or "" if it is still the `initial` one.
+    """Return a call's fingerprint after the function ran, or "" if it still equals `initial`.
 
-    A function may change an object in its key, and its caller may then repeat the call with it.
+    The function may mutate an object in its key, and a retry may then pass the mutated object.
     """
     if not initial:
         return ""
@@ -285,9 +290,9 @@ def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str
 def fingerprint(arguments: dict[str, Any]) -> str:
     """Return the hash of a call's arguments, for `RunRecord.request`.
 
-    Workers of 0.3.0 compare it with their own, so it must never change.
+    Workers of release 0.3.0 compute the same hash, so the algorithm must never change.
 
-    Raises TypeError if an argument has no value that can be compared.
+    Raises TypeError if an argument cannot be converted to JSON.
     """
     found = sha256()
     for name, value in sorted(arguments.items()):
@@ -303,7 +308,7 @@ def fingerprint(arguments: dict[str, Any]) -> str:
 
 
 def _plain(value: object) -> Any:
-    """Return what `json.dumps` accepts instead."""
+    """Convert a value that `json.dumps` cannot serialize; used as its `default` hook."""
     if isinstance(value, _WITH_TEXT):
         return str(value)
     if isinstance(value, bytes | bytearray):
@@ -314,5 +319,5 @@ def _plain(value: object) -> Any:
         return sorted(json.dumps(each, default=_plain, sort_keys=True) for each in value)
     if is_dataclass(value):
         return {each.name: getattr(value, each.name) for each in fields(value)}
-    dump = getattr(value, "model_dump", None)  # pydantic's, as FastAPI gives them
+    dump = getattr(value, "model_dump", None)  # a pydantic model
     return dump(mode="json") if callable(dump) else plain_json(value)

@@ -25,7 +25,7 @@ NAME_MAX = 400
 """Maximum bytes of method and path in a record's key. A longer path is replaced by its hash."""
 SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
-"""The default statuses with which an application says that the request had no effect."""
+"""The default HTTP statuses that mean that a request had no effect and can be retried."""
 
 Caller = str | Callable[[Any], object] | None
 """Identifies the caller: a header name, or a function of the ASGI scope or WSGI environment. None
@@ -55,7 +55,9 @@ class Request:
 
     @property
     def accepts_gzip(self) -> bool:
-        """Whether `Accept-Encoding` allows gzip. Clients that omit it rarely decompress."""
+        """Whether `Accept-Encoding` allows gzip. A missing header counts as no, because such
+        clients rarely decompress.
+        """
         allowed = {}
         for each in self.header("accept-encoding").lower().replace(" ", "").split(","):
             coding, _, weight = each.partition(";")
@@ -86,22 +88,22 @@ class IncompleteRequest(Refused):
 
 
 class Answered(Exception):
-    """The application's response is sent to the client, but not stored."""
+    """Raised when the application's response must be sent to the client, but not stored."""
 
     def __init__(self, status: int) -> None:
         super().__init__(f"the application responded with status {status}")
 
 
 class NotDone(Answered):
-    """The status says that the request had no effect."""
+    """The response status means that the request had no effect."""
 
 
 class Failed(Answered):
-    """The status says that the handler failed, perhaps after it had an effect."""
+    """The response status means that the handler failed, possibly after having an effect."""
 
 
 class IncompleteResponse(Exception):
-    """The application ended before its response was complete."""
+    """The application returned before its response was complete."""
 
     def report(self, request: Request) -> Response:
         """Log the failure, and return the response that replaces the incomplete one."""
@@ -113,7 +115,7 @@ class IncompleteResponse(Exception):
 
 
 def announced_size(length: str) -> int | None:
-    """Parse a request's `Content-Length`, which may be empty. Refused: invalid or too large."""
+    """Parse a `Content-Length` header, if any. Raises Refused if it is invalid or too large."""
     if not length:
         return None
     if not re.fullmatch(r"\s*[0-9]{1,20}\s*", length):
@@ -131,7 +133,7 @@ def check_size(size: int, *, announced: int | None) -> None:
 
 
 class Rules:
-    """The options of a middleware, and the decisions that follow from them."""
+    """The middleware's options, and the request handling that the ASGI and WSGI versions share."""
 
     def __init__(
         self,
@@ -151,7 +153,7 @@ class Rules:
         self._has_warned = False
 
     def covers(self, native: object, method: str, *, has_key: bool) -> bool:
-        """Return whether the middleware handles a request. Others go to the application as is."""
+        """Return whether the middleware handles a request, instead of passing it through."""
         if method in SAFE:
             return False
         return has_key or self._repeats or self._requires_key(native)
@@ -160,9 +162,9 @@ class Rules:
         return self._required(native) if callable(self._required) else self._required
 
     def plan(self, request: Request) -> Plan:
-        """Return the run of a request, identified by its caller, method, path and key.
+        """Return the Plan for a request's run, which is identified by caller, method, path and key.
 
-        Workers of every version must derive the same name, key and hash from a request.
+        All releases must derive the same name, key and hash from a request.
         """
         name = f"{request.method} {request.path}"
         if len(name.encode()) > NAME_MAX:
@@ -190,7 +192,7 @@ class Rules:
         )
 
     def _caller_of(self, request: Request) -> tuple[str, str]:
-        """Return the caller's text and fingerprint. InvalidRequest: the caller is unknown."""
+        """Return the caller's text and fingerprint. Raises InvalidRequest for an unknown caller."""
         if self._caller is None:
             return "", ""
         try:
@@ -211,9 +213,10 @@ class Rules:
             raise
 
     def result(self, request: Request, response: Response, size: int) -> object:
-        """Return what the run record holds of a response whose body had `size` bytes.
+        """Return the value to store in the run record for a response with a body of `size` bytes.
 
-        Raises IncompleteResponse if bytes are missing, and NotDone or Failed if the status says so.
+        Raises IncompleteResponse if the body is truncated, and NotDone or Failed for an error
+        status.
         """
         if size < (announced := response.announced_size or 0):
             raise IncompleteResponse(
@@ -248,6 +251,6 @@ _BOUNDARY = re.compile(r'multipart/.*boundary="?([^";,]+)', re.IGNORECASE)
 
 
 def _without_boundary(body: bytes, content_type: str) -> bytes:
-    """Remove the boundary of a multipart body, which clients choose again for each attempt."""
+    """Remove the boundary from a multipart body, because clients pick a new one for each retry."""
     found = _BOUNDARY.match(content_type)
     return body if found is None else body.replace(b"--" + found[1].encode("latin-1"), b"")

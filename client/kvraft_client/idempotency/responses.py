@@ -40,7 +40,7 @@ class Response:
 
     @property
     def announced_size(self) -> int | None:
-        """The size of the body that status and headers promise, or None if they leave it open."""
+        """The body size that the status and headers imply, or None if the size is unspecified."""
         if self.status in _WITHOUT_BODY or any(map(self.header, _BODY_FROM_PROXY)):
             return 0
         length = self.header("content-length")
@@ -62,7 +62,7 @@ class Response:
 
 
 def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] | Unkept:
-    """Return the JSON that the run record holds. Workers of version 0.3 read it too."""
+    """Return a response as JSON for the run record, in a format that release 0.3.0 can read."""
     forms = [{"base64": b64encode(response.body).decode()}]
     with suppress(UnicodeDecodeError):
         forms.insert(0, {"text": response.body.decode()})
@@ -77,7 +77,7 @@ def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] 
 
 
 def replay(stored: Any, *, accepts_gzip: bool) -> Response:
-    """Return the response to a repeated request: the stored one, or an operator's answer."""
+    """Return the response to a retry: the stored response, or the result set by `Runs.settle`."""
     if stored is None:
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
     if not isinstance(stored, dict) or not {"status", "headers"} <= stored.keys():
@@ -103,9 +103,9 @@ def _decompressed(response: Response) -> Response:
 
 
 def refusal(error: KvraftError) -> Response | None:
-    """Return the response for an error that kept the handler from starting.
+    """Return the HTTP response for an error that prevented the handler from starting.
 
-    The text reveals nothing about the store. The result is None for an unexpected error.
+    The response reveals no details of the store. Return None for an unexpected error.
     """
     match error:
         case KeyReused():

@@ -1,9 +1,9 @@
-"""Stores the result of an idempotent function, and returns it to repeated calls unaltered.
+"""Stores the result of an idempotent function, and returns it unchanged to repeated calls.
 
-A result has one of two forms. In its *JSON form*, which release 0.3.0 introduced, every caller gets
-JSON data: a list for a tuple, a dictionary for a model. In its *typed form*, the first caller gets
-the function's own object, and later callers get one that is rebuilt from the return annotation.
-A typed result is stored only after it was rebuilt once and found equal.
+A result has one of two forms. In the *JSON form*, which release 0.3.0 introduced, every caller gets
+JSON data: a list for a tuple, a dictionary for a model. In the *typed form*, the first caller gets
+the function's own object, and later callers get an object that is rebuilt from the return
+annotation. A typed result is stored only if a trial rebuild equals the original.
 """
 
 import logging
@@ -20,15 +20,17 @@ from kvraft_client.marks import JsonResults, RunRecord, Unkept, answer_of, ended
 
 _LOG = logging.getLogger("kvraft_client")
 _MASK = "**********"
-"""What pydantic writes instead of a secret."""
+"""The text that pydantic serializes in place of a secret."""
 _REASON_MAX = 300
-"""Characters of the reason why a result was not kept."""
+"""Maximum length of the stored explanation of why a result was not kept."""
 _NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft after 0.3.0"
-"""What a worker of 0.3.0 reports for a result that it would have returned as the wrong type."""
+"""Stored with typed results that release 0.3.0 cannot rebuild. A 0.3.0 worker then raises
+AnswerNotKept with this text, instead of returning the wrong type.
+"""
 
 
 class AnnotatedResults(JsonResults):
-    """The results of one function."""
+    """Stores and rebuilds the results of one idempotent function, using its return annotation."""
 
     def __init__(self, function: Callable[..., Any], *, typed: bool | None) -> None:
         """`typed` is the option of `idempotent`."""
@@ -37,9 +39,10 @@ class AnnotatedResults(JsonResults):
 
     @cached_property
     def _annotation(self) -> Any:
-        """The return type, or Any. It is resolved late, as its class may be defined further down.
+        """The return type, or Any. It is resolved lazily, because its class may be defined later.
 
-        Parameters are left out: their types are often imported only for type checkers.
+        Parameter annotations are not resolved, because their types are often imported only for type
+        checkers.
         """
         declared = signature(self._function).return_annotation
         if declared is Signature.empty:
@@ -58,7 +61,9 @@ class AnnotatedResults(JsonResults):
             return Any
 
     def check(self) -> None:
-        """Raise TypeError if `typed=True` cannot be honoured, before the function has an effect."""
+        """Raise TypeError before the function runs if `typed=True` has no usable return
+        annotation.
+        """
         _ = self._annotation
 
     @property
@@ -66,7 +71,7 @@ class AnnotatedResults(JsonResults):
         return hasattr(self._annotation, "model_validate")
 
     def record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
-        """Return the record of a completed run, and what its caller gets."""
+        """Return the record of a completed run, and the value to return to the first caller."""
         try:
             return self._record(begun, result)
         except Exception as error:  # noqa: BLE001 - a validator's error must not fail a completed run
@@ -76,7 +81,8 @@ class AnnotatedResults(JsonResults):
         as_json = ended(begun, result)
         if as_json.lacks:
             return self._without_json_form(as_json, result), result
-        if self._is_model and isinstance(result, dict):  # converted, as FastAPI does
+        # convert the dict to the model, as FastAPI does
+        if self._is_model and isinstance(result, dict):
             _check_json_form(result)
             model = load(self._annotation, as_json.answer)
             return replace(as_json, answer_type=type(model).__name__), model
@@ -87,23 +93,25 @@ class AnnotatedResults(JsonResults):
         return as_json, as_json.answer
 
     def _without_json_form(self, as_json: RunRecord, result: Any) -> RunRecord:
-        """Return the record of a result that only its annotation can bring back."""
+        """Return the record for a result that is not JSON data, and must be rebuilt from its
+        type.
+        """
         if self._annotation is Any:
             return as_json
         try:
             done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
         except TypeError:
             if is_model(result):
-                return as_json  # which has the more precise reason
+                return as_json  # this record explains the failure more precisely
             raise
         return replace(done, lacks=done.lacks or _NEEDS_UPGRADE)
 
     def _is_typed(self, result: object) -> bool:
-        """Return whether a result takes the typed form although it has a JSON form."""
+        """Return whether callers get the annotated type for a result that also has a JSON form."""
         return bool(self._typed) or (self._is_model and is_model(result))
 
     def _verified(self, done: RunRecord, result: Any) -> RunRecord:
-        """Return the record with the result's type. TypeError: a replay would differ from it."""
+        """Add the result's type to the record. Raises TypeError if the rebuilt result differs."""
         if done.lacks:
             return done
         name = type(result).__name__
@@ -115,7 +123,7 @@ class AnnotatedResults(JsonResults):
         return replace(done, answer_type=name)
 
     def _advise(self, result: object) -> None:
-        """Log once that callers do not get the type that their type checker expects."""
+        """Warn once if the function is annotated to return models, but callers get dictionaries."""
         if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
             self._should_advise = False
             _LOG.warning(
@@ -126,7 +134,9 @@ class AnnotatedResults(JsonResults):
             )
 
     def replay(self, marker: bytes, done: RunRecord) -> Any:
-        """Return what a repeated call gets. AnswerNotKept: it could differ from the original."""
+        """Return the stored result for a repeated call. Raises AnswerNotKept if that result could
+        differ from the original.
+        """
         is_readable = done.is_kept and self._annotation is not Any
         data = done.answer if is_readable else answer_of(marker, done)
         if not (done.answer_type or self._typed or (self._is_model and isinstance(data, dict))):
@@ -139,7 +149,7 @@ class AnnotatedResults(JsonResults):
             is_type_expected = self._typed or self._is_model
             if done.lacks or (is_type_expected and isinstance(data, dict | list)):
                 return answer_of(marker, replace(done, lacks=_reason(error)))
-            return data  # the JSON form, or the answer of an operator who settled the run
+            return data  # plain JSON data, or a result that an operator set with `Runs.settle`
         has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
         return data if has_json_form else value
 
@@ -177,9 +187,9 @@ def _unstored(value: Any) -> set[str]:
 
 
 def _check_unverified(value: Any, data: Any) -> None:
-    """Raise TypeError if a value may differ from an original that it was never compared with.
+    """Raise TypeError if a result that release 0.3.0 stored appears to have lost data.
 
-    Release 0.3.0 stored the JSON form of a model whatever that lost.
+    That release stored a model's JSON form without checking that the model could be rebuilt.
     """
     for each in walk(value):
         if is_secret(each) and each.get_secret_value() in (_MASK, _MASK.encode()):

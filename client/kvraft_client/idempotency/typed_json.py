@@ -34,18 +34,18 @@ _AS_TEXT: dict[Any, tuple[Callable[[Any], str], Callable[[Any, str], object]]] =
         lambda kind, text: kind(b64decode(text, validate=True)),
     ),
 }
-"""The types that are stored as text, with the functions that write and read it."""
+"""The types that are stored as text, each with its encoder and decoder."""
 _CONCRETE: dict[Any, type] = {
     **dict.fromkeys((abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence), list),
     **dict.fromkeys((abc.Set, abc.MutableSet), set),
     **dict.fromkeys((abc.Mapping, abc.MutableMapping), dict),
 }
 _MISMATCH = (TypeError, ValueError, LookupError, ArithmeticError)
-"""What a class raises when it cannot be built from some data."""
+"""Exceptions that indicate that some data does not fit a type."""
 
 
 def dump(value: Any) -> Any:
-    """Return a value as JSON data. TypeError: it has no such form."""
+    """Return a value as JSON data. Raises TypeError if the value cannot be converted."""
     if is_model(value):
         return value.model_dump(mode="json", by_alias=True)
     if isinstance(value, list | tuple | set | frozenset):
@@ -103,7 +103,9 @@ def unwrapped(annotation: Any) -> Any:
 
 
 def _load_first(members: tuple[Any, ...], data: Any, class_name: str) -> Any:
-    """Load the member of a union that fits best: by its name, then by reproducing the data."""
+    """Load data as the best-fitting member of a union. Prefer the class named `class_name`, and
+    then a class that serializes back to the same data.
+    """
     found = []
     for each in members:
         with suppress(*_MISMATCH):
@@ -140,7 +142,7 @@ def _load_scalar(kind: Any, data: Any) -> Any:
             return read(kind, data)
     if isinstance(data, kind) or (kind is float and isinstance(data, int)):
         return data
-    if kind is Decimal and isinstance(data, int):  # the sum of no decimals
+    if kind is Decimal and isinstance(data, int):  # `sum` of an empty list of decimals is the int 0
         return Decimal(data)
     raise TypeError(f"{type(data).__name__} data does not fit {kind.__name__}")
 
@@ -163,7 +165,7 @@ def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any])
     }
     made = kind(**{each.name: values.pop(each.name) for each in present if each.init})
     for name, value in values.items():
-        object.__setattr__(made, name, value)  # it may be frozen
+        object.__setattr__(made, name, value)  # the dataclass may be frozen
     return made
 
 
@@ -176,7 +178,7 @@ def _substituted(hint: Any, variables: dict[Any, Any]) -> Any:
 
 
 def _load_mapping(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any]) -> Any:
-    hints = get_type_hints(kind)  # those of a TypedDict
+    hints = get_type_hints(kind)  # the field types, if `kind` is a TypedDict
     keys, values = arguments if arguments[1:] else (Any, Any)
     return kind(
         {_load_key(keys, key): load(hints.get(key, values), each) for key, each in data.items()}
@@ -204,7 +206,7 @@ def _load_items(kind: Any, arguments: tuple[Any, ...], data: list[Any]) -> Any:
 
 
 def parts_of(value: Any) -> dict[Any, Any] | None:
-    """Return what a container, dataclass or model consists of; None for any other value."""
+    """Return the items or fields of a container, dataclass or model; None for any other value."""
     if is_model(value):
         return fields_of(value) | (value.__pydantic_private__ or {})
     if is_dataclass(type(value)):
@@ -217,18 +219,19 @@ def parts_of(value: Any) -> dict[Any, Any] | None:
 
 
 def walk(value: Any) -> Iterator[Any]:
-    """Yield a value and all that it contains."""
+    """Yield a value and, recursively, its items and fields."""
     yield value
     for each in (parts_of(value) or {}).values():
         yield from walk(each)
 
 
 def is_same(original: Any, rebuilt: Any) -> bool:
-    """Return whether two values are equal in every part, whatever a class's `__eq__` ignores."""
+    """Compare two values recursively, including fields that a class's `__eq__` ignores."""
     parts, others = parts_of(original), parts_of(rebuilt)
     if parts is None or others is None:
         if isinstance(original, datetime) and isinstance(rebuilt, datetime):
-            # In the hour that a clock change repeats, `==` is false between any two time zones.
+            # During the repeated hour at the end of daylight saving time, `==` is always false for
+            # datetimes in different time zones.
             return original == rebuilt or original.isoformat() == rebuilt.isoformat()
         return bool(original == rebuilt)
     if is_model(original) or is_dataclass(original):

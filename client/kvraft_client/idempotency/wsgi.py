@@ -1,7 +1,9 @@
-"""WSGI middleware (Flask, Django) that handles each request with an `Idempotency-Key` once.
+"""WSGI middleware (Flask, Django) that runs a handler once for each `Idempotency-Key`.
 
-app.wsgi_app = IdempotencyMiddleware(app.wsgi_app, caller="X-Api-Key")        # Flask
-application = IdempotencyMiddleware(get_wsgi_application(), caller="X-Api-Key")  # Django
+For example:
+
+    app.wsgi_app = IdempotencyMiddleware(app.wsgi_app, caller="X-Api-Key")  # Flask
+    application = IdempotencyMiddleware(get_wsgi_application(), caller="X-Api-Key")  # Django
 """
 
 from collections.abc import Callable, Iterable
@@ -34,10 +36,10 @@ Application = Callable[[Environment, Start], Iterable[bytes]]
 
 
 class IdempotencyMiddleware:
-    """Stores the response to a request with an `Idempotency-Key`, and replays it to repeats.
+    """Stores the response to a request with an `Idempotency-Key`, and replays it to retries.
 
     A key is scoped to one caller, method and path. The handler starts only when the whole request
-    has arrived, and runs to its end even if the client disconnects.
+    has arrived, and runs to completion even if the client disconnects.
     """
 
     def __init__(
@@ -52,29 +54,33 @@ class IdempotencyMiddleware:
         keep: float | None = KEEP_S,
         endpoints: str | None = None,
     ) -> None:
-        """Wrap an application. The store is first contacted when a request needs it.
+        """The middleware connects to the cluster when the first request needs it.
 
         Args:
             app: The WSGI application.
             caller: The name of the header that identifies the caller, a function of the WSGI
                 environment that returns the caller, or None if all clients may see each other's
-                responses. The value must stay the same when a request is repeated.
-            retry: The statuses that mean that the request had no effect, so that a repeat is
-                handled again. True also repeats after every error and crash, which is safe only
-                if handlers commit all their effects with `this_run().write(...)`. False is the
-                same as the default.
-            required: Whether to refuse a request without a key with status 400, or a function of
-                the environment that decides it. GET, HEAD, OPTIONS and TRACE never need a key.
-            omit_headers: Response headers that are neither stored nor replayed.
-            wait: Seconds that a repeat waits for the first request before it gets status 409.
-                None waits without a limit.
-            keep: Seconds to keep a response, at most a day. None keeps it permanently.
-            endpoints: The cluster's endpoints. The default is `KVRAFT_ENDPOINTS`.
+                responses. The value must stay the same across retries. Return an ID if possible: if
+                two different objects have the same text and use the same key, the second caller
+                gets status 422.
+            retry: The statuses that mean that the request had no effect, so that a retry runs the
+                handler again. The default, and False, mean 401, 403, 429 and 503. True also runs
+                the handler again after every error and crash, which is safe only if handlers commit
+                all their effects with `this_run().write(...)`. With True, `this_run()` also works
+                in requests without a key.
+            required: Whether to reject a request without a key with status 400, or a function of
+                the environment that decides for each request. GET, HEAD, OPTIONS and TRACE never
+                need a key.
+            omit_headers: Response headers that are neither stored nor replayed, such as
+                `Set-Cookie`.
+            wait: Seconds that a retry waits for the first request before it gets status 409. None
+                waits without a limit.
+            keep: Seconds to keep a response, at most a day. None keeps the response permanently.
+            endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
 
         Raises:
             TypeError: `retry`, `wait` or `keep` has the wrong type.
             InvalidRequest: `wait` or `keep` is out of range.
-
         """
         self._app, self._endpoints = app, endpoints
         self._rules = Rules(
@@ -124,7 +130,7 @@ def _read_request(environ: Environment) -> Request:
     """Read the whole request, and put its body back into the environment for the application."""
     body = _read_body(environ)
     environ |= {"wsgi.input": BytesIO(body), "CONTENT_LENGTH": str(len(body))}
-    environ.pop("HTTP_TRANSFER_ENCODING", None)  # it would make Werkzeug ignore CONTENT_LENGTH
+    environ.pop("HTTP_TRANSFER_ENCODING", None)  # with this header, Werkzeug ignores CONTENT_LENGTH
     headers = {
         name.removeprefix("HTTP_").replace("_", "-").lower(): [value]
         for name, value in environ.items()
@@ -141,7 +147,7 @@ def _read_request(environ: Environment) -> Request:
 
 
 def _read_body(environ: Environment) -> bytes:
-    """Read the request body. Refused: it is incomplete, too large, or its end cannot be found."""
+    """Read the request body. Raises Refused if it is incomplete, too large or of unknown length."""
     announced = announced_size(str(environ.get("CONTENT_LENGTH") or ""))
     if environ.get("wsgi.input_terminated"):
         left = BODY_MAX_BYTES + 1
@@ -165,7 +171,7 @@ def _read_body(environ: Environment) -> bytes:
 
 
 def _collect_response(app: Application, environ: Environment) -> Response:
-    """Run the application to the end of its response."""
+    """Call the WSGI application and buffer its whole response."""
     head: tuple[str, list[tuple[str, str]]] | None = None
     written: list[bytes] = []
 

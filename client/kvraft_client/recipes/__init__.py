@@ -1,7 +1,11 @@
-"""Recipes: common uses of the store, each small enough to read, copy and change.
+"""Common coordination patterns, each small enough to read, copy and adapt.
 
-Each has two forms, like the client: `Seats(kv, ...)` for `Client`, `AsyncSeats(kv, ...)` for
-`AsyncClient`. The pages in docs/recipes say what each one guarantees, and what it does not.
+Each recipe has two classes: for example, `Seats` takes a `Client` and `AsyncSeats` takes an
+`AsyncClient`. A recipe stores its data in readable keys under a prefix of your choice, which
+`kvraft list --prefix` shows. The pages in docs/recipes state the guarantees of each recipe.
+
+Besides the errors listed for it, every method that calls the store can raise the client's usual
+errors, such as `Unavailable` and `OutcomeUnknown`.
 """
 
 from kvraft_client.recipes._async.accounts import AsyncAccounts

@@ -1,4 +1,4 @@
-"""What queue handlers and saga steps return or raise."""
+"""Return values and exceptions of queue handlers and saga steps."""
 
 from collections.abc import AsyncGenerator, Awaitable, Coroutine, Generator, Iterable, Sequence
 from dataclasses import dataclass
@@ -10,19 +10,25 @@ from kvraft_client.conditions import Condition
 from kvraft_client.operations import Operation
 
 _LAZY = (Generator, map, filter, chain)
-"""Iterators that run the rest of the handler's own code, so their errors are the handler's."""
+"""Lazy iterator types. Iterating them runs handler code, so their exceptions count as failures of
+the handler.
+"""
 
 
-class Abort(Exception):  # noqa: N818 - what a step says, and no failure
-    """Raised by a step that cannot be done, so that the earlier steps are undone."""
+class Abort(Exception):  # noqa: N818 - a signal, not an error
+    """Raised by a saga step that has failed permanently, to make the saga undo the earlier
+    steps.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """A step's changes in the store, committed together with the saga's progress, so exactly once.
+    """The writes of a saga step. They are committed exactly once, with the saga's progress.
 
-    If `when` is false, a step aborts the saga, and a compensation has nothing to undo. Any
-    operations except a transaction are allowed.
+    Attributes:
+        operations: The operations to apply. Transactions are not allowed.
+        when: A condition for the operations. If the condition of a step is false, the saga aborts.
+            If the condition of a compensation is false, its operations are skipped.
     """
 
     operations: Sequence[Operation] = ()
@@ -32,11 +38,11 @@ class Effect:
 def operations_in(handler: object, result: object) -> list[Operation]:
     """Return the operations in a handler's result, and ignore every other value.
 
-    A handler that has returned has done its work. Refusing its result would repeat that work.
+    An unexpected result is not an error, because the handler has already done its work, and a retry
+    would repeat that work.
 
     Raises:
-        TypeError: The result is a coroutine that nobody awaited, so the work was not done.
-
+        TypeError: The result is a coroutine that was never awaited, so the work was not done.
     """
     if isinstance(result, Coroutine | AsyncGenerator):
         check_has_run(handler, result)

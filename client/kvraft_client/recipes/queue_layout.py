@@ -1,4 +1,4 @@
-"""The keys of a queue. Workers of different releases share them, so they must not change."""
+"""The key layout of a queue. Workers of different releases share it, so it must not change."""
 
 from dataclasses import dataclass
 from time import time_ns
@@ -10,9 +10,9 @@ from kvraft_client.operations import Operation
 from kvraft_client.requests import as_bytes
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
-"""Bounds of the pause after a failed attempt: the TTLs that every store accepts."""
+"""Bounds of the retry pause. The pause is a key's TTL, and every store accepts this range."""
 ERROR_LENGTH_MAX = 1_000
-"""Characters of the last error that are stored with a dead item."""
+"""Maximum length of the error text that is stored with a dead letter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +38,7 @@ class Layout:
         return f"{self.prefix}/errors/{item_id}"
 
     def remove(self, item_id: str, attempt: int) -> list[Operation]:
-        """Return the operations that remove an item that is away."""
+        """Return the operations that remove an item that a worker has taken."""
         away = self.key("away", item_id, attempt)
         return [operations.delete(away), operations.delete(self.held(item_id))]
 
@@ -57,7 +57,7 @@ class Layout:
 
 
 def new_id() -> str:
-    """Return an ID that sorts after those of earlier items, if the machines' clocks agree."""
+    """Return a new item ID. IDs sort by creation time, if the producers' clocks agree."""
     milliseconds, nanoseconds = divmod(time_ns(), 1_000_000)
     return f"{milliseconds:012x}-{nanoseconds:05x}{uuid4().hex[:12]}"
 

@@ -87,7 +87,7 @@ class RowStatements:
         return f" WHERE {joined}" if joined else ""
 
     def _bind(self, text: str, *values: object) -> Statement:
-        """Replace each `?`, which no valid name contains, by the driver's placeholder."""
+        """Replace each `?` with the driver's placeholder. Validated identifiers contain no `?`."""
         placeholder = _PLACEHOLDERS[self._paramstyle]
         numbered = dict(enumerate(values, 1))
         text = text.replace("?", "{}").format(*(placeholder.format(number=n) for n in numbered))

@@ -1,15 +1,15 @@
-"""Tools to test your own program: a store in memory, a cluster you can break, a recorder for calls,
-and a checker.
+"""Tools for testing your application: an in-memory store, a local cluster with fault injection, a
+history recorder and a linearizability checker.
 
-`MemoryStore` needs `pip install 'kvraft[server]'`, the others need `'kvraft[chaos]'`. The fixtures
-of pytest `kvraft_store`, `kvraft_cluster` and `kvraft_history` give the same without any import.
-See docs/testing-your-program.md.
+`MemoryStore` needs the `server` extra, and the other tools need the `chaos` extra. The pytest
+fixtures `kvraft_store`, `kvraft_cluster` and `kvraft_history` provide the same tools without an
+import. See docs/testing-your-program.md.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-if TYPE_CHECKING:  # loaded on first use, because the client alone does not need it
+if TYPE_CHECKING:  # imported lazily at run time, because these modules need optional extras
     from kvraft_chaos.testing import (
         Call,
         Fault,

@@ -1,4 +1,4 @@
-"""The client's end of a call that no gRPC carries."""
+"""Base class for simulated gRPC calls of the asyncio client."""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -12,10 +12,11 @@ Codec = Callable[[Any], Any]
 
 
 class AioCall(ABC):
-    """Has the methods of `grpc.aio.Call` that `AsyncClient` uses; belongs to the client's loop."""
+    """Implements the methods of `grpc.aio.Call` that `AsyncClient` uses, on the client's event
+    loop.
+    """
 
     def __init__(self, loop: Any, encode: Codec, decode: Codec) -> None:
-        """Wait for messages on `loop`."""
         self._loop, self.encode, self._decode = loop, encode, decode
         self._came: deque[Any] = deque()
         self._news: asyncio.Future[None] | None = None
@@ -24,20 +25,20 @@ class AioCall(ABC):
 
     @abstractmethod
     def send(self, message: Any) -> None:
-        """Send a message; None: there are no more."""
+        """Send a request message, or close the request stream if `message` is None."""
 
     @abstractmethod
     def cancel(self) -> bool:
         """Cancel the call from the client's side."""
 
     def heard(self, data: Any) -> None:
-        """Handle a message from the node."""
+        """Queue a response message from the node for `read`."""
         if not self.is_over:
             self._came.append(data)
             self._tell()
 
     def ended(self, why: BaseException | None) -> None:
-        """Handle the end; None: in good order."""
+        """Finish the call with the error `why`, or successfully if `why` is None."""
         self.is_over, self._end = True, why
         self._tell()
 

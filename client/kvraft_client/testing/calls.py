@@ -1,6 +1,7 @@
-"""Calls between the clients of a test and a store in memory, which has a thread of its own.
+"""In-process replacements for gRPC channels and calls, which connect clients to a MemoryStore.
 
-They have the methods of gRPC's channels and calls that the clients use.
+The store runs on its own thread. These classes implement only the gRPC methods that the clients
+use.
 """
 
 import asyncio
@@ -19,32 +20,32 @@ from kvraft_client.testing.aio_call import AioCall, Codec
 
 
 class Served(Protocol):
-    """The store's end of a call."""
+    """The server side of a call."""
 
     def came(self, data: bytes | None) -> None:
-        """Handle a message from the client; None: there are no more."""
+        """Handle a request message. None means that the client has closed the request stream."""
 
     async def run(self) -> Any:
-        """Serve the call; return why it failed, None: it did not."""
+        """Serve the call. Return its error status, or None on success."""
 
 
 class Store(Protocol):
-    """What a call needs of the store."""
+    """The interface through which calls use a MemoryStore."""
 
     is_cut: bool
-    """Whether it cannot be reached."""
+    """Whether the store is simulating an outage."""
     lines: "set[Line]"
-    """The calls under way."""
+    """The calls in progress."""
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Run a function on the store's thread."""
+        """Schedule a function on the store's thread."""
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
-        """Return the store's end of a call; on its thread."""
+        """Create the server side of a call. Must be called on the store's thread."""
 
 
 class Line:
-    """One call on its way to the store and back. The three functions are called on its thread."""
+    """Carries the messages of one call between a client and the store's thread."""
 
     def __init__(
         self,
@@ -55,7 +56,9 @@ class Line:
         opened: Callable[[Any], object],
         ended: Callable[[BaseException | None], object],
     ) -> None:
-        """Prepare it. `opened` gets the initial metadata, if there are any."""
+        """The callbacks run on the store's thread: `heard` receives each response message, `opened`
+        the initial metadata, and `ended` the final error or None.
+        """
         self.channel, self._store, self._path = channel, channel.store, path
         self._heard, self._opened, self._tell_end = heard, opened, ended
         self._served: Served | None = None
@@ -63,7 +66,9 @@ class Line:
         self._is_over = False
 
     def begin(self, timeout_s: float | None, metadata: Any) -> bool:
-        """Start the call; False: the store cannot be reached, and nothing must be sent."""
+        """Start the call. Return False if the store is unreachable; the caller must then not
+        send.
+        """
         if self.channel.is_closed:
             raise ValueError("the channel is closed")  # as gRPC does
         if self._store.is_cut:
@@ -76,11 +81,11 @@ class Line:
         return True
 
     def send(self, data: bytes | None) -> None:
-        """Send a message; None: there are no more."""
+        """Send a request message, or close the request stream if the argument is None."""
         self._store.soon(lambda: None if self._served is None else self._served.came(data))
 
     def stop(self, why: BaseException) -> None:
-        """End the call from the client's side."""
+        """Abort the call from the client's side with the error `why`."""
         self._store.soon(lambda: self.end(why))
 
     def _serve(self, timeout_s: float | None, metadata: Any) -> None:
@@ -101,7 +106,7 @@ class Line:
         self.end(None if end is None else CallFailed(end.code, end.details, end.trailer))
 
     def end(self, why: BaseException | None) -> None:
-        """End the call, on the store's thread; None: in good order."""
+        """Finish the call with the error `why`, or None for success. Runs on the store's thread."""
         if not self._is_over:
             self._is_over = True
             self._store.lines.discard(self)
@@ -111,15 +116,14 @@ class Line:
 
 
 class Channel:
-    """The way of one client to the store."""
+    """One client's connection to a MemoryStore."""
 
     def __init__(self, store: Store) -> None:
-        """Open it."""
         self.store = store
         self.is_closed = False
 
     def end_calls(self, why: BaseException) -> None:
-        """Close it, and end its calls."""
+        """Close the channel, and fail its calls with the error `why`."""
         self.is_closed = True
 
         def end() -> None:
@@ -139,10 +143,9 @@ def _send_all(send: Callable[[Any], None], request: Any) -> None:
 
 
 class ThreadCall:
-    """A call whose answers are read by threads."""
+    """A call of the synchronous client, whose reads block the calling thread."""
 
     def __init__(self, channel: Channel, path: str, encode: Codec, decode: Codec) -> None:
-        """Prepare it."""
         self._encode, self._decode = encode, decode
         self._came: SimpleQueue[Any] = SimpleQueue()
         self._metadata: Future[Any] = Future()
@@ -160,7 +163,7 @@ class ThreadCall:
         self._came.put(StopIteration() if why is None else why)
 
     def send(self, message: Any) -> None:
-        """Send a message; None: there are no more."""
+        """Send a request message, or close the request stream if the argument is None."""
         self.line.send(None if message is None else self._encode(message))
 
     def __iter__(self) -> Self:
@@ -169,7 +172,7 @@ class ThreadCall:
     def __next__(self) -> Any:
         came = self._came.get()
         if isinstance(came, BaseException):
-            self._came.put(came)  # for whoever reads on
+            self._came.put(came)  # later reads must raise the same error
             raise came
         return self._decode(came)
 
@@ -178,7 +181,7 @@ class ThreadCall:
         return next(self)
 
     def initial_metadata(self) -> Any:
-        """Return what the store said before its first message."""
+        """Wait for the call's initial metadata, and return it."""
         return self._metadata.result()
 
     def cancel(self) -> None:
@@ -187,7 +190,7 @@ class ThreadCall:
 
 
 class _Begin:
-    """Starts calls of a method; `future` is for those with one response."""
+    """Starts calls of one RPC method, like a gRPC multi-callable."""
 
     def __init__(self, make: Callable[[], ThreadCall]) -> None:
         self._make = make
@@ -197,7 +200,7 @@ class _Begin:
     ) -> ThreadCall:
         call = self._make()
         if call.line.begin(timeout, metadata):
-            if isinstance(request, Iterator):  # it may wait for its next message
+            if isinstance(request, Iterator):  # the iterator may block, so consume it on a thread
                 arguments = call.send, request
                 threading.Thread(target=_send_all, args=arguments, daemon=True).start()
             else:
@@ -211,13 +214,13 @@ class ThreadChannel(Channel):
     """A channel for `Client`."""
 
     def unary_unary(self, path: str, encode: Codec, decode: Codec) -> _Begin:
-        """Return what starts calls of a method."""
+        """Return a callable that starts calls of the RPC method `path`."""
         return _Begin(lambda: ThreadCall(self, path, encode, decode))
 
     unary_stream = stream_stream = unary_unary
 
     def close(self) -> None:
-        """Close it; its calls end."""
+        """Close the channel and cancel its calls."""
         self.end_calls(CallFailed(grpc.StatusCode.CANCELLED, "the channel was closed"))
 
 
@@ -225,17 +228,17 @@ class ThreadChannel(Channel):
 
 
 class TaskCall(AioCall):
-    """A call whose answers are read by tasks."""
+    """A call of the asyncio client."""
 
     def __init__(self, channel: Channel, path: str, encode: Codec, decode: Codec) -> None:
-        """Prepare it, on the client's loop."""
+        """Must be called on the client's event loop."""
         loop = asyncio.get_running_loop()
         super().__init__(loop, encode, decode)
         self._metadata: asyncio.Future[Any] = loop.create_future()
 
         def here(function: Callable[[Any], object]) -> Callable[[Any], None]:
             def call(argument: Any) -> None:
-                with suppress(RuntimeError):  # the client's loop is closed, and nobody waits
+                with suppress(RuntimeError):  # the client's event loop is closed
                     loop.call_soon_threadsafe(function, argument)
 
             return call
@@ -253,16 +256,16 @@ class TaskCall(AioCall):
             self._metadata.set_result(metadata)
 
     def ended(self, why: BaseException | None) -> None:
-        """Handle the end; None: in good order."""
+        """Finish the call with the error `why`, or successfully if `why` is None."""
         self._opened(())
         super().ended(why)
 
     async def initial_metadata(self) -> Any:
-        """Return what the store said before its first message."""
+        """Wait for the call's initial metadata, and return it."""
         return await self._metadata
 
     def send(self, message: Any) -> None:
-        """Send a message; None: there are no more."""
+        """Send a request message, or close the request stream if the argument is None."""
         self.line.send(None if message is None else self.encode(message))
 
     def cancel(self) -> bool:
@@ -290,10 +293,10 @@ class TaskChannel(Channel):
     unary_stream = stream_stream = unary_unary
 
     def get_state(self) -> grpc.ChannelConnectivity:
-        """Return whether the store can be reached."""
+        """Return READY, or TRANSIENT_FAILURE while the store is simulating an outage."""
         state = grpc.ChannelConnectivity
         return state.TRANSIENT_FAILURE if self.store.is_cut else state.READY
 
     async def close(self) -> None:
-        """Close it; its calls end."""
+        """Close the channel and cancel its calls."""
         self.end_calls(asyncio.CancelledError())

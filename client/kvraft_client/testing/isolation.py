@@ -1,4 +1,4 @@
-"""Points a whole program at the store of one test, including the clients that it already has."""
+"""Redirects an application's clients, including existing clients, to a test's in-memory store."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -12,10 +12,10 @@ from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 @contextmanager
 def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
-    """Let `store` replace a program's cluster for the duration of a block.
+    """Redirect an application's clients to `store` for the duration of a block.
 
     `replaced` holds values of `KVRAFT_ENDPOINTS`. Clients of those endpoints, and clients of the
-    stores of earlier tests, use `store`. Settings and the shared clients start afresh.
+    stores of earlier tests, use `store`. Cached settings and the shared clients are reset.
     """
     addresses = {each for text in replaced for each in SEPARATOR.split(text)} - {MEMORY}
 

@@ -1,6 +1,7 @@
-"""A store in the memory of a test's process, with the real rules and without ports or nodes.
+"""An in-process store for tests, which runs the real state machine without a network or Raft.
 
-`Client("memory:")` uses one, too, so a program that makes its own client can be tested as it is.
+The endpoint `memory:` also selects such a store, so an application that creates its own client can
+be tested unchanged.
 """
 
 import asyncio
@@ -42,30 +43,32 @@ _LOG = logging.getLogger("kvraft_client")
 Result = TypeVar("Result")
 
 stand_ins: set[str] = set()
-"""Addresses of the stores that stood in for a program's cluster: those of the fixture, and those
-that "memory:" created. During a test, their clients use the test's store.
+"""Addresses of the in-memory stores that the pytest fixture or the `memory:` endpoint created.
+During a test, clients of these stores are redirected to that test's store.
 """
 
 
 class MemoryStore:
-    """`with MemoryStore() as store:` is a store of its own, for `Client(store.endpoints)`.
+    """An in-process store for tests, with fault injection and a controllable clock.
 
-    It has the rules of a cluster, and forgets everything at its end. A client makes no second
-    attempt here, so that what a test breaks is seen at once.
+    Create the store with `with MemoryStore() as store:`, and connect with
+    `Client(store.endpoints)`. The store behaves like a cluster, and discards its data when it is
+    closed. Its clients do not retry, so an injected fault raises an error immediately.
     """
 
     _all: ClassVar[dict[str, "MemoryStore"]] = {}
     _numbers: ClassVar[Iterator[int]] = count(1)
 
     def __init__(self) -> None:
-        """Start with an empty store."""
         detect_fork()
         self._pid = os.getpid()
         self.endpoints = f"{MEMORY}{self._pid}/{next(self._numbers)}"
-        """For `Client`, `AsyncClient` and $KVRAFT_ENDPOINTS, in this process."""
+        """The store's address, for `Client`, `AsyncClient` or `KVRAFT_ENDPOINTS`. The address works
+        only in this process.
+        """
         self.is_cut = False
         self.lines: set[Line] = set()
-        """The calls under way."""
+        """The calls in progress. For internal use."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="kvraft store", daemon=True
@@ -73,7 +76,9 @@ class MemoryStore:
         self._thread.start()
         self.node = self.run(MemoryNode)
         self.now = self.node.environment.now
-        """Returns the store's time, by which its clients go, too."""
+        """A function that returns the store's current time in seconds. The store's clients use the
+        same clock.
+        """
         self._all[self.endpoints] = self
 
     def __enter__(self) -> Self:
@@ -88,7 +93,7 @@ class MemoryStore:
         self.close()
 
     def close(self) -> None:
-        """Forget everything; later calls fail."""
+        """Stop the store and discard its data. Later calls fail."""
         detect_fork()
         if self._all.pop(self.endpoints, None) is None:
             return
@@ -100,12 +105,20 @@ class MemoryStore:
         self._loop.close()
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Run a function on the store's thread."""
-        with suppress(RuntimeError):  # the store was closed, and its calls have ended
+        """Schedule a function on the store's thread. For internal use.
+
+        Args:
+            function: The function, which takes no arguments.
+        """
+        with suppress(RuntimeError):  # the store is closed, and has already failed all its calls
             self._loop.call_soon_threadsafe(function)
 
     def run(self, function: Callable[[], Result]) -> Result:
-        """Run a function on the store's thread, and return its result."""
+        """Run a function on the store's thread, and return its result. For internal use.
+
+        Args:
+            function: The function, which takes no arguments.
+        """
 
         async def run() -> Result:
             return function()
@@ -115,33 +128,52 @@ class MemoryStore:
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
-        """Return the store's end of a call; on its thread."""
+        """Create the server side of a call, on the store's thread. For internal use.
+
+        Args:
+            path: The gRPC method path.
+            answer: A callback that receives each serialized response.
+            more: The call's timeout, metadata and callback for initial metadata.
+        """
         return self.node.serve(path, answer, **more)
 
-    # -- what can happen to a program
+    # -- Fault injection
 
     def advance(self, seconds: float) -> None:
-        """Let time pass at once, for the store and its clients: as if the program had been
-        suspended. Leases end that are not renewed in the meantime, which is all that are shorter.
+        """Move the clock of the store and its clients forward, as if the application were
+        suspended.
+
+        No keepalives are sent during the skipped time, so every lease with a shorter TTL expires.
+
+        Args:
+            seconds: The time to skip.
         """
         self.run(lambda: self.node.environment.advance(seconds))
 
     def end_lease(self, lease: Lease | AsyncLease | int) -> None:
-        """End a lease, with its keys and locks; its holder does not know yet."""
+        """Revoke a lease without telling its holder. Its keys are deleted and its locks released.
+
+        Args:
+            lease: The lease or its ID.
+        """
         lease_id = lease if isinstance(lease, int) else lease.id
         self.run(lambda: self.node.end_lease(lease_id))
 
     def take_lock(self, name: Data) -> None:
-        """Take a lock away from who holds it, and does not know yet."""
+        """Release a lock without telling its holders.
+
+        Args:
+            name: The name of the lock.
+        """
         encoded = as_lock_name(name)
         self.run(lambda: self.node.take_lock(encoded))
 
     def lose_answer(self) -> None:
-        """Do the next change, but answer nothing: its caller gets OutcomeUnknown."""
+        """Apply the next write but drop its response, so that the caller gets OutcomeUnknown."""
         self.node.lose_answer()
 
     def cut(self) -> None:
-        """Make the store unreachable, until `heal`."""
+        """Make the store unreachable until `heal` is called. Calls in progress fail."""
         self.is_cut = True
         broken = CallFailed(grpc.StatusCode.UNAVAILABLE, "connection reset")
 
@@ -157,7 +189,7 @@ class MemoryStore:
 
     @contextmanager
     def unreachable(self) -> Iterator[None]:
-        """Make the store unreachable for the length of a block."""
+        """Make the store unreachable for the duration of a `with` block."""
         self.cut()
         try:
             yield
@@ -166,7 +198,15 @@ class MemoryStore:
 
     @classmethod
     def at(cls, address: str) -> "MemoryStore":
-        """Return the store at an address. "memory:" is the newest, or a new one."""
+        """Return the store that has an address.
+
+        Args:
+            address: The `endpoints` value of a store. "memory:" selects the newest store, and
+                creates a store if none exists.
+
+        Raises:
+            InvalidRequest: The store was closed, or belongs to another process.
+        """
         detect_fork()
         if address == MEMORY:
             if cls._all:
@@ -191,11 +231,11 @@ def _gone(address: str) -> InvalidRequest:
 reset_in_child(MemoryStore._all.clear)  # noqa: SLF001 - the same module
 
 
-# -- What clients ask for: `Client("memory:")`
+# -- Support for the `memory:` endpoint
 
 
 RETRY = RetrySettings(rounds_free=0, rounds_per_s=0.0)
-"""Nothing fails here but what a test has asked for."""
+"""Disables client retries, because an in-memory store fails only when a test injects a fault."""
 
 
 def settings_for(config: ClientConfig) -> ClientConfig:

@@ -1,4 +1,4 @@
-"""A daily job: of all processes that offer to run it, one does, once a day."""
+"""A daily job that many processes schedule, but only one process runs."""
 
 from collections.abc import Awaitable, Callable
 
@@ -8,33 +8,44 @@ from kvraft_client.arguments import check_has_run
 from kvraft_client.errors import LockTimeout
 
 Work = Callable[[AsyncOnce], Awaitable[object]]
-"""Does the day's work. Pass its argument as `fence=` to every write, so that the store refuses
-writes of a process that was paused and replaced.
+"""The function of a daily job. It should pass its argument as `fence=` to every write, so that the
+store rejects writes from a process that has lost the job's lock.
 """
 
 
 class AsyncDailyJob:
-    """A job under the lock `name`, with a marker for each day on which it ran.
+    """A job that runs under a lock, and stores a run record for each day.
 
-    The caller names the day, so no clock decides. Every process calls `run` now and then; all but
-    one get False at once.
+    The caller names the day, so the job does not depend on synchronized clocks. Every process can
+    call `run` periodically: one call runs the job, and the other calls return False immediately.
+
+    Args:
+        kv: The client.
+        name: The name of the job and of its lock.
+        ttl: Seconds until the lock of a dead process is released.
+        retry: Whether the next call repeats a run that failed or crashed. With True the job runs at
+            least once a day. With False it runs at most once a day, and later calls log the
+            failure.
     """
 
     def __init__(
         self, kv: AsyncClient, name: str, *, ttl: float = 10.0, retry: bool = False
     ) -> None:
-        """Name the job. `ttl`: seconds until the lock of a dead process is free.
-
-        With `retry`, the next call repeats a run that raised or died, so the job runs at least once
-        a day; without, at most once.
-        """
         self._kv, self._name, self._ttl, self._retry = kv, name, ttl, retry
 
     async def run(self, day: str, work: Work) -> bool:
-        """Run the day's job if nobody has done so or is doing so; return whether it was completed
-        here.
+        """Run the job for a day, unless the job has already run for that day or is running.
 
-        Raises any error of `work`. LockLost: the lock was lost during the run.
+        Args:
+            day: Any text that identifies the day, such as "2026-03-01".
+            work: The function to run. Its argument is the `Once` object of the run, for use as
+                `fence=`. Exceptions from the function propagate to the caller.
+
+        Returns:
+            True if this call ran the job to completion.
+
+        Raises:
+            LockLost: The lock was lost during the run.
         """
         job = self._kv.once(self._name, key=day, ttl=self._ttl, wait=0, retry=self._retry)
         begun = False
@@ -44,6 +55,6 @@ class AsyncDailyJob:
                 if begun:
                     check_has_run(work, await work(job))
         except LockTimeout:
-            if begun:  # the work itself got this, for another lock
+            if begun:  # `work` itself timed out on another lock
                 raise
         return job.ran

@@ -10,11 +10,12 @@ from kvraft_client.recipes.rows import Database, RowNotFound, RowStatements, Sta
 
 
 class AsyncFencedRow:
-    """A row that only the last lock holder to claim it can write.
+    """An SQL row that can be written only by the lock holder that claimed the row most recently.
 
-    `claim` stores the holder's token in the row, and `update` writes only while the row still has
-    that token. No earlier holder can therefore write between this holder's read and its write.
-    The class never commits or rolls back, and errors of the database driver pass through it.
+    `claim` stores the holder's fencing token in the row, and `update` writes only while the row
+    still has that token. A former holder therefore cannot write between the current holder's read
+    and write. The class never commits or rolls back, and does not catch errors of the database
+    driver.
     """
 
     def __init__(
@@ -28,23 +29,26 @@ class AsyncFencedRow:
         paramstyle: str = "format",
         column: str = "fence",
     ) -> None:
-        """Describe the row; no statement is executed yet.
+        """Creating the object executes no SQL.
 
         Args:
-            kv: A client of the cluster that granted the lock. It is used only to explain a refusal.
-            db: A DB-API cursor, or a connection whose `execute` method returns a cursor.
+            kv: A client of the cluster that granted the lock. It is used only to diagnose a
+                rejected write.
+            db: A DB-API cursor, or a connection whose `execute` method returns a cursor. With an
+                asynchronous client, pass the driver's asynchronous cursor or connection.
             table: The table's name as written in SQL, optionally quoted or with a schema.
-            key: The columns and values that identify the row, such as `{"id": 7}`. Pass `{}` for
-                a table that has a single row.
+            key: The columns and values that identify the row, such as `{"id": 7}`. Pass `{}` for a
+                table that has a single row.
             fence: A held lock with one name, or a (name, token) pair.
             paramstyle: The `paramstyle` of the driver's module. The default writes `%s`, as psycopg
                 and Django expect; `sqlite3` needs "qmark".
             column: The BIGINT column that stores the token. NULL means that the row is unclaimed.
+                Reset the column to NULL if you keep the database but start a new store, as tests
+                with `kvraft_store` do.
 
         Raises:
             InvalidRequest: A name is not an SQL identifier, or `paramstyle` is unknown.
             TypeError: `db` has no `execute` method, or `key` is not a mapping.
-
         """
         if not hasattr(db, "execute"):
             raise TypeError(f"{type(db).__name__} has no execute method: pass connection.cursor()")
@@ -52,21 +56,21 @@ class AsyncFencedRow:
         self._sql = RowStatements(table, key, column, paramstyle)
 
     async def claim(self, *columns: str) -> Any:
-        """Store the token in the row, which shuts out all earlier holders, and then read the row.
+        """Store the fencing token in the row, which blocks all former holders, and read the row.
 
         Args:
-            columns: The columns to read. Your own queries are equally safe after this call.
+            columns: The columns to read. You can also read the row with your own query after this
+                call.
 
         Returns:
             The columns in the driver's row type, usually a tuple; None if no column was given.
 
         Raises:
-            LockLost: The lock is no longer held. It is a StaleFence if a later holder has claimed
-                the row.
+            LockLost: The lock is no longer held. The error is a StaleFence if a later holder has
+                claimed the row.
             RowNotFound: No row has this key.
-            InvalidRequest: The key matches several rows, or the row's token is from another lock
-                or cluster.
-
+            InvalidRequest: The row's token is from another lock or cluster, or the key matches
+                several rows. In the second case, the token has been written to all those rows.
         """
         fence = self._current_fence()
         read = self._sql.read(columns, fence.token) if columns else None
@@ -85,12 +89,11 @@ class AsyncFencedRow:
             values: The new value of each column.
 
         Raises:
-            LockLost: The lock is no longer held. It is a StaleFence if a later holder has claimed
-                the row.
+            LockLost: The lock is no longer held. The error is a StaleFence if a later holder has
+                claimed the row.
             RowNotFound: The row was deleted.
             InvalidRequest: The row was not claimed, the claim was rolled back, or `values` is empty
                 or includes the token's column.
-
         """
         fence = self._current_fence()
         await self._change(self._sql.update(values, fence.token), fence)
@@ -105,7 +108,9 @@ class AsyncFencedRow:
         return fences[0]
 
     async def _execute(self, statement: Statement) -> Any:
-        """Return the cursor with the result. PEP 249 leaves the result of `execute` undefined."""
+        """Execute a statement and return its cursor. PEP 249 does not define the return value of
+        `execute`, so drivers differ.
+        """
         result = await self._db.execute(*statement)
         return result if hasattr(result, "rowcount") else self._db
 
@@ -165,7 +170,9 @@ class AsyncFencedRow:
         )
 
     async def _is_held(self, fence: Fence) -> bool:
-        """Return whether the store confirms the fence. An outage must not hide the refusal."""
+        """Return whether the lock is still held. Return False during an outage, so that the caller
+        still reports the rejected write as StaleFence.
+        """
         try:
             return await self._kv.check_fence(*fence)
         except Unavailable:

@@ -1,4 +1,4 @@
-"""How a queue worker waits out an outage of the store."""
+"""Retries of a queue worker while the store is unavailable."""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -22,25 +22,25 @@ _LOG = logging.getLogger("kvraft_client")
 Result = TypeVar("Result")
 
 OUTAGE = (Unavailable, Exhausted, OutcomeUnknown, SessionExpired)
-"""Errors that say nothing about the request, so the same request can succeed later."""
+"""Errors that are caused by an outage, so the same request can succeed later."""
 TRANSIENT = (*OUTAGE, LeaseLost, LeaseNotFound, LockLost, LockTimeout, Compacted)
 """Errors that a worker recovers from by starting over with a new lease and a new watch."""
 RETRY_INTERVAL_S = 0.25
-"""Pause before the next try. The client has already backed off within the call that failed."""
+"""Delay between retries. It is short because the client already backs off within each call."""
 
 
 class Stop(Protocol):
-    """An event that ends a worker loop. It is only polled, so any kind of event will do."""
+    """An event that stops a worker loop. The loop only polls `is_set`, so any event class works."""
 
     def is_set(self) -> bool:
-        """Return whether the loop should end."""
+        """Return whether the loop should stop."""
 
 
 class AsyncOutages:
-    """One worker's response to outages: retry until stopped, or raise the error at once."""
+    """The outage policy of one worker: either retry until stopped, or raise errors immediately."""
 
     def __init__(self, prefix: str, *, retries: bool, stop: Stop | None = None) -> None:
-        """Prepare for the queue under `prefix`, which names it in the log."""
+        """`prefix` identifies the queue in log messages."""
         self._prefix, self._retries, self._stop = prefix, retries, stop
         self._is_down = False
 
@@ -50,7 +50,7 @@ class AsyncOutages:
         return self._stop is not None and self._stop.is_set()
 
     async def retry(self, call: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat an idempotent call until the store answers it or the worker is stopped."""
+        """Retry an idempotent call until the store responds or the worker is stopped."""
         while True:
             try:
                 result = await call()
@@ -63,14 +63,14 @@ class AsyncOutages:
                 return result
 
     async def pause(self, error: KvraftError) -> None:
-        """Log an error, as a warning if it is the first of this outage, and wait briefly."""
+        """Log an error and wait briefly. Only the first error of an outage is a warning."""
         level = logging.DEBUG if self._is_down else logging.WARNING
         _LOG.log(level, "the worker of queue %s is waiting for the store: %s", self._prefix, error)
         self._is_down = True
         await backend.sleep(RETRY_INTERVAL_S)
 
     def recovered(self) -> None:
-        """Note that the store has answered."""
+        """Record that the store is reachable again."""
         if self._is_down:
             _LOG.info("the worker of queue %s has resumed", self._prefix)
         self._is_down = False

@@ -1,4 +1,4 @@
-"""An outbox: a change and the message about it are written together, then delivered."""
+"""A transactional outbox: a message is stored atomically with a change, and delivered later."""
 
 from collections.abc import Awaitable, Callable
 from uuid import uuid4
@@ -11,22 +11,33 @@ from kvraft_client.operations import Operation
 from kvraft_client.values import Entry
 
 Deliver = Callable[[str, bytes], Awaitable[object]]
-"""Delivers a message, given its ID, by which the receiver can recognise duplicates."""
+"""A function that delivers a message, given its ID and body. The receiver can use the ID to detect
+duplicates.
+"""
 
 
 class AsyncOutbox:
-    """Messages under `prefix`, each a key `PREFIX/ID` until it is delivered.
+    """Messages that are stored in your own transactions and delivered at least once.
 
-    A message exists if, and only if, its transaction was applied.
+    Each message is a key `PREFIX/ID` until it is delivered. Messages never expire; for a message
+    that should expire, write that key yourself with `operations.put(..., ttl=...)`.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
     """
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
-        """Use the messages under `prefix`; nothing is written yet."""
         self._kv = kv
         self._messages = f"{prefix}/"
 
     def message(self, body: bytes, message_id: str | None = None) -> Operation:
-        """Create the operation that adds a message, for use in your own transaction."""
+        """Return the operation that adds a message, for use in your own transaction.
+
+        Args:
+            body: The content of the message.
+            message_id: The ID of the message. Defaults to a random ID.
+        """
         return operations.put(self._messages + (message_id or uuid4().hex), body)
 
     async def pending(self) -> list[Entry]:
@@ -35,10 +46,18 @@ class AsyncOutbox:
         return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
 
     async def drain(self, deliver: Deliver) -> int:
-        """Deliver all messages in order and remove them; return how many this call removed.
+        """Deliver all pending messages in order, and remove each message after its delivery.
 
-        Delivery is at least once: if a process dies between delivery and removal, the next one
-        delivers again. An error of `deliver` ends the call; that message and later ones stay.
+        If the process dies between delivery and removal, the next `drain` delivers the message
+        again.
+
+        Args:
+            deliver: A function that is called with the ID and body of each message. If it raises an
+                exception, `drain` raises that exception and leaves the undelivered messages in the
+                outbox.
+
+        Returns:
+            The number of messages that this call removed.
         """
         removed = 0
         for entry in await self.pending():
@@ -48,8 +67,15 @@ class AsyncOutbox:
         return removed
 
     async def settle(self, message: Entry, *effects: Operation) -> bool:
-        """Remove a message and apply its effects in the store atomically, so exactly once; False:
-        already done.
+        """Remove a message and apply operations in one transaction, so they apply exactly once.
+
+        Args:
+            message: An entry from `pending`.
+            effects: The operations to apply.
+
+        Returns:
+            True if this call removed the message. False if the message was already removed; the
+                operations are then not applied.
         """
         done = await self._kv.txn(
             when=exists(message.key), then=[operations.delete(message.key), *effects]

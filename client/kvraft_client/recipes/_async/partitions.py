@@ -9,14 +9,25 @@ from kvraft_client._async.locks import AsyncLock
 
 
 class AsyncPartitions:
-    """`async with AsyncPartitions(kv, "shards", 16) as shards:` joins, and leaves at its end.
+    """One member of a group that divides a fixed number of partitions evenly among its members.
 
-    A member is the key `PREFIX/members/MEMBER`, an owned partition the lock `PREFIX/locks/NUMBER`.
-    One lease carries them all, so a dead member leaves nothing behind.
+    Use the object as a context manager: entering the block joins the group, and exiting the block
+    leaves the group. Each member is a key `PREFIX/members/MEMBER`, and owns a partition by holding
+    the lock `PREFIX/locks/NUMBER`. The key and the locks share one lease, so they expire together
+    if the member dies.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        partitions: The number of partitions. All members must use the same value.
+        member: A unique name for this member. Defaults to a random name.
+        ttl: Seconds until a dead member loses its partitions.
     """
 
     owned: dict[int, AsyncLock]
-    """This member's partitions and their locks: use `fence=owned[3]` for every write to 3."""
+    """This member's locks by partition number. Pass `fence=owned[3]` to every write to partition
+    3.
+    """
 
     def __init__(
         self,
@@ -27,7 +38,6 @@ class AsyncPartitions:
         member: str | None = None,
         ttl: float = 10.0,
     ) -> None:
-        """Prepare a member; all members must give the same number of partitions."""
         self.member = member or uuid4().hex
         self.owned = {}
         self._kv, self._partitions = kv, partitions
@@ -55,10 +65,16 @@ class AsyncPartitions:
         await self._lease.__aexit__(kind, error, trace)
 
     async def rebalance(self) -> dict[int, AsyncLock]:
-        """Release surplus partitions, take free ones, and return what this member owns now.
+        """Release surplus partitions and acquire free partitions, up to this member's share.
 
-        Call it every few seconds, or when a watch of the members reports a change. Until all
-        members have called it, a partition may have no owner, but never two. LeaseLost: join again.
+        Call this method every few seconds, or when a watch of `PREFIX/members/` reports a change.
+        Until all members have rebalanced, a partition may have no owner, but it never has two.
+
+        Returns:
+            The locks that this member now holds, by partition number.
+
+        Raises:
+            LeaseLost: This member's lease has expired. Join the group again.
         """
         self._lease.check()
         share, first = await self._share()
@@ -78,7 +94,7 @@ class AsyncPartitions:
         return self.owned
 
     async def _share(self) -> tuple[int, int]:
-        """Return how many partitions are this member's share, and which is the first of them."""
+        """Return the size of this member's share, and the first partition to try to acquire."""
         members = [entry.key.decode() async for entry in self._kv.list(self._members)]
         mine = self._members + self.member
         if mine not in members:

@@ -23,13 +23,13 @@ from .outages import TRANSIENT, AsyncOutages, Stop
 from .queue_attempt import AsyncAttempt
 
 Handle = Callable[[bytes], Awaitable[object]]
-"""Processes an item, given its body. It may return operations to apply in the store."""
+"""A handler that receives an item's body. It may return operations to apply in the store."""
 HandleItem = Callable[[QueueItem], Awaitable[object]]
-"""Processes an item, given its ID, body, attempt and fence."""
+"""A handler that receives a QueueItem, which has the item's ID, body, attempt number and fence."""
 PAGE = 32
-"""Items that a worker reads at a time."""
+"""Number of ready items that a worker lists at a time."""
 SWEEP_INTERVAL_S = 1.0
-"""How often a busy or waiting worker checks for items whose pause or lease has ended."""
+"""Interval at which a worker checks for items whose retry pause or worker lease has expired."""
 STOP_INTERVAL_S = 0.1
 """How often an idle worker checks its stop event, which needs no call to the store."""
 
@@ -37,9 +37,11 @@ STOP_INTERVAL_S = 0.1
 class AsyncQueue:
     """A queue with at-least-once delivery, oldest item first. Several workers may share one object.
 
-    A waiting item is the key `PREFIX/ready/ID/TRIES`. A taken or paused item is
-    `PREFIX/away/ID/TRIES` while `PREFIX/held/ID` exists, which expires with the worker's lease or
-    with the pause. An item that has used all its attempts is `PREFIX/dead/ID/TRIES`.
+    A waiting item is the key `PREFIX/ready/ID/TRIES`. While the item is being processed or waits
+    for a retry, it is `PREFIX/away/ID/TRIES`, and a second key `PREFIX/held/ID` exists. That second
+    key expires with the worker's lease or at the end of the retry pause. After its last attempt,
+    the item becomes the dead letter `PREFIX/dead/ID/TRIES`, with its last error in
+    `PREFIX/errors/ID`.
     """
 
     def __init__(
@@ -51,18 +53,18 @@ class AsyncQueue:
         pause: float = 10.0,
         ttl: float = 10.0,
     ) -> None:
-        """Use the items under a prefix; nothing is written yet.
+        """In tests, `MemoryStore.advance` skips both retry pauses and lease timeouts.
 
         Args:
             kv: The client.
-            prefix: The prefix of the queue's keys.
-            tries: The number of attempts before an item is set aside.
-            pause: Seconds between the first and second attempt. Each later pause is twice as long.
+            prefix: The key prefix, without a trailing slash.
+            tries: The number of attempts before an item moves to the dead-letter list.
+            pause: Seconds between the first and second attempt. Each later pause is twice as long,
+                up to a day.
             ttl: Seconds until the item of a dead worker is delivered again.
 
         Raises:
             InvalidRequest: `tries` or `pause` is less than 1.
-
         """
         if tries < 1:
             raise InvalidRequest(f"tries must be at least 1, not {tries}")
@@ -72,7 +74,7 @@ class AsyncQueue:
         self._kv, self._prefix, self._ttl = kv, prefix, ttl
         self._layout = Layout(prefix, tries, pause_s)
         self._candidates: deque[bytes] = deque()
-        """Keys that were ready when last listed; the store checks each one."""
+        """Keys of items that were ready when last listed. Another worker may have taken them."""
         self._swept_at = -inf
 
     def item(self, body: bytes, item_id: str | None = None) -> Operation:
@@ -91,11 +93,18 @@ class AsyncQueue:
         return operations.put(key, body)
 
     async def add(self, body: bytes, item_id: str | None = None) -> bool:
-        """Add an item; the arguments are those of `item`.
+        """Add an item to the queue.
+
+        Args:
+            body: The item's content.
+            item_id: The item's ID. Defaults to a new ID. Pass an ID to make retries safe.
 
         Returns:
-            False if an item with this ID is already in the queue or set aside.
+            True if the item was added, or False if an item with this ID is already in the queue or
+                in the dead-letter list.
 
+        Raises:
+            InvalidRequest: The ID is empty or contains "/".
         """
         one = new_id() if item_id is None else item_id
         there = [count(f"{self._prefix}/{each}/{one}/") == 0 for each in ("ready", "away", "dead")]
@@ -113,17 +122,22 @@ class AsyncQueue:
     async def run(
         self, handle: Callable[[Any], object], *, stop: Stop | None = None, with_item: bool = False
     ) -> None:
-        """Process items as they arrive until `stop` is set, and wait out outages of the store.
+        """Process items as they arrive, until `stop` is set.
+
+        During an outage of the store, the worker logs one warning and retries until the store
+        responds. If a handler finishes during the outage, the worker commits the result afterwards.
+        The attempt counts as interrupted if the worker's lease expires or the worker is stopped
+        before that commit.
 
         Args:
             handle: The handler, as for `work`.
-            stop: An event. Once it is set, the worker finishes its current item and returns.
-                Without one, the loop runs until it is interrupted or cancelled.
+            stop: An event, or any object with an `is_set` method. Once it is set, the worker
+                finishes its current item and returns; during an outage, pending calls must time out
+                first. Without `stop`, the loop runs until it is interrupted or cancelled.
             with_item: Pass the handler a QueueItem instead of the body.
 
         Raises:
-            KvraftError: An error that waiting cannot cure, such as ClientClosed or AccessDenied.
-
+            KvraftError: A permanent error occurred, such as ClientClosed or AccessDenied.
         """
         _check_handler(handle, with_item=with_item)
         outages = AsyncOutages(self._prefix, retries=True, stop=stop)
@@ -151,38 +165,44 @@ class AsyncQueue:
         at_most: int | None = None,
         with_item: bool = False,
     ) -> int:
-        """Process items until none is ready.
+        """Process items until no item is ready.
 
         Args:
-            handle: Called with each item's body. Operations that it returns are applied in the
-                transaction that removes the item; any other return value is ignored. If it raises
-                an exception, or the store refuses its operations, the attempt has failed: the error
-                is logged, and the item is delivered again after its pause.
+            handle: A function that is called with each item's body. Operations that it returns are
+                applied in the transaction that removes the item; any other return value is ignored.
+                If it raises an exception, or the store rejects its operations, the error is logged
+                and the item is retried after a pause.
             at_most: Return after this many completed items.
-            with_item: Pass the handler a QueueItem instead of the body. Its fence costs two more
-                writes for each item.
+            with_item: Pass the handler a QueueItem instead of the body. The item's fence costs two
+                more writes for each item.
 
         Returns:
             The number of items that this call completed.
 
         Raises:
-            KvraftError: A call to the store failed. `run` waits out outages instead.
-
+            KvraftError: A call to the store failed. Use `run` to retry during outages.
         """
         _check_handler(handle, with_item=with_item)
-        # A pause may have ended since the last sweep, however recent that was.
+        # Requeue paused items even if the last sweep was recent: a pause may just have expired.
         if not (await self._has_candidates() or await self._sweep()):
             return 0
         outages = AsyncOutages(self._prefix, retries=False)
         limit = inf if at_most is None else at_most
         return await self._drain(handle, outages, limit, with_item=with_item)
 
-    async def wait(self, timeout: float) -> bool:  # noqa: ASYNC109 - it ends in an answer
-        """Wait until an item is ready; return False if none was within `timeout` seconds."""
+    async def wait(self, timeout: float) -> bool:  # noqa: ASYNC109 - a timeout returns False
+        """Wait until an item is ready.
+
+        Args:
+            timeout: The maximum time to wait, in seconds.
+
+        Returns:
+            True if an item is ready, or False if the timeout expired.
+        """
         return await self._wait(timeout, AsyncOutages(self._prefix, retries=False), patience=None)
 
     async def dead(self) -> list[DeadItem]:
-        """Return the items that have used all their attempts."""
+        """Return the dead letters: the items that have used all their attempts."""
         found = []
         async for entry in self._kv.list(f"{self._prefix}/dead/"):
             item_id = parse_key(entry.key)[0]
@@ -191,7 +211,14 @@ class AsyncQueue:
         return found
 
     async def revive(self, item_id: str) -> bool:
-        """Make a dead item ready again; return False if no dead item has this ID."""
+        """Move an item from the dead-letter list back to the queue, and reset its attempt count.
+
+        Args:
+            item_id: The item's ID.
+
+        Returns:
+            True if the item was requeued, or False if no dead letter has this ID.
+        """
         async for entry in self._kv.list(f"{self._prefix}/dead/{item_id}/"):
             moved = await self._kv.txn(
                 when=exists(entry.key),
@@ -260,12 +287,12 @@ class AsyncQueue:
         return found
 
     def _pop_candidate(self) -> bytes | None:
-        with suppress(IndexError):  # another worker on this object took the last one
+        with suppress(IndexError):  # a worker that shares this object emptied the deque
             return self._candidates.popleft()
         return None
 
     def _skip_ahead(self) -> None:
-        """Drop some candidates, to stop competing with a faster worker for the same items."""
+        """Skip a random number of ready items, to avoid contending with a faster worker."""
         for _ in range(randrange(1 + len(self._candidates) // 2)):
             self._pop_candidate()
 
@@ -274,7 +301,9 @@ class AsyncQueue:
         return not is_recent and await self._sweep()
 
     async def _sweep(self) -> bool:
-        """Requeue the items whose pause or lease has ended; return whether any became ready."""
+        """Requeue items whose retry pause or worker lease has expired. Return whether any item
+        became ready.
+        """
         self._swept_at, layout = now(self._kv), self._layout
         away = [each.key async for each in self._kv.list(f"{self._prefix}/away/", keys_only=True)]
         if not away:
@@ -298,7 +327,7 @@ class AsyncQueue:
 
 
 def _check_handler(handle: object, *, with_item: bool) -> None:
-    """Refuse arguments with which every item would fail."""
+    """Validate the handler arguments up front, because a bad handler would fail every item."""
     if not callable(handle):
         raise TypeError(f"the handler must be a function, not {type(handle).__name__}")
     as_switch("with_item", with_item)

@@ -1,4 +1,4 @@
-"""Reservations: a place is held for a limited time, then confirmed or free again."""
+"""Reservations that expire unless they are confirmed in time."""
 
 from kvraft_client import operations
 from kvraft_client._async.client import AsyncClient
@@ -9,22 +9,33 @@ HELD, CONFIRMED = b"held", b"confirmed"
 
 
 class AsyncReservations:
-    """At most `capacity` orders at a time, each a key `PREFIX/ORDER`: held or confirmed.
+    """A limited number of slots, which orders first hold temporarily and then confirm.
 
-    The number of keys is the number of places taken, so an expired hold frees its place at once,
-    and no counter can be wrong. All processes must give the same capacity.
+    Each taken slot is a key `PREFIX/ORDER`. The store counts these keys, so an expired hold frees
+    its slot immediately.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        capacity: The total number of slots. All processes must use the same value.
     """
 
     def __init__(self, kv: AsyncClient, prefix: str, capacity: int) -> None:
-        """Use the reservations under `prefix`; nothing is written yet."""
         self._kv = kv
         self._orders = f"{prefix}/"
         self._capacity = capacity
 
     async def hold(self, order: str, ttl: float) -> bool:
-        """Hold a place for at least `ttl` seconds; False: all are taken.
+        """Hold a slot for an order temporarily.
 
-        True also if the order has a place already, which does not extend its hold.
+        Args:
+            order: The ID of the order.
+            ttl: Seconds until the hold expires, at least 1. Repeating the call does not extend the
+                hold.
+
+        Returns:
+            True if the order has a slot, from this call or an earlier call. False if all slots are
+                taken.
         """
         mine = self._orders + order
         done = await self._kv.txn(
@@ -35,17 +46,31 @@ class AsyncReservations:
         return done.succeeded or done.results[0] is not None
 
     async def confirm(self, order: str) -> bool:
-        """Give the order its place for good; False: it had none, or the hold has expired."""
+        """Make the hold of an order permanent.
+
+        Args:
+            order: The ID of the order.
+
+        Returns:
+            True if the order is confirmed, or False if the hold has expired or never existed.
+        """
         mine = self._orders + order
         try:
-            # Without a lease, so it no longer expires.
+            # A put without a TTL detaches the key from its lease, so the key no longer expires.
             await self._kv.put(mine, CONFIRMED, when=exists(mine))
         except ConditionFailed:
             return False
         return True
 
     async def cancel(self, order: str) -> bool:
-        """Give up a hold; False: there is none. Confirmed orders stay."""
+        """Cancel the hold of an order. A confirmed order cannot be cancelled.
+
+        Args:
+            order: The ID of the order.
+
+        Returns:
+            True if a hold was cancelled, or False if the order has no hold or is confirmed.
+        """
         mine = self._orders + order
         try:
             return await self._kv.delete(mine, when=value(mine) == HELD)
@@ -53,7 +78,12 @@ class AsyncReservations:
             return False
 
     async def taken(self) -> dict[str, bool]:
-        """Return all orders that have a place; True: confirmed."""
+        """List the orders that have a slot.
+
+        Returns:
+            A mapping from each order's ID to True if the order is confirmed, or False if it is only
+                held.
+        """
         entries = self._kv.list(self._orders)
         return {
             entry.key.decode().removeprefix(self._orders): entry.value == CONFIRMED

@@ -1,4 +1,4 @@
-"""A saga: steps in order, each with its compensation; in the end all are done, or none."""
+"""A saga: a sequence of steps that either all complete, or are undone by their compensations."""
 
 import json
 from collections.abc import Awaitable, Callable, Sequence
@@ -11,34 +11,56 @@ from kvraft_client.conditions import json as json_place
 from kvraft_client.recipes.effects import Abort, Effect, operations_in
 
 Do = Callable[[str], Awaitable[object]]
-"""A step or its compensation. Outside the store it runs at least once: use its argument, a unique
-key, so that the other system can recognise repeats. It may return an Effect or operations; any
-other return value is ignored.
+"""The function of a saga step or of its compensation. It can run more than once, so it receives an
+idempotency key to pass to external systems. It may return an Effect or operations; any other return
+value is ignored.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class AsyncStep:
-    """A step, and what undoes it."""
+    """One step of a saga, with its compensation.
+
+    Both functions receive an idempotency key, such as `KEY/2/do`, and can run more than once. Each
+    may return an `Effect` or operations to apply in the store; any other return value is ignored.
+
+    Attributes:
+        do: The function that performs the step. It raises `Abort` to undo the earlier steps.
+        undo: The function that compensates for the step if a later step aborts.
+    """
 
     do: Do
     undo: Do
 
 
 class AsyncSaga:
-    """A saga, known by the key with its progress: {"next": step, "undoing": bool, "over": bool}.
+    """A sequence of steps whose progress is stored in one key.
 
-    Anybody who knows the steps may `run` it, repeatedly and concurrently: each step counts once.
+    Any process can run or resume the saga, even concurrently with other processes. The writes of
+    each step are committed exactly once. The key holds JSON with the fields `next` (the step
+    number), `undoing` and `over`, so listing a common prefix finds unfinished sagas.
+
+    Args:
+        kv: The client.
+        key: The key that identifies this saga and stores its progress.
+        steps: The steps, which must be the same every time the saga runs.
     """
 
     def __init__(self, kv: AsyncClient, key: str, steps: Sequence[AsyncStep]) -> None:
-        """Name the saga and its steps, which must be the same each time it runs."""
         self._kv, self._key, self._steps = kv, key, steps
 
     async def run(self) -> bool:
-        """Continue the saga to its end; True: all steps are done, False: all are undone.
+        """Run the saga, or resume it from its stored progress.
 
-        An error other than a step's Abort interrupts it: run it again.
+        If a step raises an exception other than `Abort`, that exception propagates and the saga
+        stays unfinished. Call `run` again to resume.
+
+        Returns:
+            True if all steps completed, or False if the saga aborted and its completed steps were
+                undone.
+
+        Raises:
+            LookupError: The saga's key was deleted during the run.
         """
         opening = json.dumps({"next": 0, "undoing": False, "over": False})
         await self._kv.update(self._key, actions.set_if_absent(opening))
@@ -75,7 +97,7 @@ class AsyncSaga:
     async def _advance(
         self, number: int, place: str, new: object, effect: Effect | None, *, undoing: bool = False
     ) -> None:
-        """Commit an effect and the progress, unless another runner did."""
+        """Commit a step's effect with the saga's progress, unless another process already has."""
         effect = effect or Effect()
         here = (json_place(self._key, "/next") == number) & (
             json_place(self._key, "/undoing") == undoing

@@ -1,4 +1,4 @@
-"""The last seat: a number of equal seats, one per guest, never oversold."""
+"""A limited number of identical seats, one per guest, that cannot be oversold."""
 
 from kvraft_client import actions, operations
 from kvraft_client._async.client import AsyncClient
@@ -7,24 +7,44 @@ from kvraft_client.requests import as_counter
 
 
 class AsyncSeats:
-    """The seats of one event: `PREFIX/free`, and `PREFIX/guests/GUEST` for each taken seat.
+    """The seats of one event, at most one per guest.
 
-    Every method is one atomic command, so it is always safe to ask again, from any process.
+    `PREFIX/free` counts the free seats, and each taken seat is a key `PREFIX/guests/GUEST`. Every
+    method is one atomic request, and can safely be retried from any process.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
     """
 
     def __init__(self, kv: AsyncClient, prefix: str) -> None:
-        """Use the seats under `prefix`; nothing is written yet."""
         self._kv = kv
         self._free = f"{prefix}/free"
         self._guests = f"{prefix}/guests/"
 
     async def open(self, seats: int) -> bool:
-        """Open the event with this many seats; False: it was open already, and nothing changed."""
+        """Create the event.
+
+        Args:
+            seats: The total number of seats.
+
+        Returns:
+            True if the event was created, or False if it already exists. An existing event is not
+                changed.
+        """
         done = await self._kv.update(self._free, actions.set_if_absent(as_counter("seats", seats)))
         return done.applied
 
     async def take(self, guest: str) -> bool:
-        """Give the guest a seat; True also if the guest has one. False: none is free."""
+        """Give a guest a seat.
+
+        Args:
+            guest: The name of the guest.
+
+        Returns:
+            True if the guest has a seat, from this call or an earlier call. False if no seat is
+                free.
+        """
         mine = self._guests + guest
         done = await self._kv.txn(
             when=(number(self._free) >= 1) & ~exists(mine),
@@ -34,7 +54,14 @@ class AsyncSeats:
         return done.succeeded or done.results[0] is not None
 
     async def give_back(self, guest: str) -> bool:
-        """Free the guest's seat; False: the guest had none."""
+        """Free the seat of a guest.
+
+        Args:
+            guest: The name of the guest.
+
+        Returns:
+            True if a seat was freed, or False if the guest had no seat.
+        """
         mine = self._guests + guest
         done = await self._kv.txn(
             when=exists(mine),
@@ -43,6 +70,6 @@ class AsyncSeats:
         return done.succeeded
 
     async def free(self) -> int:
-        """Return how many seats are free now."""
+        """Return the number of free seats."""
         entry = await self._kv.get(self._free)
         return 0 if entry is None else int(entry.value)

@@ -1,4 +1,4 @@
-"""A work queue by key: items of one key one at a time and in order, different keys in parallel."""
+"""A work queue that processes the items of one key in order, and different keys in parallel."""
 
 from collections.abc import Awaitable, Callable
 from uuid import uuid4
@@ -13,18 +13,37 @@ from kvraft_client.recipes.effects import operations_in
 from kvraft_client.values import Entry
 
 Handle = Callable[[str, bytes], Awaitable[object]]
-"""Processes an item, given its key and body; it may return operations to apply in the store."""
+"""A handler that receives an item's key and body. It may return operations to apply in the
+store.
+"""
 
 
 class AsyncWorkQueue:
-    """Items `PREFIX/KEY/ID`, until they are done; a worker holds the lock `PREFIX/KEY`."""
+    """A queue that processes the items of one key in order, and different keys in parallel.
+
+    Each unfinished item is stored as `PREFIX/KEY/ID`. A worker holds the lock `PREFIX/KEY` while it
+    processes the items of that key.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        ttl: Seconds until the lock of a dead worker is released.
+    """
 
     def __init__(self, kv: AsyncClient, prefix: str, *, ttl: float = 10.0) -> None:
-        """Use the items under `prefix`. `ttl`: seconds until the key of a dead worker is free."""
         self._kv, self._items, self._ttl = kv, f"{prefix}/", ttl
 
     def item(self, key: str, body: bytes, item_id: str | None = None) -> Operation:
-        """Create the operation that adds an item, for use in your own transaction."""
+        """Return the operation that adds an item, for use in your own transaction.
+
+        Args:
+            key: The ordering key, such as a customer ID.
+            body: The item's content.
+            item_id: The item's ID. Defaults to a random ID.
+
+        Raises:
+            InvalidRequest: `key` is empty or contains "/".
+        """
         if not key or "/" in key:
             raise InvalidRequest(
                 f"the key of an item must be non-empty and without '/', not {key!r}"
@@ -32,32 +51,49 @@ class AsyncWorkQueue:
         return operations.put(f"{self._items}{key}/{item_id or uuid4().hex}", body)
 
     async def add(self, key: str, body: bytes, item_id: str | None = None) -> None:
-        """Add an item at the end of its key's queue; with an ID, retries within ten minutes add it
-        once.
+        """Add an item after the other items of its key.
+
+        Args:
+            key: The ordering key, such as a customer ID.
+            body: The item's content.
+            item_id: The item's ID. Defaults to a random ID. Calls with the same ID within ten
+                minutes add the item only once.
+
+        Raises:
+            InvalidRequest: `key` is empty or contains "/".
         """
         once = None if item_id is None else f"{self._items}{key}/{item_id}"
         await self._kv.txn(then=[self.item(key, body, item_id)], idempotency_key=once)
 
     async def waiting(self, key: str | None = None) -> list[Entry]:
-        """Return the unfinished items of one key or of all, oldest first."""
+        """Return the unfinished items, oldest first.
+
+        Args:
+            key: Return only the items of this ordering key. Defaults to all items.
+        """
         prefix = self._items if key is None else f"{self._items}{key}/"
         found = [entry async for entry in self._kv.list(prefix)]
         return sorted(found, key=lambda entry: (entry.create_revision, entry.key))
 
     async def work(self, handle: Handle) -> int:
-        """Process the items of every key that no other worker holds; return how many were done.
+        """Process the items of every key that no other worker has locked.
 
-        Operations that `handle` returns are applied in the transaction that removes the item; any
-        other return value is ignored. An error of `handle` ends the call, and that item and later
-        ones stay in the queue.
+        Args:
+            handle: A function that is called with each item's key and body. Operations that it
+                returns are applied in the transaction that removes the item; any other return value
+                is ignored. If it raises an exception, `work` raises that exception and the item
+                stays in the queue. To skip a bad item, catch the exception in the handler.
+
+        Returns:
+            The number of items that this call completed.
         """
         keys = dict.fromkeys(self._key_of(entry) for entry in await self.waiting())
         done = 0
         for key in keys:
             lock = await self._kv.try_lock(self._items + key, ttl=self._ttl)
             if lock is not None:
-                # Not `with`, which warns if the lock is lost: here the fence on every write is
-                # enough.
+                # A `with` block would warn if the lock is lost. That warning is unnecessary here,
+                # because every write is fenced.
                 try:
                     done += await self._do(key, handle, lock)
                 finally:

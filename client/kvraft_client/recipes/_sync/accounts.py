@@ -1,5 +1,5 @@
 # Generated from _async/accounts.py by scripts/generate_sync_client.py: do not edit.
-"""Transfers between accounts: no locks, so no deadlock; the sum never changes."""
+"""Transfers between accounts. Each transfer is one transaction, so transfers cannot deadlock."""
 
 from kvraft_client import actions, operations
 from kvraft_client._sync.client import Client
@@ -10,33 +10,64 @@ from kvraft_client.values import Entry
 
 
 class Accounts:
-    """Accounts under `prefix`: `PREFIX/balances/NAME`, and `PREFIX/transfers/ID` per transfer.
+    """Accounts with integer balances, and atomic transfers between them.
 
-    Each transfer has an ID. A repeated request with the same ID, however late, is applied once.
+    The balance of an account is the key `PREFIX/balances/NAME`. Each completed transfer is recorded
+    as `PREFIX/transfers/ID`, so a retry with the same ID never moves the amount twice.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
     """
 
     def __init__(self, kv: Client, prefix: str) -> None:
-        """Use the accounts under `prefix`; nothing is written yet."""
         self._kv = kv
         self._balances = f"{prefix}/balances/"
         self._transfers = f"{prefix}/transfers/"
 
     def open(self, name: str, balance: int = 0) -> bool:
-        """Open an account; False: it exists already, and nothing changed."""
+        """Open an account.
+
+        Args:
+            name: The name of the account.
+            balance: The initial balance.
+
+        Returns:
+            True if the account was created, or False if it already exists. An existing account is
+                not changed.
+        """
         opening = actions.set_if_absent(as_counter("balance", balance))
         return (self._kv.update(self._balances + name, opening)).applied
 
     def balance(self, name: str) -> int | None:
-        """Return the balance of an account; None: there is no such account."""
+        """Read the balance of an account.
+
+        Args:
+            name: The name of the account.
+
+        Returns:
+            The balance, or None if the account does not exist.
+        """
         entry = self._kv.get(self._balances + name)
         return None if entry is None else int(entry.value)
 
     def transfer(self, transfer_id: str, *, payer: str, payee: str, amount: int) -> bool:
-        """Move an amount, once per ID; True also if it was moved before.
+        """Move an amount between two accounts, at most once for each transfer ID.
 
-        False: the payer does not have enough, nothing moved, and the same transfer can be retried
-        later. InvalidRequest: no such account, or an impossible transfer. KeyReused: the ID belongs
-        to a different transfer.
+        Args:
+            transfer_id: A unique ID for the transfer. Use the same ID when you retry.
+            payer: The account to debit.
+            payee: The account to credit.
+            amount: The amount, which must be positive.
+
+        Returns:
+            True if this call or an earlier call with the same ID moved the amount. False if the
+                payer's balance is too low; the same transfer can then be retried later.
+
+        Raises:
+            InvalidRequest: An account does not exist, payer and payee are the same, or the amount
+                is not positive.
+            KeyReused: The ID belongs to a transfer with other accounts or another amount.
         """
         if payer == payee or amount <= 0:
             raise InvalidRequest(f"cannot move {amount} from {payer!r} to {payee!r}")

@@ -1,5 +1,5 @@
 # Generated from _async/bookings.py by scripts/generate_sync_client.py: do not edit.
-"""Bookings: several equal places in one order, held together and never oversold."""
+"""All-or-nothing booking of several identical seats in one order."""
 
 from kvraft_client import operations
 from kvraft_client._sync.client import Client
@@ -8,20 +8,41 @@ from kvraft_client.errors import InvalidRequest, KeyReused
 from kvraft_client.requests import as_bytes
 
 PLACES_MAX = 64
-"""Places in one order: each takes an operation and a clause, of which a command can have 256."""
+"""Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
+transaction, and a transaction is limited to 256.
+"""
 
 
 class Bookings:
-    """The places of one thing: `PREFIX/ORDER/1`, `PREFIX/ORDER/2` ... for each order."""
+    """A limited number of identical seats, of which an order can book several at once.
+
+    Each booked seat is a key `PREFIX/ORDER/NUMBER`.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        capacity: The total number of seats. All processes must use the same value.
+    """
 
     def __init__(self, kv: Client, prefix: str, *, capacity: int) -> None:
-        """Use the places under `prefix`. All processes must give the same capacity."""
         self._kv, self._prefix, self._capacity = kv, prefix, capacity
 
     def hold(self, order: str, places: int, *, ttl: float) -> bool:
-        """Hold this many places for `ttl` seconds, all or none; True also if the order has them.
+        """Hold seats for an order temporarily. The order gets all requested seats or none.
 
-        KeyReused: the order has another number of places.
+        Args:
+            order: The ID of the order, which must not be empty or contain "/".
+            places: The number of seats, from 1 to 64.
+            ttl: Seconds until the hold expires, at least 1. Repeating the call does not extend the
+                hold.
+
+        Returns:
+            True if the order has its seats, from this call or an earlier call. False if too few
+                seats are free.
+
+        Raises:
+            KeyReused: The order already has a different number of seats.
+            InvalidRequest: `order` or `places` is invalid.
         """
         mine = self._keys(order, places)
         free = count(f"{self._prefix}/") <= self._capacity - places
@@ -34,9 +55,17 @@ class Bookings:
         return self._check(order, places)
 
     def confirm(self, order: str, places: int) -> bool:
-        """Keep the places for good; False: the hold has expired, and they may be gone.
+        """Make the hold of an order permanent.
 
-        KeyReused: the order has another number of places.
+        Args:
+            order: The ID of the order.
+            places: The number of seats that was passed to `hold`.
+
+        Returns:
+            True if the seats are confirmed, or False if the hold has expired or never existed.
+
+        Raises:
+            KeyReused: The order has a different number of seats.
         """
         mine = self._keys(order, places)
         keep = [operations.put(key, b"confirmed") for key in mine]
@@ -47,16 +76,23 @@ class Bookings:
         return done.succeeded
 
     def give_back(self, order: str) -> int:
-        """Free the places of an order; return how many it had."""
+        """Free all held or confirmed seats of an order.
+
+        Args:
+            order: The ID of the order.
+
+        Returns:
+            The number of seats that were freed.
+        """
         return self._kv.delete_prefix(self._of(order))
 
     def free(self) -> int:
-        """Return how many places are free now."""
+        """Return the number of free seats."""
         taken = [each for each in self._kv.list(f"{self._prefix}/", keys_only=True)]
         return self._capacity - len(taken)
 
     def _check(self, order: str, places: int) -> bool:
-        """Return whether an order has places. KeyReused: it has another number of them."""
+        """Return whether an order has seats. Raises KeyReused if their number is not `places`."""
         found = [each.key for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:
             raise KeyReused(f"order {order!r} has {len(found)} places, not {places}")

@@ -1,5 +1,5 @@
 # Generated from _async/queue_attempt.py by scripts/generate_sync_client.py: do not edit.
-"""One attempt at a queue's item: take it, call the handler, and record the outcome."""
+"""One attempt to process a queue item: take the item, call the handler, record the outcome."""
 
 import logging
 from collections.abc import Callable
@@ -25,18 +25,18 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Attempt:
-    """One worker's attempt at an item that was ready when it was read."""
+    """One worker's attempt to process a queue item."""
 
     def __init__(
         self, kv: Client, layout: Layout, outages: Outages, ready: Entry
     ) -> None:
-        """Prepare the attempt at the item in the entry `ready`; nothing is sent yet."""
+        """`ready` is the item's entry under `PREFIX/ready/`."""
         self._kv, self._layout, self._outages, self._ready = kv, layout, outages, ready
         self._item_id, earlier = parse_key(ready.key)
         self._number = earlier + 1
         self._held = layout.held(self._item_id)
         self._attempt_id = uuid4().hex
-        """The value of the held key for as long as this attempt owns the item."""
+        """A random ID, stored in `PREFIX/held/ID` while this attempt owns the item."""
 
     def take(self, lease: Lease) -> bool:
         """Take the item under the worker's lease; return False if another worker was faster."""
@@ -62,9 +62,10 @@ class Attempt:
     def process_item(self, handle: Callable[[QueueItem], object], lease: Lease) -> bool:
         """Call the handler with a QueueItem; return whether this attempt completed the item.
 
-        The fence belongs to a lock on the lease that also holds the item, so both expire together.
+        The item's fence comes from a lock on the worker's lease, so the fence becomes invalid when
+        the worker loses the item.
         """
-        # It waits, because the previous attempt may not have released the lock yet.
+        # Wait for the lock, because the previous attempt may not have released it yet.
         lock = self._kv.lock(self._held, lease=lease, wait=lease.ttl)
         try:
             fence = (lock.acquire()).fence
@@ -83,7 +84,7 @@ class Attempt:
     def _process(self, handle: Callable[[Any], object], argument: object) -> bool:
         try:
             result = handle(argument)
-            if isawaitable(result):  # an ordinary function has done its work by now
+            if isawaitable(result):  # the handler may also be a plain function
                 result = result
             effects = operations_in(handle, result)
         except Exception as error:  # noqa: BLE001 - a failing item must not block the others
@@ -93,12 +94,14 @@ class Attempt:
             return self._commit([*self._layout.remove(self._item_id, self._number), *effects])
         except (*OUTAGE, ClientClosed):
             raise
-        except NotApplied as error:  # the store refuses the handler's operations
+        except NotApplied as error:  # the store rejected the handler's operations
             self._fail(error)
             return False
 
     def _fail(self, error: Exception) -> None:
-        """Pause the item, or set it aside after its last attempt."""
+        """Schedule a retry of the item, or move it to the dead-letter list after its last
+        attempt.
+        """
         layout, item_id, number = self._layout, self._item_id, self._number
         text = "item %s of %s has failed in attempt %d of %d: %r"
         _LOG.warning(text, item_id, layout.prefix, number, layout.tries, error, exc_info=error)
@@ -108,14 +111,15 @@ class Attempt:
             self._commit(layout.set_aside(item_id, number, self._ready.value, repr(error)))
 
     def _give_back(self) -> None:
-        """Make the item ready again without counting the attempt: the handler has not seen it."""
+        """Requeue an item that the handler has not seen, without counting the attempt."""
         restore = operations.put(self._ready.key, self._ready.value)
         self._commit([*self._layout.remove(self._item_id, self._number), restore])
 
     def _commit(self, changes: list[Operation]) -> bool:
-        """End the attempt with these changes if it still owns the item; return whether it did.
+        """Apply `changes` if this attempt still owns the item, and return whether they were
+        applied.
 
-        The changes make the condition false, so a retry cannot apply them twice.
+        The changes overwrite or delete the ownership key, so a retry cannot apply them twice.
         """
         is_owner = value(self._held) == self._attempt_id
         commit = partial(self._kv.txn, when=is_owner, then=changes)

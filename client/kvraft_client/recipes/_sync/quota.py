@@ -9,14 +9,22 @@ from kvraft_client.requests import as_counter
 
 
 class Quota:
-    """One region's view of a quota under `prefix`.
+    """One region's view of a quota that several regions share.
 
-    The keys `PREFIX/pool`, `PREFIX/shares/REGION` and `PREFIX/spent/REGION` always add up to the
-    total. No region can spend what another has drawn, and together they never exceed the total.
+    The counters `PREFIX/pool`, `PREFIX/shares/REGION` and `PREFIX/spent/REGION` always add up to
+    the total. A region spends from its own share, and refills that share from the pool.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        region: The name of this region.
+        chunk: The amount to draw from the pool when the region's share is too small.
+
+    Raises:
+        InvalidRequest: `chunk` is less than 1.
     """
 
     def __init__(self, kv: Client, prefix: str, region: str, *, chunk: int) -> None:
-        """Use the quota under `prefix`; an exhausted share draws `chunk` from the pool."""
         if chunk < 1:
             raise InvalidRequest(f"chunk must be at least 1, not {chunk}")
         self._kv = kv
@@ -25,15 +33,29 @@ class Quota:
         self._share, self._spent = f"{prefix}/shares/{region}", f"{prefix}/spent/{region}"
 
     def open(self, total: int) -> bool:
-        """Set the total, once for all regions; False: it was set before, and nothing changed."""
+        """Set the total quota for all regions.
+
+        Args:
+            total: The initial amount in the pool.
+
+        Returns:
+            True if the total was set, or False if the quota already exists. An existing quota is
+                not changed.
+        """
         opening = actions.set_if_absent(as_counter("total", total))
         return (self._kv.update(self._pool, opening)).applied
 
     def spend(self, amount: int, *, request: str | None = None) -> bool:
-        """Spend from the share, else from the pool; False: neither has enough.
+        """Spend an amount from this region's share, or from the pool if the share is too small.
 
-        `request` makes it safe to retry after a crash, within ten minutes and with the same amount:
-        the answer stays the same, even False after something was given back.
+        Args:
+            amount: The amount, at least 1.
+            request: A unique ID that makes retries safe. For ten minutes, a call with the same ID
+                and amount returns the first result, even if that result was False or the quota has
+                been reset.
+
+        Returns:
+            True if the amount was spent, or False if neither the share nor the pool has enough.
         """
         if amount < 1:
             raise InvalidRequest(f"an amount must be at least 1, not {amount}")
@@ -62,7 +84,14 @@ class Quota:
         return done.succeeded or bool(done.results[0])
 
     def give_back(self, amount: int) -> bool:
-        """Return an amount from this region's share to the pool; False: it has less."""
+        """Return an amount from this region's share to the pool.
+
+        Args:
+            amount: The amount, at least 1.
+
+        Returns:
+            True if the amount was returned, or False if the share is smaller than the amount.
+        """
         if amount < 1:
             raise InvalidRequest(f"an amount must be at least 1, not {amount}")
         done = self._kv.txn(

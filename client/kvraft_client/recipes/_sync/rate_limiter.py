@@ -1,5 +1,5 @@
 # Generated from _async/rate_limiter.py by scripts/generate_sync_client.py: do not edit.
-"""A rate limit across all processes: exact, or in batches."""
+"""A sliding-window rate limit that all processes share."""
 
 from uuid import uuid4
 
@@ -13,20 +13,32 @@ from kvraft_client.errors import InvalidRequest
 from .clock import now
 
 BATCH_MAX = 200
-"""Permits per command, which can have at most 256 operations."""
+"""Maximum number of permits in a batch. A transaction can have at most 256 operations."""
 CLOCK_MARGIN = 0.02
-"""Share subtracted from `spend_within`, because this clock and the store's may each be off by 1
-%.
+"""Fraction by which `spend_within` is shortened to allow for clock drift: the client's clock and
+the store's clock may each be off by 1%.
 """
 
 
 class RateLimiter:
-    """At most `limit` permits in any `window` seconds, for all users of the same prefix.
+    """Grants at most `limit` permits in any `window` seconds, across all processes.
 
-    Each permit is a key under `PREFIX/` that expires after the window. The store counts them, so
-    the window slides. With `batch` > 1, that many permits are taken at once, to be spent here
-    within `spend_within` seconds without a call. They count for that much longer, so the limit
+    Each permit is a key under `PREFIX/` that expires after the window, and the store counts these
+    keys. With `batch` above 1, a process takes several permits in one request and spends them
+    locally. Batched permits expire `spend_within` seconds later than single permits, so the limit
     still holds.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
+        limit: The number of permits per window. All processes must use the same value.
+        window: The length of the window in seconds. All processes must use the same value.
+        batch: The number of permits to take in one request, at most `limit` and at most 200.
+        spend_within: Seconds for which the permits of a batch can be spent. Unspent permits are
+            then discarded, as is a batch whose response takes longer than this.
+
+    Raises:
+        InvalidRequest: An argument is out of range.
     """
 
     def __init__(
@@ -39,7 +51,6 @@ class RateLimiter:
         batch: int = 1,
         spend_within: float = 1.0,
     ) -> None:
-        """Use the limit under `prefix`; all processes must give the same `limit` and `window`."""
         if limit < 1:
             raise InvalidRequest(f"limit must be at least 1, not {limit}")
         if not 1 <= batch <= min(limit, BATCH_MAX):
@@ -54,7 +65,11 @@ class RateLimiter:
         self._left, self._until = 0, 0.0
 
     def take(self) -> bool:
-        """Take one permit; False: none is available now."""
+        """Take one permit without waiting.
+
+        Returns:
+            True if a permit was granted, or False if no permit is available now.
+        """
         with self._lock:
             if self._left and now(self._kv) < self._until:
                 self._left -= 1
@@ -66,14 +81,14 @@ class RateLimiter:
         with self._lock:
             until = asked + self._spend_within
             if now(self._kv) >= until:
-                return False  # the answer took so long that others may have got permits since
+                return False  # the response came too late for the permits to be spent safely
             if not self._left or now(self._kv) >= self._until:
                 self._left, self._until = 0, until
-            self._left += got - 1  # valid until the oldest permit of the batch expires
+            self._left += got - 1  # the new permits keep the deadline of any unspent older permits
         return True
 
     def _lease(self) -> int:
-        """Take a batch, or if that fails one permit; return how many were taken."""
+        """Take a whole batch of permits, or else a single permit. Return the number taken."""
         name = self._permits + uuid4().hex
         batch = [
             operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(self._batch)

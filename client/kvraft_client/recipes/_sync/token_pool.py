@@ -1,5 +1,5 @@
 # Generated from _async/token_pool.py by scripts/generate_sync_client.py: do not edit.
-"""Pre-minted tokens: vouchers, licences or numbers created in advance, each sold once."""
+"""A pool of pre-generated tokens, such as voucher codes, each of which is sold once."""
 
 import json
 from collections import deque
@@ -12,31 +12,45 @@ from kvraft_client.conditions import All, exists
 from kvraft_client.errors import InvalidRequest
 
 SHARDS = 256
-"""Shards of the free tokens: orders start at different ones, so they rarely want the same token."""
+"""Number of shards for the free tokens. Orders start searching in different shards, so they rarely
+contend for the same token.
+"""
 PAGE = 100
-"""Tokens read at a time, or created by one command (each takes two operations)."""
+"""Number of tokens that one request lists or creates."""
 ORDER_MAX = 64
-"""Tokens per order: each takes three operations and a clause, of which a command can have 256."""
+"""Maximum number of tokens in one order. Each token adds two operations and a condition clause to
+the transaction, and a transaction is limited to 256.
+"""
 
 
 class TokenPool:
-    """A pool of tokens under `prefix`.
+    """A pool of pre-generated tokens, such as voucher codes, each of which is sold once.
 
-    A token is `PREFIX/free/SHARD/TOKEN`, then `PREFIX/sold/TOKEN` with its order;
-    `PREFIX/orders/ORDER` has the order's tokens. An order that asks again gets the same tokens.
+    A free token is the key `PREFIX/free/SHARD/TOKEN`. After the sale, `PREFIX/sold/TOKEN` names the
+    order, and `PREFIX/orders/ORDER` lists the order's tokens.
+
+    Args:
+        kv: The client.
+        prefix: The key prefix, without a trailing slash.
     """
 
     def __init__(self, kv: Client, prefix: str) -> None:
-        """Use the tokens under `prefix`; nothing is written yet."""
         self._kv = kv
         self._free, self._sold = f"{prefix}/free/", f"{prefix}/sold/"
         self._orders = f"{prefix}/orders/"
         self._lock = backend.Lock()
         self._seen: deque[str] = deque()
-        """Tokens that were free when last read; the store checks each one."""
+        """Tokens that were free when last listed. Another process may have sold them since."""
 
     def mint(self, tokens: list[str]) -> None:
-        """Add tokens; existing and sold ones do not change, so it is safe to call again."""
+        """Add tokens to the pool. Sold tokens are skipped, so the call can safely be repeated.
+
+        Args:
+            tokens: The tokens to add.
+
+        Raises:
+            TypeError: `tokens` is a single string.
+        """
         if isinstance(tokens, str):
             raise TypeError("a str would be a token for each letter: give a list of tokens")
         for begin in range(0, len(tokens), PAGE):
@@ -49,10 +63,18 @@ class TokenPool:
                 self._kv.txn(then=[operations.txn(when=a, then=[b]) for a, b in pairs])
 
     def take(self, order: str, count: int = 1) -> tuple[str, ...]:
-        """Sell this many tokens to an order, all or none; empty: not enough are left.
+        """Sell tokens to an order. The order gets all requested tokens or none.
 
-        An order that has tokens gets the same ones. After a KvraftError, ask again with the same
-        order.
+        Args:
+            order: The ID of the order. After an error, retry with the same ID: an order that
+                already has tokens gets the same tokens again.
+            count: The number of tokens, from 1 to 64.
+
+        Returns:
+            The order's tokens, or an empty tuple if too few tokens are left.
+
+        Raises:
+            InvalidRequest: `count` is out of range.
         """
         if not 1 <= count <= ORDER_MAX:
             raise InvalidRequest(f"an order has 1 to {ORDER_MAX} tokens, not {count}")
@@ -78,7 +100,7 @@ class TokenPool:
                 return tuple(json.loads(before.value))
 
     def _candidates(self, order: str, count: int) -> list[str]:
-        """Return this many tokens that were free a moment ago; empty: there are not enough."""
+        """Return `count` tokens that were recently free, or an empty list if too few are left."""
         with self._lock:
             if len(self._seen) >= count:
                 return [self._seen.popleft() for _ in range(count)]
@@ -98,7 +120,7 @@ class TokenPool:
         found: list[str] = []
         keys = self._kv.list(start=start, end=end, keys_only=True, page_size=PAGE)
         for entry in keys:
-            found.append(entry.key.decode().removeprefix(self._free)[3:])  # what follows "SHARD/"
+            found.append(entry.key.decode().removeprefix(self._free)[3:])  # strip the "SHARD/" part
             if len(found) == PAGE:
                 break
         return found
