@@ -8,11 +8,38 @@ import pytest
 
 import kvraft_chaos.testing
 import kvraft_client
-from kvraft_client import actions, conditions, operations
+from kvraft_client import (
+    actions,
+    apscheduler,
+    celery,
+    conditions,
+    idempotency,
+    operations,
+    recipes,
+    settings,
+    shared,
+    testing,
+)
 from kvraft_client._async import leases as async_leases
 from kvraft_client._sync import leases
+from kvraft_client.idempotency import asgi, wsgi
 
-MODULES = [kvraft_client, actions, conditions, operations, kvraft_chaos.testing]
+MODULES = [
+    kvraft_client,
+    actions,
+    conditions,
+    operations,
+    kvraft_chaos.testing,
+    testing,
+    recipes,
+    idempotency,
+    asgi,
+    wsgi,
+    settings,
+    shared,
+    apscheduler,
+    celery,
+]
 """The public names of a module are its `__all__`, or else the names that it defines."""
 
 UNEXPORTED = [leases.Leases, async_leases.Leases]
@@ -28,6 +55,7 @@ FACTORY_MADE = {
     "Lock",
     "Once",
     "Place",
+    "Scheduler",
     "Transaction",
     "Watch",
 }
@@ -55,7 +83,8 @@ def documented(docstring, section):
 def parameter_problems(name, function, docstring):
     if not docstring:
         return [f"{name} has no docstring"]
-    parameters = set(inspect.signature(function).parameters) - {"self", "cls"}
+    names = inspect.signature(function).parameters
+    parameters = {each for each in names if not each.startswith("_")} - {"self", "cls"}
     described = documented(docstring, "Args")
     return [
         *(f"{name} does not document {each}" for each in sorted(parameters - described)),
@@ -81,8 +110,8 @@ def member_problems(cls):
         member = inspect.getattr_static(cls, name)
         member = getattr(member, "__func__", member)
         label = f"{cls.__name__}.{name}"
-        if isinstance(member, property) and not member.__doc__:
-            problems.append(f"{label} has no docstring")
+        if isinstance(member, property) and member.fget.__module__.startswith("kvraft"):
+            problems += [] if member.__doc__ else [f"{label} has no docstring"]
         elif inspect.isfunction(member) and member.__module__.startswith("kvraft"):
             problems += parameter_problems(label, member, member.__doc__)
     return problems
@@ -98,7 +127,8 @@ def problems_of(public):
     if dataclasses.is_dataclass(public):
         problems += field_problems(public)
     elif "__init__" in vars(public) and name.removeprefix("Async") not in FACTORY_MADE:
-        problems += parameter_problems(name, public.__init__, docstring)
+        own = public.__init__.__doc__ or ""
+        problems += parameter_problems(name, public.__init__, own if "Args:" in own else docstring)
     return problems
 
 
