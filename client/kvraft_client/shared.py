@@ -74,7 +74,11 @@ _of_loops: dict[asyncio.AbstractEventLoop, _LoopRuns] = {}
 def runs(endpoints: str | None = None) -> Runs:
     """Return this process's shared `Runs` object, whose `kv` attribute is the shared client.
 
-    `endpoints` defaults to `KVRAFT_ENDPOINTS`. Raises InvalidRequest if neither is set.
+    Args:
+        endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+
+    Raises:
+        InvalidRequest: Neither `endpoints` nor `KVRAFT_ENDPOINTS` is set.
     """
     detect_fork()
     wait_for_first_workers()
@@ -87,8 +91,15 @@ def runs(endpoints: str | None = None) -> Runs:
 
 
 def async_runs(endpoints: str | None = None) -> AsyncRuns:
-    """Return the running event loop's shared `AsyncRuns` object. Its client is closed when the loop
-    shuts down.
+    """Return the running event loop's shared `AsyncRuns` object.
+
+    Its client is closed when the event loop shuts down.
+
+    Args:
+        endpoints: The cluster's endpoints. Defaults to `KVRAFT_ENDPOINTS`.
+
+    Raises:
+        InvalidRequest: Neither `endpoints` nor `KVRAFT_ENDPOINTS` is set.
     """
     detect_fork()
     where, loop = find_endpoints(endpoints), asyncio.get_running_loop()
