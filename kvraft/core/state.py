@@ -99,7 +99,8 @@ class State:
         """Create an empty state, or assemble a state from the parts of a snapshot."""
         counters = counters or Counters(0, EMPTY_REVISION, 0, 1, 1, 1, EMPTY_REVISION, 1)
         self.index, self.revision = counters.applied_index, counters.revision
-        self.cluster_time_ms, self.next_token = counters.cluster_time_ms, counters.next_token
+        self.cluster_time_ms = now_ms = counters.cluster_time_ms
+        self.next_token = counters.next_token
         self.cluster_id, self.cluster_name = cluster_id, cluster_name
         self.limits = limits or ApplyLimits()
         self.version = self._next_version = version
@@ -116,14 +117,12 @@ class State:
         self._deduplication = deduplication or Deduplication(counters.next_session_id)
         self._invariants = Invariants(invariants)
         self._history = History(counters.compacted_revision) if history is None else history
-        self._lock_requests = (
-            LockRequests(counters.next_place_id) if lock_requests is None else lock_requests
-        )
+        if lock_requests is None:
+            lock_requests = LockRequests(counters.next_place_id)
+        self._lock_requests = lock_requests
         self._ended = EndedLockRequests() if ended is None else ended
         self._guards = Guards(guards)
-        self._unsettled = pending_locks(
-            self._lock_requests, self._lock_requests.locks, self.limits, self.cluster_time_ms
-        )
+        self._unsettled = pending_locks(lock_requests, lock_requests.locks, self.limits, now_ms)
         """Locks whose queues must be checked for grants (see "Granting locks" in `machine`)."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
