@@ -32,7 +32,7 @@ nav:
       - guarantees.md
       - glossary.md
   - Guides:
-      - Clients: [client.md, conditions.md, locks.md, http.md, other-languages.md]
+      - Clients: [client.md, shell.md, conditions.md, locks.md, http.md, other-languages.md]
       - Integrations: [frameworks.md, idempotency.md, middleware.md, schedulers.md, cron.md]
       - Migration: [coming-from.md, moving.md]
       - Testing: [testing-your-program.md, chaos.md, drills.md]

@@ -1,12 +1,14 @@
-"""The examples of the guides on conditions, the client and locks run as they are shown."""
+"""The examples of the guides on conditions, the client, locks and the shell run as they are shown."""
 
+import json
 import os
 import subprocess
 import warnings
 from pathlib import Path
 
 import pytest
-from doc_examples import blocks, commands, run_python, run_shell
+from command_line import kvraft
+from doc_examples import blocks, commands, run_python, run_shell, run_watch
 
 import kvraft_client
 from kvraft_client import Client
@@ -17,6 +19,7 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 CONDITIONS = (DOCS / "conditions.md").read_text()
 CLIENT = (DOCS / "client.md").read_text()
 LOCKS = (DOCS / "locks.md").read_text()
+SHELL = (DOCS / "shell.md").read_text()
 
 
 def test_the_examples_of_conditions(module_cluster, tmp_path):
@@ -63,3 +66,20 @@ def test_the_examples_of_locks(module_cluster, tmp_path):
         run_shell(words, module_cluster, tmp_path)
     with Client(module_cluster.endpoints) as kv:
         assert kv.get("report/today") == "done"
+
+
+def test_the_examples_of_the_shell(module_cluster, tmp_path):
+    *shown, watch = commands(SHELL, "kvraft")
+    *_, listed = [run_shell(each, module_cluster, tmp_path) for each in shown]
+    run_shell(shown[0], module_cluster, tmp_path)  # the idempotency key prevents a second write
+    run_watch(watch, module_cluster)
+
+    assert [each["value"] for each in json.loads(listed)["entries"]] == ["575"]
+    with Client(module_cluster.endpoints) as kv:
+        assert (kv.get("stock/chairs"), kv.get("seat/14C")) == ("575", "alice")
+    for status, words in (
+        (1, ["update", "stock/chairs", "value -= 576"]),
+        (2, ["get", "stock/tables"]),
+        (2, ["put", "stock/chairs", "1", "--if", "value > 575"]),
+    ):
+        assert kvraft(*words, KVRAFT_ENDPOINTS=module_cluster.endpoints).exit_code == status
