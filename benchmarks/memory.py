@@ -1,4 +1,9 @@
-"""Measures a node's memory with 100,000 keys, before and after overwrites, and its restart time."""
+"""Measures a node's memory with 100,000 keys, before and after overwrites, and its restart time.
+
+The benchmark reports resident memory (VmRSS) and its peak (VmHWM). Overwrites need extra memory
+because the history keeps the replaced values. With the `dev` extra installed, PySyncObj imports
+`cryptography`, which adds about 7 MiB that a production node does not use.
+"""
 
 import time
 

@@ -1,4 +1,8 @@
-"""A random simulation run, in which one seed determines the cluster, clients and faults."""
+"""A random simulation run, in which one seed determines the cluster, clients and faults.
+
+Each run omits some kinds of faults and client operations, and makes other kinds more frequent
+(swarm testing). Different seeds therefore reach states that a fixed mix would rarely produce.
+"""
 
 import time
 import traceback

@@ -1,4 +1,14 @@
-"""Simulation runs in which an operator makes mistakes and then corrects them."""
+"""Simulation runs in which an operator makes mistakes and then corrects them.
+
+Nodes start with an empty disk, another node's disk, a restored backup or a wrong `--peers` list.
+Copies of single nodes or of the whole cluster run beside the originals. After each correction, all
+nodes must serve again, no second cluster may have been bootstrapped, and no acknowledged write may
+be lost.
+
+Finally, some disks are replaced by old copies, possibly on a majority. Nodes cannot detect this
+rollback until they contact a node with a current disk. From then on, no node may serve without the
+entries that the current disk has committed.
+"""
 
 import json
 import time

@@ -1,4 +1,9 @@
-"""Replays the fault plan of a real-process test (`plan.json`) in the simulator, with any seed."""
+"""Replays the fault plan of a real-process test (`plan.json`) in the simulator, with any seed.
+
+Each seed tries a different order of events, and any failure can be repeated exactly. The simulator
+cannot inject wall clock jumps, half-open links between nodes, or low bandwidth and slicing on
+client links. The result lists the faults that were skipped.
+"""
 
 from dataclasses import dataclass, field, replace
 

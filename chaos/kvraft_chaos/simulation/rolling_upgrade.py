@@ -1,4 +1,8 @@
-"""Simulates a rolling upgrade from an older release to the current version."""
+"""Simulates a rolling upgrade from an older release to the current version.
+
+A node that is not yet upgraded runs the older release's state machine beside the current state
+machine. Both must return the same results and reach the same state.
+"""
 
 from functools import partial
 
