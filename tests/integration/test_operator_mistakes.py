@@ -278,7 +278,7 @@ def test_different_peers_are_reported_before_the_first_start(machines):
     machines["n1"].start([*machines.of("n1 n2"), typo])
     for machine in machines.of("n2 n3"):
         machine.start(machines.of("n1 n2 n3"))
-    line = machines["n2"].says("WARNING", "--peers of n1 names n1, n2, n4, that of n2 n1, n2, n3")
+    line = machines["n2"].says("WARNING", "--peers lists n1, n2, n4 on n1, but n1, n2, n3 on n2")
     assert line
     assert not machines["n2"].leads_or_follows()
 

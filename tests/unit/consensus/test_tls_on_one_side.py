@@ -32,8 +32,10 @@ async def test_both_logs_name_the_side_without_tls(contexts):
             (secured, "cannot reach b at .*: it ended the TLS handshake, and may not use TLS;"),
             (
                 plain,
-                "closed a connection of an unknown host at .*: it uses TLS, "
-                "and this node does not;",
+                (
+                    "closed a connection of an unknown host at .*: it uses TLS, "
+                    "and this node does not;"
+                ),
             ),
         ):
             told = re.compile(f"{words} set --peer-tls-\\* on all nodes or on none")
