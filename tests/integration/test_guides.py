@@ -1,4 +1,4 @@
-"""The examples of the guides on conditions, the client, locks and the shell run as they are shown."""
+"""The examples of the guides on conditions, the client, locks and the shell run as shown."""
 
 import json
 import os
