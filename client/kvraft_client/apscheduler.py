@@ -135,7 +135,10 @@ class OnceExecutor(BaseExecutor):
         self._is_closed = dispatcher.is_paused = True
         for each in dispatcher.due:
             if not each.recurs and not each.is_over:
-                self._logger.warning('Job "%s" may not run here: shutting down', each.job.name)
+                self._logger.warning(
+                    'Job "%s" is due, but may not run because this scheduler is shutting down',
+                    each.job.name,
+                )
         self._wakeup.set()
         self._pool.shutdown(wait)
 
@@ -164,8 +167,8 @@ class OnceExecutor(BaseExecutor):
         name_of(job)
         if iscoroutinefunction_partial(job.func):  # a thread would never await the coroutine
             raise InvalidRequest(
-                f"{job.name} is a coroutine, which a thread does not await: use AsyncIOScheduler "
-                "with AsyncIOOnceExecutor"
+                f"OnceExecutor cannot run job {job.name!r}, because the job is a coroutine: use "
+                "AsyncIOScheduler with AsyncIOOnceExecutor"
             )
 
     # -- Notices for the dispatcher

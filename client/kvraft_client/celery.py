@@ -178,7 +178,7 @@ class Scheduler(beat.Scheduler):
             )
             return self.Producer(connection, auto_declare=False)
         except Exception as error:  # noqa: BLE001 - each transport has errors of its own
-            _LOG.error("due tasks are not sent by this beat: the broker is unreachable: %s", error)
+            _LOG.error("cannot send the due tasks, because the broker is unreachable: %s", error)
             return None
 
     def _send(self, entry: Any, record: Record, producer: Any) -> None:

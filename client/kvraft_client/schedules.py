@@ -133,9 +133,9 @@ class Schedule:
         record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
         if record.last is not None and record.last.timestamp() > now.timestamp() + CLOCKS_S:
             _LOG.warning(
-                "%r records a last run at %s, which is in the future by this machine's clock, so "
-                "the job is not due before then. Correct the clock that is wrong; if it was that "
-                "of another machine, also delete the key",
+                "key %r records a job's last run at %s, which is in the future by this machine's "
+                "clock, so the job will not run before then. Check the clocks of all schedulers; "
+                "if the recorded time is wrong, delete the key",
                 keys[0],
                 record.last,
             )
@@ -208,7 +208,9 @@ class Schedule:
             self.kv.put(run.marker, run.mark.text)
         except KvraftError as error:
             # The claim already excludes other processes, so the job can run without its record.
-            _LOG.warning("%r may be missing from the list of runs: %s", run.marker, error)
+            _LOG.warning(
+                "could not write the run record %r; the job runs anyway: %s", run.marker, error
+            )
         return run
 
     def is_running(self, job: str, at: str) -> bool:
@@ -219,9 +221,11 @@ class Schedule:
     def report(self, error: KvraftError | None) -> None:
         """Log when an outage starts or ends. `error` is the last attempt's error, or None."""
         if error is not None and not self.is_unavailable:
-            _LOG.warning("due jobs of schedule %r wait for the store: %s", self.name, error)
+            _LOG.warning(
+                "schedule %r cannot start jobs, and is waiting for the store: %s", self.name, error
+            )
         elif error is None and self.is_unavailable:
-            _LOG.warning("schedule %r has reached the store again", self.name)
+            _LOG.warning("schedule %r has resumed: the store is available again", self.name)
         self.is_unavailable = error is not None
 
 
@@ -231,7 +235,7 @@ def end(run: Run, error: BaseException | None) -> None:
         try:
             run.done(ended(run.mark, None))
         except KvraftError as refused:
-            _LOG.error("the end of %r was not recorded: %s", run.marker, refused)
+            _LOG.error("could not record run %r as completed: %s", run.marker, refused)
             error = refused
     if error is not None and not run.is_over:
         run.failed(error)

@@ -74,14 +74,14 @@ class Settings(Mapping[str, str]):
         text = self._copy.prefix.decode(errors="replace")
         if text[-1:].isalnum():
             raise InvalidRequest(
-                f"the prefix {text!r} ends without a separator, so {text + '/colour'!r} would "
-                f"have the name '/colour': write {text + '/'!r}"
+                f"the prefix {text!r} must end with a separator, or the key {text + '/colour'!r} "
+                f"would become the setting '/colour': write {text + '/'!r}"
             )
         self._endpoints = endpoints
         self._fallback = None if fallback is None else dict(fallback)
         for name, value in (self._fallback or {}).items():
             if not (isinstance(name, str) and isinstance(value, str)):
-                raise TypeError(f"fallback has {name!r}: {value!r}, but settings are text")
+                raise TypeError(f"fallback must map strings to strings, not {name!r} to {value!r}")
         _every[id(self)] = self
 
     def __del__(self) -> None:
@@ -203,14 +203,14 @@ class _Copy:
 
     def unavailable(self) -> Unavailable:
         text = f"the settings under {self.prefix!r} could not be read"
-        return Unavailable(f"{text}: {self._error or 'no answer in time'}")
+        return Unavailable(f"{text}: {self._error or 'timed out'}")
 
     def _loaded(self, values: dict[str, str]) -> None:
         self.values, self.fresh_at = values, boot_time()
         self.is_cut_off, self._error = False, None
         if self.has_warned:
             self.has_warned = False
-            _LOG.warning("the settings under %r are fresh again", self.prefix)
+            _LOG.warning("the settings under %r are up to date again", self.prefix)
 
     def _failed(self, error: BaseException) -> None:
         if not self.is_cut_off:  # the outage began at least OUTAGE_S before it was reported
@@ -218,7 +218,7 @@ class _Copy:
         self.is_cut_off, self._error = True, error
         if not self.has_warned:
             self.has_warned = True
-            state = "may be old" if self.fresh_at > -inf else "are not loaded yet"
+            state = "may be stale" if self.fresh_at > -inf else "are not loaded yet"
             trace = None if isinstance(error, KvraftError) else error
             _LOG.warning("the settings under %r %s: %s", self.prefix, state, error, exc_info=trace)
 

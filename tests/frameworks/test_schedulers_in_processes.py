@@ -181,7 +181,7 @@ def test_an_outage_neither_ends_a_scheduler_nor_prevents_its_exit(
     leaving, staying = (workers.start(program, "new") for _ in range(2))
     workers.wait_for(3)
     with cluster.pause("n1"), cluster.pause("n2"):
-        until(lambda: workers.log().count("wait for the store") >= 2, 60)
+        until(lambda: workers.log().count("waiting for the store") >= 2, 60)
         workers.stop(leaving)
         assert staying.poll() is None
     workers.wait_for(3)

@@ -85,9 +85,9 @@ def test_an_impossible_transfer_is_refused_with_its_reason(kv):
     assert not accounts.open("ann", 99)
     accounts.open("bob")
     assert accounts.transfer("1", payer="ann", payee="bob", amount=4)
-    with pytest.raises(KeyReused, match="has other details: 4 'ann' 'bob'"):
+    with pytest.raises(KeyReused, match=r"different amount, payer or payee \(4 'ann' 'bob'\)"):
         accounts.transfer("1", payer="ann", payee="bob", amount=5)
-    with pytest.raises(InvalidRequest, match="'cyd': no such account"):
+    with pytest.raises(InvalidRequest, match="account 'cyd' does not exist"):
         accounts.transfer("2", payer="ann", payee="cyd", amount=1)
     for payee, amount in (("ann", 1), ("bob", 0), ("bob", -1)):
         with pytest.raises(InvalidRequest, match="cannot move"):
@@ -155,7 +155,7 @@ def test_an_exceeded_bound_is_named(kv):
         recipes.Quota(kv, "edge/quota", "eu", chunk=0)
     with pytest.raises(InvalidRequest, match="an amount must be at least 1, not 0"):
         recipes.Quota(kv, "edge/quota", "eu", chunk=1).spend(0)
-    with pytest.raises(InvalidRequest, match="non-empty and without '/'"):
+    with pytest.raises(InvalidRequest, match="non-empty and contain no '/'"):
         recipes.WorkQueue(kv, "edge/work").add("a/b", b"")
 
 

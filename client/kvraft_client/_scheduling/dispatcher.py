@@ -186,7 +186,8 @@ class Dispatcher:
                 return False
         if timeline.requested is not None and timeline.requested < timeline.next:
             self._logger.info(
-                'Job "%s" (scheduled at %s) does not run here: it ran since its trigger fired',
+                'Job "%s" is not run at the requested time %s: the job has run before, so it '
+                "keeps its stored next run time",
                 timeline.job.name,
                 timeline.local(timeline.requested),
             )

@@ -161,7 +161,9 @@ class Timeline:
         for start in previous, previous + timedelta(hours=1):
             if (at := self._ask(start, max(start, now))) > previous:
                 return at
-        raise InvalidRequest(f"{self.trigger} does not advance beyond {previous}")
+        raise InvalidRequest(
+            f"trigger {self.trigger} keeps returning times at or before {previous}"
+        )
 
     def _ask(self, previous: datetime | None, now: datetime) -> datetime:
         given = previous and self.local(previous), self.local(now)

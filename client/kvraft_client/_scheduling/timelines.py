@@ -164,8 +164,8 @@ def _continues(timeline: Timeline, notice: Notice) -> bool:
 
 def _log_collision(timeline: Timeline) -> None:
     _LOG.error(
-        "job %r does not run: another job has the same record, %r. Give each of them an ID of its "
-        "own with add_job(..., id=NAME)",
+        "job %r will not run, because another job has the same name in the store, %r: give each "
+        "job a unique ID with add_job(..., id=NAME)",
         timeline.job.name,
         timeline.name,
     )

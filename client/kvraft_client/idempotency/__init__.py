@@ -144,7 +144,9 @@ def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
     harmless = () if isinstance(retry, bool) else retry if isinstance(retry, tuple) else (retry,)
     for each in harmless:
         if not (isinstance(each, type) and issubclass(each, BaseException)):
-            raise TypeError(f"retry={retry!r}: give True, an exception class or a tuple of them")
+            raise TypeError(
+                f"retry must be a bool, an exception class or a tuple of them, not {retry!r}"
+            )
     return harmless
 
 
@@ -183,8 +185,8 @@ def this_run() -> Running:
     if found is None:
         raise InvalidRequest(
             "this_run() was called outside an @idempotent function, a scheduled job or a request "
-            "with an Idempotency-Key. To refuse requests without a key, give the middleware "
-            "required=True"
+            "with an Idempotency-Key. To reject requests without a key, pass required=True to "
+            "the middleware"
         )
     return found
 
@@ -200,7 +202,10 @@ class _Reader:
     ) -> None:
         """Raise TypeError if `key` or `ignore` does not fit the function's signature."""
         if isgeneratorfunction(function) or isasyncgenfunction(function):
-            raise TypeError(f"{function.__qualname__} yields, and only a return value can be kept")
+            raise TypeError(
+                f"cannot make {function.__qualname__} idempotent, because it is a generator and "
+                "only return values can be stored: return a list instead"
+            )
         self._signature = signature(function)
         self._make = key if callable(key) else None
         keys = () if callable(key) else (key,) if isinstance(key, str) else tuple(key)
@@ -209,11 +214,14 @@ class _Reader:
         parameters = self._signature.parameters
         unknown = self._ignored - parameters.keys()
         if unknown or not (keys or self._make):
-            told = f"has no parameter {', '.join(sorted(unknown))}" if unknown else "needs a key"
-            raise TypeError(f"{getattr(function, '__qualname__', function)} {told}")
+            label = getattr(function, "__qualname__", function)
+            why = f"has no parameter {', '.join(sorted(unknown))}" if unknown else "needs a key"
+            raise TypeError(f"invalid key= or ignore= for @idempotent: {label} {why}")
         for each in keys:
             if parameters[each].kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
-                raise TypeError(f"{each!r} is no single argument: give a function as key=")
+                raise TypeError(
+                    f"the variadic parameter {each!r} cannot be a key: pass a function as key="
+                )
 
     def __call__(self, /, *given: Any, **named: Any) -> tuple[str, list[Any], dict[str, Any]]:
         bound = self._signature.bind(*given, **named)

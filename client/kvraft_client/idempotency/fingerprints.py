@@ -57,13 +57,13 @@ def fingerprint_of(*parts: object) -> str:
             found[position] = content.of(part)
         except (TypeError, RecursionError) as error:
             raise InvalidRequest(
-                f"a {part.__class__.__name__} cannot be told from another one with the same text "
-                f"({error}): give its ID instead"
+                f"cannot use a {part.__class__.__name__} in an idempotency key, because its state "
+                f"cannot be fingerprinted ({error}): use the object's ID instead"
             ) from error
         if any(len(each) > 1 and repr(each) in str(part) for each in content.sets):
             warn(
-                "the key's text contains a set, which can have another order in each process, so "
-                "the call may run twice: give sorted() of it instead"
+                "the call may run twice, because its idempotency key contains a set, which each "
+                "process can print in a different order: convert the set with sorted()"
             )
     return _digest(found) if found else ""
 
@@ -300,8 +300,8 @@ def fingerprint(arguments: dict[str, Any]) -> str:
             text = json.dumps(value, default=_plain, sort_keys=True)
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(
-                f"the argument {name!r} cannot be compared with that of a repeated call ({error}): "
-                f"if it may differ, add it to ignore="
+                f"the argument {name!r} cannot be compared between calls ({error}): if the "
+                "argument may differ in a repeated call, add it to ignore="
             ) from error
         found.update(f"{name}={text}\n".encode())
     return found.hexdigest()[:32]

@@ -83,7 +83,7 @@ class IncompleteRequest(Refused):
     def __init__(self) -> None:
         super().__init__(
             HTTPStatus.BAD_REQUEST,
-            "the request body is incomplete, so nothing was done: send the request again",
+            "the request was not processed, because its body is incomplete: send it again",
         )
 
 
@@ -198,15 +198,18 @@ class Rules:
         try:
             if isinstance(self._caller, str):
                 header = request.header(self._caller.lower())
-                return text_of(f"the header {self._caller}, which says who calls,", header), ""
+                return text_of(
+                    f"the header {self._caller}, which identifies the caller,", header
+                ), ""
             caller = self._caller(request.native)
             return text_of("the caller", caller), fingerprint_of(caller)
         except InvalidRequest as error:
             if not self._has_warned:
                 self._has_warned = True
                 _LOG.warning(
-                    "a request with an Idempotency-Key was refused with status 400: %s. Check "
-                    "caller=%r of the middleware. Further refusals of this kind are not logged",
+                    "a request with an Idempotency-Key was refused with status 400, because its "
+                    "caller could not be identified: %s. Check the middleware's option caller=%r. "
+                    "This warning is logged only once",
                     error,
                     self._caller,
                 )

@@ -13,7 +13,7 @@ from kvraft_client.errors import Exhausted, InvalidRequest, KeyReused, KvraftErr
 from kvraft_client.marks import ANSWER_MAX_BYTES, AnswerNotKept, StillRunning, Unfinished, Unkept
 
 _JSON = (("Content-Type", "application/json"),)
-_NOT_KEPT = "this request was carried out before, and its answer was not kept"
+_NOT_KEPT = "this request was already processed, but its response was not stored"
 _WITHOUT_BODY = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 _BODY_FROM_PROXY = ("x-sendfile", "x-accel-redirect")
 """With these headers, a proxy in front of the application supplies the body from a file."""
@@ -109,7 +109,7 @@ def refusal(error: KvraftError) -> Response | None:
     """
     match error:
         case KeyReused():
-            status, detail = 422, "this Idempotency-Key was used for another request"
+            status, detail = 422, "this Idempotency-Key was used for another request: use a new key"
         case InvalidRequest():
             status, detail = 400, str(error)
         case StillRunning():
@@ -120,11 +120,12 @@ def refusal(error: KvraftError) -> Response | None:
         case Unfinished():
             status = 500
             detail = (
-                "the first request with this Idempotency-Key failed or was interrupted, and may "
-                "have had an effect: it is not repeated"
+                "this request is not repeated, because the first request with this Idempotency-Key "
+                "failed or was interrupted, and may have had an effect"
             )
         case Unavailable() | Exhausted():
-            status, detail = 503, "nothing was done: try again later, with the same Idempotency-Key"
+            status = 503
+            detail = "the request was not processed: retry later with the same Idempotency-Key"
         case _:
             return None
     return problem(status, detail)

@@ -127,8 +127,9 @@ class AnnotatedResults(JsonResults):
         if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
             self._should_advise = False
             _LOG.warning(
-                "%s returns its models as dictionaries, not as %s. Give @idempotent typed=True to "
-                "get the models, or typed=False to keep the dictionaries",
+                "callers of %s get its pydantic models as dictionaries, not as the annotated type "
+                "%s. Pass typed=True to @idempotent to get the models, or typed=False to keep the "
+                "dictionaries",
                 getattr(self._function, "__qualname__", self._function),
                 self._annotation,
             )

@@ -119,7 +119,7 @@ def _load_choice(choices: abc.Iterable[object], data: Any) -> Any:
     for each in choices:
         if dump(each) == data:
             return each
-    raise ValueError(f"the data is no value of {choices}")
+    raise ValueError(f"the data matches none of {choices}")
 
 
 def _load_instance(kind: Any, arguments: tuple[Any, ...], data: Any) -> Any:

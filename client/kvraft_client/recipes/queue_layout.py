@@ -26,7 +26,7 @@ class Layout:
     def key(self, state: str, item_id: str, attempts: int) -> str:
         """Return the key of an item that is "ready", "away" or "dead"."""
         if not as_bytes("item_id", item_id) or "/" in item_id:
-            raise InvalidRequest(f"an item's ID must be non-empty and without '/', not {item_id!r}")
+            raise InvalidRequest(f"item_id must be non-empty and contain no '/', not {item_id!r}")
         return f"{self.prefix}/{state}/{item_id}/{attempts}"
 
     def held(self, item_id: str) -> str:

@@ -35,7 +35,7 @@ try:
     from kvraft.node.in_memory import MemoryNode
 except ModuleNotFoundError as error:
     raise ImportError(
-        f"a store in memory needs {error.name}: pip install 'kvraft[server]'", name=error.name
+        f"MemoryStore needs {error.name}: pip install 'kvraft[server]'", name=error.name
     ) from error
 
 _LOG = logging.getLogger("kvraft_client")
@@ -211,7 +211,9 @@ class MemoryStore:
         if address == MEMORY:
             if cls._all:
                 return [*cls._all.values()][-1]
-            _LOG.warning("this store is in the program's memory, and ends with it: for tests only")
+            _LOG.warning(
+                "the endpoint memory: is for tests only: all data is lost when this process exits"
+            )
             made = cls()
             stand_ins.add(made.endpoints)
             return made
@@ -223,8 +225,8 @@ class MemoryStore:
 
 def _gone(address: str) -> InvalidRequest:
     return InvalidRequest(
-        f"there is no store {address} in this process: it was closed, or is of another "
-        "process (for several processes, use the fixture kvraft_cluster)"
+        f"there is no store {address} in this process: the store was closed, or belongs to "
+        "another process. To test several processes, use the fixture kvraft_cluster"
     )
 
 

@@ -173,7 +173,7 @@ def test_a_forked_process_is_told_that_the_store_is_not_its_own():
 def test_a_store_that_no_test_has_asked_for_says_what_it_is(caplog):
     with Client("memory:") as kv:
         kv.put("k", "v")
-    assert "ends with it: for tests only" in caplog.text
+    assert "for tests only: all data is lost" in caplog.text
     with Client("memory:") as kv:
         assert kv.get("k").value == b"v"
     MemoryStore.at("memory:").close()
@@ -190,7 +190,7 @@ def test_where_only_the_client_is_installed_it_says_what_is_missing(use):
     code = f"import sys; sys.modules['sortedcontainers'] = None; {use}"
     run = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     last = run.stderr.splitlines()[-1]
-    assert last.endswith("a store in memory needs sortedcontainers: pip install 'kvraft[server]'")
+    assert last.endswith("MemoryStore needs sortedcontainers: pip install 'kvraft[server]'")
 
 
 def test_tasks_and_threads_share_a_store(store):

@@ -112,7 +112,7 @@ def test_a_job_has_one_name_in_every_process():
     assert name_of(named).endswith(":send_mail ('ann',){} interval[1:00:00]")
     assert name_of(plain.add_job(print, "interval", hours=1, id="report")) == "report"
     for function, given in (lambda: None, []), (partial(print, 1), []), (send_mail, [object()]):
-        with pytest.raises(InvalidRequest, match="give add_job"):
+        with pytest.raises(InvalidRequest, match="pass an ID with add_job"):
             name_of(plain.add_job(function, "interval", hours=1, args=given))
 
 
@@ -145,7 +145,7 @@ def test_a_second_job_with_the_name_of_another_is_refused(kv, caplog, trigger):
     for town in "north", "south", "west":
         one.add_job(Shop(town, ran).close_day, trigger, **when)
     with started(one):
-        until(lambda: ran and caplog.text.count("another job has the same record") >= 2)
+        until(lambda: ran and caplog.text.count("another job has the same name") >= 2)
     assert len(ran) == 1
 
 
@@ -155,7 +155,7 @@ def test_namesakes_with_staggered_starts_are_refused(kv, caplog):
         at = start + timedelta(minutes=minutes)
         one.add_job(Shop(minutes, []).close_day, "interval", hours=1, start_date=at)
     with started(one):
-        until(lambda: "another job has the same record" in caplog.text)
+        until(lambda: "another job has the same name" in caplog.text)
 
 
 def collect(runs):
@@ -179,7 +179,7 @@ def test_namesakes_in_different_time_zones_both_run(kv, caplog):
     assert len({name_of(each) for each in one.get_jobs()}) == 1
     with started(one):
         until(lambda: len(ran) == 2)
-    assert "same record" not in caplog.text
+    assert "same name" not in caplog.text
 
 
 def test_equal_jobs_that_are_added_one_after_the_other_all_run(kv):
@@ -329,7 +329,7 @@ def test_a_job_that_an_outage_keeps_from_running_is_reported_at_shutdown(kvraft_
         one.add_job(int, id="late", name="late")
         until(lambda: any(each.job.id == "late" for each in dispatcher_of(one).due))
         one.shutdown(wait=False)
-    assert 'Job "late" may not run here' in caplog.text
+    assert 'Job "late" is due, but may not run' in caplog.text
 
 
 def test_an_executor_can_be_removed_before_the_start():
@@ -398,7 +398,7 @@ def test_a_job_runs_by_hand_under_an_id_of_its_own(kv, caplog):
             now = {"next_run_time": ago(), "replace_existing": True}
             one.add_job(ran.append, "interval", hours=9, args=[number], id="report", **now)
             until(lambda: ran == [1])
-        until(lambda: "does not run here: it ran since its trigger fired" in caplog.text)
+        until(lambda: "is not run at the requested time" in caplog.text)
         for number in 3, 4:
             one.add_job(ran.append, args=[number], id="report by hand", max_instances=2)
             until(lambda number=number: ran[-1] == number)
@@ -504,7 +504,7 @@ def test_a_job_that_is_due_during_an_outage_runs_afterwards(kv, kvraft_store, ca
     kvraft_store.cut()
     one.add_job(ran.append, run_date=ago(seconds=-0.1), args=[1], id="report")
     with started(one):
-        until(lambda: "wait for the store" in caplog.text)
+        until(lambda: "waiting for the store" in caplog.text)
         kvraft_store.heal()
         until(lambda: ran)
     assert ran == [1]
@@ -607,7 +607,7 @@ async def test_an_outage_takes_no_thread_of_the_event_loop(kv, kvraft_store, cap
     for number in range(8):
         one.add_job(job, id=f"job{number}")
     with started(one):
-        await eventually(lambda: "wait for the store" in caplog.text)
+        await eventually(lambda: "waiting for the store" in caplog.text)
         kvraft_store.heal()
         await eventually(lambda: len(ran) == 8 and len(asyncio.all_tasks()) == 1)
     await eventually(lambda: not one.running)

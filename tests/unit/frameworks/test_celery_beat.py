@@ -141,7 +141,7 @@ def test_two_programs_with_one_name_and_different_tasks_send_all_of_theirs(beats
         assert beats.at(minute * 60, other, one) == ["blog.poll", "shop.poll"]
         one.close()
         other.close()
-    assert "give each program a kvraft_schedule_name" in caplog.text
+    assert "give each application its own kvraft_schedule_name" in caplog.text
 
 
 def test_an_entry_whose_task_is_renamed_keeps_its_record(beats, kv):
@@ -172,7 +172,7 @@ def test_a_beat_starts_and_goes_on_during_an_outage(beats, kvraft_store, caplog)
         assert beats.at(1, one) == []
         assert beats.at(HOUR, one) == []
     assert beats.at(HOUR + 1, one) == ["report"]
-    assert caplog.text.count("wait for the store") == 1
+    assert caplog.text.count("waiting for the store") == 1
 
 
 def test_a_full_store_does_not_end_a_beat(beats, monkeypatch):

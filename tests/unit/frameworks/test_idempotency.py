@@ -362,7 +362,7 @@ def test_a_wait_that_is_no_time_is_refused_at_once():
 def test_names_that_the_function_lacks_are_refused_at_once():
     with pytest.raises(TypeError, match="has no parameter oder"):
         idempotent("charge", key="oder")(lambda order: order)
-    with pytest.raises(TypeError, match="yields"):
+    with pytest.raises(TypeError, match="it is a generator"):
         idempotent("charge", key="order")(lambda order: (yield))
     with pytest.raises(TypeError, match="needs a key"):
         idempotent("charge", key=())(lambda order: order)

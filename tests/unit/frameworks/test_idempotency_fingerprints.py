@@ -294,12 +294,12 @@ def test_an_object_whose_state_cannot_be_compared_is_refused(charge):
             return self
 
     for key in Opaque(), Proxy(), (1, Opaque()), Named(pool=[Named() for _ in range(1_001)]):
-        with pytest.raises(InvalidRequest, match="give its ID instead"):
+        with pytest.raises(InvalidRequest, match="use the object's ID instead"):
             charge(key)
 
 
 def test_a_key_that_prints_a_set_gets_a_warning(charge):
-    with pytest.warns(MisleadingUse, match="another order in each process"):
+    with pytest.warns(MisleadingUse, match="print in a different order"):
         assert charge((1, {"a", "b"})) == 1
 
 

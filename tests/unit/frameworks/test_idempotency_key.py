@@ -114,7 +114,7 @@ def test_another_request_under_the_key_is_refused(web, shop):
 @pytest.mark.parametrize(
     ("headers", "told"),
     [
-        ({"Idempotency_Key": "k1"}, b"X-Api-Key, which says who calls"),
+        ({"Idempotency_Key": "k1"}, b"X-Api-Key, which identifies the caller"),
         (ANN | {"Idempotency_Key": "k" * 300}, b"1 to 255 characters"),
         (ANN | {"Idempotency_Key": ""}, b"1 to 255 characters"),
     ],
@@ -134,7 +134,7 @@ def test_a_setting_that_finds_no_caller_is_logged_once(node, shop, caplog, frame
     web = FRAMEWORKS[framework](shop, caller=caller)
     assert [web.request("/pay", b"5", **ANN)[0] for _ in range(2)] == [400, 400]
     (logged,) = [each.getMessage() for each in caplog.records if each.name == "kvraft_client"]
-    assert f"caller={caller!r} of the middleware" in logged
+    assert f"option caller={caller!r}" in logged
     web.close()
 
 
@@ -145,7 +145,7 @@ def test_what_did_not_end_well_is_listed_and_not_repeated(web, shop, kv):
     for path in "/broken", "/raises":
         status, _, body = web.request(path, **ANN)
         assert status == 500
-        assert b"it is not repeated" in body
+        assert b"request is not repeated" in body
     assert len(shop.handled) == 2
 
     failed = {job.name: job.mark.error for job in Runs(kv).list()}
@@ -155,7 +155,7 @@ def test_what_did_not_end_well_is_listed_and_not_repeated(web, shop, kv):
 
 @pytest.mark.parametrize(
     ("answer", "status", "body"),
-    [(None, 409, b"its answer was not kept"), ({"paid": 5}, 200, b'{"paid": 5}')],
+    [(None, 409, b"its response was not stored"), ({"paid": 5}, 200, b'{"paid": 5}')],
 )
 def test_a_settled_request_gets_the_answer_that_somebody_gave(web, kv, answer, status, body):
     web.request("/broken", **ANN)
@@ -177,14 +177,14 @@ def test_a_large_answer_is_given_once(web, shop):
     status, _, body = web.request("/large", **ANN)
     assert (status, body) == (200, b"1" * 1_200_000)
     status, _, body = web.request("/large", **ANN)
-    assert (status, b"carried out before, and its answer was not kept" in body) == (409, True)
+    assert (status, b"already processed, but its response was not stored" in body) == (409, True)
     assert len(shop.handled) == 1
 
 
 def test_without_the_store_nothing_is_handled(web, shop, node, few_tries):
     node.script = [Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "cut off")] * 10_000
     status, headers, body = web.request("/pay", **ANN)
-    assert (status, headers["retry-after"], b"nothing was done" in body) == (503, "1", True)
+    assert (status, headers["retry-after"], b"was not processed" in body) == (503, "1", True)
     assert shop.handled == []
     node.script = []
     assert web.request("/pay", **ANN)[::2] == (201, b"1")
@@ -227,7 +227,7 @@ def test_a_response_shorter_than_its_length_is_a_failure(make_web, kv):
     status, _, body = web.request("/pay", **ANN)
     assert (status, b"the response was incomplete" in body) == (500, True)
     status, _, body = web.request("/pay", **ANN)
-    assert (status, b"it is not repeated" in body) == (500, True)
+    assert (status, b"request is not repeated" in body) == (500, True)
     (job,) = Runs(kv).list()
     assert job.mark.error == "IncompleteResponse: the body has 7 bytes, but Content-Length is 11"
 

@@ -212,7 +212,7 @@ def test_the_json_form_stays_until_the_annotated_type_is_requested(
 def test_the_log_says_once_that_models_come_back_as_dictionaries(node, caplog, typed, lines):
     call = returning([ORDER], list[Order], typed=typed)
     call("a"), call("b")
-    assert caplog.text.count("typed=True to get the models") == lines
+    assert caplog.text.count("typed=True to @idempotent to get the models") == lines
 
 
 LOSSY = [

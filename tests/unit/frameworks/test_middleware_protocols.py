@@ -167,7 +167,7 @@ def test_asgi_stream_that_fails_is_not_stored(wrap):
     with pytest.raises(ZeroDivisionError):
         web.request("/pay", **KEY)
     assert web.sent == []
-    assert b"it is not repeated" in web.request("/pay", **KEY)[2]
+    assert b"request is not repeated" in web.request("/pay", **KEY)[2]
 
 
 @pytest.mark.parametrize("sent", [[], [b"paid 1"]])
@@ -277,7 +277,7 @@ def test_wsgi_stream_that_fails_is_not_stored(node, app):
     web = Wsgi(wsgi.IdempotencyMiddleware(app, caller=None))
     with pytest.raises(ZeroDivisionError):
         web.request("/pay", **KEY)
-    assert b"it is not repeated" in web.request("/pay", **KEY)[2]
+    assert b"request is not repeated" in web.request("/pay", **KEY)[2]
 
 
 def test_wsgi_application_that_starts_no_response_is_a_failure(node, kv):

@@ -136,7 +136,7 @@ def test_waiting_ends_with_a_new_item(queue):
 
 
 def test_what_cannot_be_an_item_is_refused(kv, queue):
-    with pytest.raises(InvalidRequest, match="without '/'"):
+    with pytest.raises(InvalidRequest, match="contain no '/'"):
         queue.add(b"", "a/b")
     with pytest.raises(InvalidRequest, match="non-empty"):
         queue.add(b"", "")

@@ -62,7 +62,7 @@ def test_a_fallback_is_used_until_the_first_load_and_is_not_called_fresh(outage,
 
 
 def test_a_fallback_must_be_text():
-    with pytest.raises(TypeError, match="'checkout': False, but settings are text"):
+    with pytest.raises(TypeError, match="strings, not 'checkout' to False"):
         Settings("shop/", fallback={"checkout": False})
 
 

@@ -94,15 +94,15 @@ class AsyncBookings:
         """Return whether an order has seats. Raises KeyReused if their number is not `places`."""
         found = [each.key async for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:
-            raise KeyReused(f"order {order!r} has {len(found)} places, not {places}")
+            raise KeyReused(f"order {order!r} already has {len(found)} places, not {places}")
         return bool(found)
 
     def _of(self, order: str) -> str:
         if not as_bytes("order", order) or "/" in order:
-            raise InvalidRequest(f"an order must be non-empty and without '/', not {order!r}")
+            raise InvalidRequest(f"order must be non-empty and contain no '/', not {order!r}")
         return f"{self._prefix}/{order}/"
 
     def _keys(self, order: str, places: int) -> list[str]:
         if not 1 <= places <= PLACES_MAX:
-            raise InvalidRequest(f"an order has 1 to {PLACES_MAX} places, not {places}")
+            raise InvalidRequest(f"places must be from 1 to {PLACES_MAX}, not {places}")
         return [f"{self._of(order)}{number}" for number in range(1, places + 1)]

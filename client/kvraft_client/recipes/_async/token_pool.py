@@ -51,7 +51,7 @@ class AsyncTokenPool:
             TypeError: `tokens` is a single string.
         """
         if isinstance(tokens, str):
-            raise TypeError("a str would be a token for each letter: give a list of tokens")
+            raise TypeError("tokens must be a list of strings, not a single string")
         for begin in range(0, len(tokens), PAGE):
             page = tokens[begin : begin + PAGE]
             mints = [operations.put(self._free_key(token), b"") for token in page]
@@ -76,7 +76,7 @@ class AsyncTokenPool:
             InvalidRequest: `count` is out of range.
         """
         if not 1 <= count <= ORDER_MAX:
-            raise InvalidRequest(f"an order has 1 to {ORDER_MAX} tokens, not {count}")
+            raise InvalidRequest(f"count must be from 1 to {ORDER_MAX}, not {count}")
         mine = self._orders + order
         while True:
             tokens = await self._candidates(order, count)

@@ -46,7 +46,7 @@ class AsyncWorkQueue:
         """
         if not key or "/" in key:
             raise InvalidRequest(
-                f"the key of an item must be non-empty and without '/', not {key!r}"
+                f"the key of an item must be non-empty and contain no '/', not {key!r}"
             )
         return operations.put(f"{self._items}{key}/{item_id or uuid4().hex}", body)
 

@@ -70,7 +70,10 @@ class Accounts:
             KeyReused: The ID belongs to a transfer with other accounts or another amount.
         """
         if payer == payee or amount <= 0:
-            raise InvalidRequest(f"cannot move {amount} from {payer!r} to {payee!r}")
+            raise InvalidRequest(
+                f"cannot move {amount} from {payer!r} to {payee!r}: the amount must be positive, "
+                "and the accounts must differ"
+            )
         record = self._transfers + transfer_id
         source, target = self._balances + payer, self._balances + payee
         what = f"{amount} {payer!r} {payee!r}".encode()
@@ -89,9 +92,12 @@ class Accounts:
         if isinstance(earlier, Entry):
             if earlier.value != what:
                 raise KeyReused(
-                    f"transfer {transfer_id!r} has other details: {earlier.value.decode()}"
+                    f"the ID {transfer_id!r} was already used for a transfer with a different "
+                    f"amount, payer or payee ({earlier.value.decode()}): use a new ID"
                 )
             return True
         if None in accounts:
-            raise InvalidRequest(f"{payer if accounts[0] is None else payee!r}: no such account")
+            raise InvalidRequest(
+                f"account {payer if accounts[0] is None else payee!r} does not exist"
+            )
         return False

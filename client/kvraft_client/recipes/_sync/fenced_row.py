@@ -103,8 +103,8 @@ class FencedRow:
         fences = fences_of(self._fence)
         if len(fences) != 1:
             raise InvalidRequest(
-                f"a row takes one fence, not {len(fences)}: pass a lock with one name, or one of "
-                "lock.fences"
+                f"FencedRow needs exactly one fence, not {len(fences)}: pass a lock with one name, "
+                "or one of lock.fences"
             )
         return fences[0]
 
