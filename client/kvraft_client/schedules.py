@@ -44,7 +44,7 @@ State = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A key as it was read; `entry` is None if the key did not exist."""
+    """A key and the entry that was read from it, or None if the key did not exist."""
 
     key: str
     entry: Entry | None
@@ -88,7 +88,7 @@ class Record:
         return state
 
     def is_unchanged(self) -> Condition:
-        """Return the condition that no process has changed the record."""
+        """Return the condition that the job's record has not changed since it was read."""
         return self.last_key.is_unchanged() & self.state_key.is_unchanged()
 
     def changes(self, last: datetime | None, state: State | None) -> Iterator[Operation]:
@@ -107,7 +107,9 @@ class Claim:
     before: Record
     at: datetime
     request_id: Identity | None = None
-    """Set if the outcome of the claiming transaction is unknown."""
+    """The request ID of the claim's transaction. Set only if that transaction's outcome is
+    unknown.
+    """
 
 
 class Schedule:
@@ -142,7 +144,7 @@ class Schedule:
         return record
 
     def states(self) -> Iterator[tuple[str, Stored]]:
-        """Yield every job that has a state, with the key of that state."""
+        """Yield the name and the stored state entry of every job in this schedule."""
         for entry in self.kv.list(self._state_prefix):
             key = entry.key.decode()
             yield key.removeprefix(self._state_prefix), Stored(key, entry)

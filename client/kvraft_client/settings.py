@@ -187,7 +187,7 @@ class _Copy:
     """A process's cached values and their freshness. Subclasses load the values."""
 
     def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
-        """Start with the values of `previous`, which count as stale until they are loaded again."""
+        """Start with the values of the `previous` cache. They count as stale until reloaded."""
         self.prefix, self.pid = prefix, getpid()
         self.values: dict[str, str] = {} if previous is None else previous.values
         """Replaced as a whole and never mutated, so that readers see a single revision."""
@@ -199,7 +199,7 @@ class _Copy:
         self.has_warned: bool = previous is not None and previous.has_warned
 
     def close(self) -> None:
-        """Stop keeping the values fresh."""
+        """Stop updating the cached values."""
 
     def unavailable(self) -> Unavailable:
         text = f"the settings under {self.prefix!r} could not be read"

@@ -1,4 +1,4 @@
-"""The due runs of one APScheduler job that this process has claimed, and their execution."""
+"""Executes the due runs of one APScheduler job that this process has claimed."""
 
 import asyncio
 import logging
@@ -92,7 +92,7 @@ class Batch:
         )
 
     def run(self) -> list[Any]:
-        """Run the job on this thread, and return the events."""
+        """Run the job on this thread, and return the events for the scheduler's listeners."""
         for at in self._in_time():
             run = self._begin(at)
             with _inside(run):

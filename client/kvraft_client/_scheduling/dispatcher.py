@@ -47,7 +47,7 @@ class Host(Protocol):
         """
 
     def launch(self, batch: Batch) -> bool:
-        """Start a batch. Return False if the executor has shut down."""
+        """Start a batch of claimed runs. Return False if the executor has shut down."""
 
 
 class Dispatcher:

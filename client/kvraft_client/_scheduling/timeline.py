@@ -35,10 +35,10 @@ class Timeline:
     """The fire times of one job with one trigger. Changing the trigger starts a new timeline."""
 
     key: tuple[str, str]
-    """The alias of the job store, and the job's ID."""
+    """The alias of the APScheduler job store, and the job's ID."""
     job: Any
     since: datetime
-    """When this process learned of the job."""
+    """The time at which this process first saw the job."""
     local_next: datetime | None
     """The next fire time according to the local scheduler; None if the trigger has finished."""
     requested: datetime | None
@@ -50,7 +50,7 @@ class Timeline:
     until: datetime | None = None
     """The time at which the job was changed, paused or removed. Later fire times are dropped."""
     is_removed: bool = False
-    """Whether the program has removed the job."""
+    """Whether the application has removed the job."""
     batches: dict[str, Batch] = field(default_factory=dict)
     """The job's recent batches in this process, by claimed fire time."""
     retry_at: datetime = LONG_AGO
@@ -78,7 +78,7 @@ class Timeline:
 
     @property
     def is_over(self) -> bool:
-        """Whether no fire time is left."""
+        """Whether the job has no fire times left in this timeline."""
         return self.next == NEVER or (self.until is not None and self.next > self.until)
 
     @property
@@ -101,7 +101,9 @@ class Timeline:
         return max(min(self.next, self.read_at + REREAD), self.retry_at)
 
     def follow(self, record: Record, now: datetime) -> bool:
-        """Take the next fire time from the record. Return whether the state must be written."""
+        """Update the next fire time from the stored record. Return True if the stored state is
+        outdated and must be rewritten.
+        """
         state, last, last_text = record.state, record.last, record.last_key.text
         if not self.recurs:
             self.next = NEVER if last is not None and last >= self.next else self.next
@@ -127,7 +129,7 @@ class Timeline:
         return (is_new or is_same) and (has_moved or self.next != stored)
 
     def fire_times(self, now: datetime) -> tuple[list[datetime], datetime]:
-        """Return the fire times that are due, as APScheduler computes them, and the next one."""
+        """Return the list of due fire times, computed as in APScheduler, and the next fire time."""
         times, at = [], self.next
         while at <= min(now, self.until or NEVER):
             times.append(at)
@@ -141,7 +143,7 @@ class Timeline:
         self.next, self._last = following, last
 
     def state(self, following: datetime, last: str | None, running: list[str]) -> State | None:
-        """Return the state to store, or None if the job needs none."""
+        """Return the scheduler state to store for a recurring job, or None for a one-off job."""
         if not self.recurs:
             return None
         return {
@@ -153,7 +155,7 @@ class Timeline:
         }
 
     def after(self, previous: datetime | None, now: datetime) -> datetime:
-        """Return the trigger's fire time after `previous`, or its first one."""
+        """Return the trigger's fire time after `previous`, or its first fire time for None."""
         if previous is None:
             return self._ask(None, now)
         # Before APScheduler 3.11.2, a cron trigger can return an earlier time during the repeated

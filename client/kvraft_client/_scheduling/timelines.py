@@ -35,12 +35,12 @@ class Change(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """The state of a job in the scheduler at one moment."""
+    """A snapshot of a job's state, sent from the scheduler's thread to the dispatcher."""
 
     change: Change
     at: datetime
     key: tuple[str, str]
-    """The alias of the job store, and the job's ID."""
+    """The alias of the APScheduler job store, and the job's ID."""
     job: Any = None
     """The APScheduler job, or None if it was removed or belongs to another executor."""
     next_run_time: datetime | None = None
@@ -54,7 +54,9 @@ class Notice:
 
 
 class Timelines:
-    """The timelines of each job, oldest first. Only the newest can be active."""
+    """The timelines of each job, oldest first. Changing a job closes its timeline and starts a new
+    one, so only the newest timeline can be open.
+    """
 
     def __init__(self) -> None:
         self._by_key: dict[tuple[str, str], list[Timeline]] = {}
@@ -75,7 +77,7 @@ class Timelines:
         before = self._by_key.get(notice.key, [None])[-1]
         timeline = before if before is not None and before.until is None else None
         if timeline is not None and not _continues(timeline, notice):
-            # A run that was due before the change still takes place, as in APScheduler.
+            # A run that was due before the job was changed still takes place, as in APScheduler.
             was_due = timeline.read_at and not is_paused and notice.change is not Change.POLLED
             timeline.until = notice.at if was_due else timeline.submitted
             self._paused[notice.key], timeline = timeline, None
@@ -132,7 +134,7 @@ class Timelines:
         return timeline
 
     def _namesakes(self, timeline: Timeline) -> list[Timeline]:
-        """Return the timelines of other jobs that have the same record."""
+        """Return the timelines of other jobs that have the same name in the store."""
         return [
             each
             for each in self._by_name.get(timeline.name, ())

@@ -172,7 +172,7 @@ class IdempotencyMiddleware:
             pass
         except IncompleteResponse as incomplete:
             if connection.has_started:
-                raise  # the server aborts the connection
+                raise  # makes the ASGI server abort the connection
             return incomplete.report(request)
         except KvraftError as error:
             if handler.task is not None or (refused := refusal(error)) is None:
@@ -190,7 +190,7 @@ class _Connection:
         self.is_closed = False
 
     async def receive(self) -> Message:
-        """Return the server's next message."""
+        """Return the next ASGI message from the server."""
         return {"type": "http.disconnect"} if self.is_closed else await self._receive()
 
     async def send(self, response: Response, *, more_body: bool = False) -> None:
@@ -210,7 +210,7 @@ class _Connection:
         if not self.is_closed:
             try:
                 await self._send(message)
-            except OSError:  # since ASGI 2.4, this is how a server reports a closed connection
+            except OSError:  # since ASGI 2.4, servers raise OSError for a closed connection
                 self.is_closed = True
 
 

@@ -30,7 +30,7 @@ _WITH_TEXT = (Decimal, UUID, date, time, timedelta, PurePath)
 _BUFFERS = (bytes, bytearray, memoryview)
 _ADDRESSES = (IPv4Address, IPv4Network, IPv6Address, IPv6Network)
 _PLAIN = (str, Number, Enum, type(None), *_BUFFERS, *_WITH_TEXT, *_ADDRESSES)
-"""Types whose text identifies the value."""
+"""Types whose string form identifies a value uniquely, so they need no fingerprint."""
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
 """A decimal context in which `normalize` removes trailing zeros without rounding."""
 _OBJECTS_MAX = 1_000
@@ -210,11 +210,11 @@ def _pickled_state(value: Any) -> object:
         if type(value) is not value.__class__:  # copying a proxy returns the wrapped object
             value = copy(value)
         reduced = value.__reduce_ex__(4)
-    except Exception as error:  # classes refuse pickling with errors of many types
+    except Exception as error:  # unpicklable classes raise many different exception types
         raise TypeError(str(error)) from error
     if type(value) is not value.__class__:
         raise TypeError("it is a proxy for an object that cannot be reached")
-    if isinstance(reduced, str):  # the name of a singleton
+    if isinstance(reduced, str):  # `__reduce_ex__` returns a name for a singleton
         return reduced
     _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
     if isinstance(state, dict):
@@ -265,7 +265,7 @@ def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
     request, objects, content = fingerprint(arguments), fingerprint_of(*key), _Content()
     try:
         values = content.of(arguments)
-    except (TypeError, RecursionError):  # a field that only its model's serializer can read
+    except (TypeError, RecursionError):  # a model has a field that only its own serializer can read
         return Digests(request, objects)
     if content.secrets:  # `request` hashes only the masked form of secrets
         objects = _digest([objects, *sorted(content.secrets)])

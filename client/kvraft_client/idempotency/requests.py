@@ -70,7 +70,7 @@ class Request:
 
 
 class Refused(Exception):
-    """The request is refused before the handler starts, and leaves no record."""
+    """Raised to reject a request before the handler starts. No run record is written."""
 
     def __init__(self, status: int, detail: str) -> None:
         super().__init__(detail)
@@ -106,7 +106,7 @@ class IncompleteResponse(Exception):
     """The application returned before its response was complete."""
 
     def report(self, request: Request) -> Response:
-        """Log the failure, and return the response that replaces the incomplete one."""
+        """Log the failure, and return a 500 response to send instead of the incomplete response."""
         _LOG.error("the response to %s %r is not stored: %s", request.method, request.path, self)
         return problem(
             HTTPStatus.INTERNAL_SERVER_ERROR,
@@ -125,7 +125,7 @@ def announced_size(length: str) -> int | None:
 
 
 def check_size(size: int, *, announced: int | None) -> None:
-    """Raise Refused if a request body is too large, or shorter than announced."""
+    """Raise Refused if a request body is too large, or shorter than its `Content-Length`."""
     if size > BODY_MAX_BYTES:
         raise Refused(413, f"the request body is larger than the limit of {BODY_MAX_BYTES} bytes")
     if size < (announced or 0):

@@ -66,7 +66,7 @@ def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] 
     forms = [{"base64": b64encode(response.body).decode()}]
     with suppress(UnicodeDecodeError):
         forms.insert(0, {"text": response.body.decode()})
-    for content in forms:  # JSON escapes can make text longer than its base64
+    for content in forms:  # with JSON escapes, the text form can be longer than the base64 form
         stored: dict[str, object] = {"status": response.status, "headers": response.headers}
         stored |= content
         if response.is_gzip and not accepts_gzip:

@@ -33,7 +33,7 @@ class AnnotatedResults(JsonResults):
     """Stores and rebuilds the results of one idempotent function, using its return annotation."""
 
     def __init__(self, function: Callable[..., Any], *, typed: bool | None) -> None:
-        """`typed` is the option of `idempotent`."""
+        """`typed` is the `typed` argument of the `@idempotent` decorator."""
         self._function, self._typed = function, typed
         self._should_advise = typed is None
 
@@ -162,7 +162,7 @@ def _reason(error: Exception) -> str:
 
 
 def _check_json_form(value: Any) -> None:
-    """Raise TypeError if the JSON form of a model in the value loses some of its content."""
+    """Raise TypeError if `value` contains a pydantic model that loses data as JSON."""
     if not is_model(value):
         for each in (parts_of(value) or {}).values():
             _check_json_form(each)

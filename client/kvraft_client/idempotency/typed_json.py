@@ -150,9 +150,11 @@ def _load_scalar(kind: Any, data: Any) -> Any:
 def _load_model(kind: Any, data: Any) -> Any:
     text = json.dumps(data)
     try:
-        return kind.model_validate(json.loads(text))  # a copy, as validators may change it
+        # pass a copy, because validators may mutate it
+        return kind.model_validate(json.loads(text))
     except ValueError:
-        return kind.model_validate_json(text)  # a strict model converts only from JSON text
+        # a strict model accepts conversions only from JSON text
+        return kind.model_validate_json(text)
 
 
 def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any]) -> Any:

@@ -53,7 +53,7 @@ def operations_in(handler: object, result: object) -> list[Operation]:
     except Exception:
         if isinstance(result, _LAZY):
             raise
-        return []  # for example a closed file, or the cursor of an INSERT
+        return []  # some iterables cannot be read, such as a closed file or an INSERT's cursor
     return _flatten(values)
 
 

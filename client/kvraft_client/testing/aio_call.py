@@ -48,7 +48,6 @@ class AioCall(ABC):
             news.set_result(None)
 
     async def write(self, message: Any) -> None:
-        """Send a message."""
         if self.is_over:
             raise asyncio.InvalidStateError("the call is over")
         self.send(message)

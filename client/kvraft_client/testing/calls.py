@@ -70,7 +70,7 @@ class Line:
         send.
         """
         if self.channel.is_closed:
-            raise ValueError("the channel is closed")  # as gRPC does
+            raise ValueError("the channel is closed")  # gRPC raises the same error
         if self._store.is_cut:
             self._is_over = True
             self._tell_end(
@@ -177,7 +177,7 @@ class ThreadCall:
         return self._decode(came)
 
     def result(self) -> Any:
-        """Return the only response."""
+        """Return the response of a unary call."""
         return next(self)
 
     def initial_metadata(self) -> Any:
@@ -285,7 +285,7 @@ class TaskChannel(Channel):
         ) -> TaskCall:
             call = TaskCall(self, path, encode, decode)
             if call.line.begin(timeout, metadata) and request is not None:
-                _send_all(call.send, request)  # without a request, the caller writes the messages
+                _send_all(call.send, request)  # otherwise the caller streams requests with `write`
             return call
 
         return begin

@@ -1,4 +1,4 @@
-"""The clock by which recipes measure time."""
+"""The clock that recipes use."""
 
 from kvraft_client._async.client import AsyncClient
 

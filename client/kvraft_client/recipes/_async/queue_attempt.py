@@ -71,7 +71,7 @@ class AsyncAttempt:
         except TRANSIENT:
             await self._give_back()
             raise
-        except InvalidRequest as error:  # the ID is too long for the name of a lock
+        except InvalidRequest as error:  # the item's ID is too long for a lock name
             await self._fail(error)
             return False
         else:

@@ -1,5 +1,5 @@
 # Generated from _async/clock.py by scripts/generate_sync_client.py: do not edit.
-"""The clock by which recipes measure time."""
+"""The clock that recipes use."""
 
 from kvraft_client._sync.client import Client
 

@@ -32,7 +32,7 @@ PAGE = 32
 SWEEP_INTERVAL_S = 1.0
 """Interval at which a worker checks for items whose retry pause or worker lease has expired."""
 STOP_INTERVAL_S = 0.1
-"""How often an idle worker checks its stop event, which needs no call to the store."""
+"""Interval at which an idle worker checks its stop event. The check is local."""
 
 
 class Queue:
@@ -274,7 +274,7 @@ class Queue:
         return False
 
     def _has_candidates(self) -> bool:
-        """Return whether an item was ready a moment ago, without listing the whole queue."""
+        """Return whether any item was recently ready, without listing the whole queue."""
         self._sweep_if_due()
         return bool(self._candidates) or self._list_candidates()
 

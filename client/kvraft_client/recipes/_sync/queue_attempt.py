@@ -72,7 +72,7 @@ class Attempt:
         except TRANSIENT:
             self._give_back()
             raise
-        except InvalidRequest as error:  # the ID is too long for the name of a lock
+        except InvalidRequest as error:  # the item's ID is too long for a lock name
             self._fail(error)
             return False
         else:
