@@ -1,4 +1,4 @@
-"""`SyncObjNode.turn` calls SyncObj only when it has something to do."""
+"""`SyncObjNode.tick_if_needed` calls SyncObj only when it has something to do."""
 
 import pysyncobj.syncobj as library
 import pytest
