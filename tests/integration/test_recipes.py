@@ -142,7 +142,7 @@ def test_sold_tokens_are_not_minted_again(kv):
     rest = pool.take("2", 64) + pool.take("3", 22)
     assert sorted(bought + rest) == sorted(codes)
     assert pool.take("4") == ()
-    with pytest.raises(InvalidRequest, match="1 to 64 tokens, not 65"):
+    with pytest.raises(InvalidRequest, match="count must be from 1 to 64, not 65"):
         pool.take("5", 65)
 
 
