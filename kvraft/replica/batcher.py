@@ -8,6 +8,7 @@ from typing import NamedTuple
 from kvraft.consensus.interface import Applied, Consensus, Failure
 from kvraft.core.commands import (
     Acquire,
+    Attach,
     Command,
     Entry,
     LeaseKeepAlive,
@@ -181,8 +182,19 @@ class Batcher:
         self._may_gather = True
         """Whether every queued command may wait for a larger batch."""
         self._gather_until = 0.0
+        self._nonce: _Waiting | None = None
         self.entries = 0
         self.commands = 0
+
+    def start_term(self, nonce: int) -> None:
+        """Put a random number into the next entry, which is the first one that this leader proposes.
+
+        Nodes detect diverged logs by the checksum of that entry, so the entry must differ between
+        two histories even if its other commands and its timestamp are equal. The number travels as
+        a keepalive for a lock request that does not exist, which has no effect in any version.
+        """
+        encoded, command = encode_known(Attach((nonce,)))
+        self._nonce = _Waiting(command, encoded, inf, lambda _: None)
 
     def submit(
         self,
@@ -325,6 +337,9 @@ class Batcher:
         return batch
 
     def _propose(self, stamp_ms: int, batch: list[_Waiting], now: float) -> None:
+        self.commands += len(batch)
+        if self._nonce is not None:
+            batch, self._nonce = [self._nonce, *batch], None
         commands = tuple([waiting.command for waiting in batch])
         encoded = [waiting.encoded for waiting in batch]
         payload = assemble_entry(stamp_ms, encoded, rebinds=rebinds(commands))
@@ -332,7 +347,6 @@ class Batcher:
         flight = InFlightEntry(payload, entry, batch, now)
         self._in_flight.append(flight)
         self.entries += 1
-        self.commands += len(batch)
 
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]

@@ -267,6 +267,8 @@ class Replica:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
+        if self.machine.cluster_id:  # otherwise the first entry has the random cluster ID
+            self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
         return LeaderState(
             ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
             Ticker(limits.tick_max_ms),

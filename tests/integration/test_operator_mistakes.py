@@ -389,47 +389,33 @@ def test_two_new_clusters_that_share_one_wrong_address_both_start(machines):
     assert value(others[2], "k") is None
 
 
-def put_back_old_copies(machines):
-    """Stop n3, and run n1 and n2 on copies that lack its last 50 writes, with one other write.
-
-    Both histories may use the same term, and then nodes compare only the first command of that
-    term. Two OpenSession commands with the same timestamp are equal, so both clients open their
-    sessions before the copies are made, and each history starts with a write of its own.
-    """
-    everyone = list(machines.values())
-    with machines["n3"].client() as kv, machines["n1"].client() as other:
-        for client in kv, other:
-            client.put("before", "x")
-        until_recorded(machines["n1"])
-        for machine in everyone:
-            machine.stop()
-        for machine in machines.of("n1 n2"):
-            shutil.copytree(machine.data, machine.data.with_suffix(".old"))
-        for machine in everyone:
-            machine.start(everyone)
-        for number in range(50):
-            kv.put(f"since/{number}", "x")
-        until(lambda: kv.status()[0].applied_index == kv.status()[0].last_index)
-        for machine in everyone:
-            machine.stop()
-        for machine in machines.of("n1 n2"):
-            shutil.rmtree(machine.data)
-            machine.data.with_suffix(".old").rename(machine.data)
-            machine.start(everyone)
-        machines.serve("n1 n2")
-        other.put("other", "x")
-
-
 def test_old_copies_on_two_nodes_do_not_truncate_the_third_log(machines):
     everyone = list(machines.values())
     machines.begin()
-    put_back_old_copies(machines)
+    put(machines["n1"], "before")
+    for machine in everyone:
+        machine.stop()
+    for machine in machines.of("n1 n2"):
+        shutil.copytree(machine.data, machine.data.with_suffix(".old"))
+    for machine in everyone:
+        machine.start(everyone)
+    with machines["n3"].client() as kv:
+        for number in range(50):
+            kv.put(f"since/{number}", "x")
+        until(lambda: kv.status()[0].applied_index == kv.status()[0].last_index)
+    for machine in everyone:
+        machine.stop()
+    for machine in machines.of("n1 n2"):
+        shutil.rmtree(machine.data)
+        machine.data.with_suffix(".old").rename(machine.data)
+        machine.start(everyone)
+    machines.serve("n1 n2")
+    put(machines["n1"], "other")
     machines["n3"].start(everyone)
-    until(lambda: len(stopped(everyone)) >= 2)  # n3, and the leader of the pair
+    until(lambda: len(stopped(everyone)) >= 2)  # the third one, and who led the pair
     ended = stopped(everyone)
     assert not any(machine.leads_or_follows() for machine in everyone)
     for machine in ended:  # as a service manager does, --rejoin in its settings
-        assert machine.ended() == 1
         machine.start(everyone, "--rejoin")
         assert machine.ended() == 1
         assert "kvraft resume" in machine.log

@@ -13,7 +13,15 @@ from kvraft.consensus.interface import (
     PeerStatus,
     Role,
 )
-from kvraft.core.commands import Bootstrap, Confirm, Entry, Member, decode_entry, encode_entry
+from kvraft.core.commands import (
+    Attach,
+    Bootstrap,
+    Confirm,
+    Entry,
+    Member,
+    decode_entry,
+    encode_entry,
+)
 from kvraft.core.limits import ApplyLimits, RequestLimits
 from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.replica import Replica
@@ -80,7 +88,10 @@ class FakeConsensus:
         self.proposed.append((payload, done))
 
     def entries(self) -> list[Entry]:
-        return [decode_entry(payload) for payload, _ in self.proposed]
+        """Return the proposed entries, without the nonce in the first entry of a term."""
+        nonce = Attach((self.known[self.name].boot_id,))
+        found = (decode_entry(payload) for payload, _ in self.proposed)
+        return [Entry(e.stamp_ms, tuple(c for c in e.commands if c != nonce)) for e in found]
 
     def commit(self, number: int | None = None) -> None:
         """Apply the oldest proposals, as consensus would."""

@@ -51,6 +51,9 @@ def test_commands_that_arrive_during_entries_in_flight_wait_for_the_next(rig):
 
 
 def test_a_second_entry_may_be_in_flight_beside_a_lone_command(rig):
+    rig.submit(Put(b"shares its entry with the term's nonce", b"v"))
+    rig.tick()
+    rig.consensus.commit()
     for number in range(4):
         rig.submit(Put(b"a%d" % number, b"v"))
         if number != 1:
