@@ -81,14 +81,17 @@ class RaftEngine:
             log,
             flow,
             older_starts=identity.term_starts,
-            applied=lambda: self._shared.syncobj.applied,
+            applied=lambda: syncobj.applied,
             on_add=self._added,
             distrust_stored_commit=switches.distrust_stored_commit,
         )
         _align(journal, disk, flow, switches)
+        syncobj: SyncObjNode = SyncObjNode(
+            name, journal, timing, send=self._on_send, on_entry=self._apply, on_state=self._on_state
+        )
         initial = Configuration(frozenset(() if by_the_log else {name, *peers}))
         self._shared = Shared(
-            name, initial, timing, flow, switches, runtime, disk, application, journal
+            name, initial, timing, flow, switches, runtime, disk, application, journal, syncobj
         )
         self._leadership = Leadership()
         self._state_index = 0
@@ -445,14 +448,6 @@ class RaftEngine:
             handshake=self._handshake,
             peer_set=self._peer_set,
             follows=self._follows,
-        )
-        shared.syncobj = SyncObjNode(
-            shared.name,
-            shared.journal,
-            shared.timing,
-            send=self._on_send,
-            on_entry=self._apply,
-            on_state=self._on_state,
         )
         for peer in shared.peers:
             shared.syncobj.add(peer)

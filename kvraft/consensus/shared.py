@@ -58,7 +58,7 @@ class Shared:
     disk: NodeDisk
     application: Application
     journal: Journal
-    syncobj: SyncObjNode = field(init=False)
+    syncobj: SyncObjNode
     peers: tuple[str, ...] = field(init=False)
     """The names of the other members."""
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
