@@ -60,7 +60,7 @@ atexit.register(_exiting.set)
 
 
 class OnceExecutor(BaseExecutor):
-    """An APScheduler executor that runs each due job in exactly one of the processes that have it.
+    """An APScheduler executor that runs each due job in only one of the processes that have it.
 
     Jobs run in threads. The store holds each job's next fire time, so these options apply across
     all processes:

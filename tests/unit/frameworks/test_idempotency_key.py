@@ -131,11 +131,10 @@ def nobody(request):
 @pytest.mark.parametrize("caller", ["X_Api_Key", nobody])
 @pytest.mark.parametrize("framework", ["fastapi", "flask"])
 def test_a_setting_that_finds_no_caller_is_logged_once(node, shop, caplog, framework, caller):
-    web = FRAMEWORKS[framework](shop, caller=caller)
-    assert [web.request("/pay", b"5", **ANN)[0] for _ in range(2)] == [400, 400]
+    with closing(FRAMEWORKS[framework](shop, caller=caller)) as web:
+        assert [web.request("/pay", b"5", **ANN)[0] for _ in range(2)] == [400, 400]
     (logged,) = [each.getMessage() for each in caplog.records if each.name == "kvraft_client"]
     assert f"option caller={caller!r}" in logged
-    web.close()
 
 
 def test_what_did_not_end_well_is_listed_and_not_repeated(web, shop, kv):
