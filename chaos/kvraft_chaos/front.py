@@ -44,7 +44,7 @@ DIAL_SECONDS = 2.0
 """Timeout for the connection attempts that check at startup whether a node is reachable."""
 
 
-class Front(ObservedCluster):
+class FaultProxy(ObservedCluster):
     """A `Target` that can inject faults only into client links, and cannot control the nodes."""
 
     def __init__(self, proxies: Proxies, addresses: dict[str, str]) -> None:
@@ -105,12 +105,12 @@ class Front(ObservedCluster):
 @contextlib.contextmanager
 def open_front(
     endpoints: Sequence[str], first_port: int | None, calls: CallFaults, seed: int
-) -> Iterator[Front]:
+) -> Iterator[FaultProxy]:
     """Start a fault proxy for these endpoints, and remove it when the block exits."""
     addresses = {f"n{number}": each for number, each in enumerate(endpoints, 1)}
     _check_reachable(endpoints)
     with contextlib.ExitStack() as stack:
-        front = Front(stack.enter_context(found_server(os.environ)), addresses)
+        front = FaultProxy(stack.enter_context(found_server(os.environ)), addresses)
         upstreams = dict(addresses)
         if calls.lost_replies or calls.repeated_requests:
             upstreams = stack.enter_context(_call_proxies(addresses, calls, seed))
@@ -307,7 +307,7 @@ class CommandError(Exception):
 class ManualFaults:
     """Starts and heals faults on command; faults are numbered."""
 
-    def __init__(self, front: Front, say: Callable[[str], None]) -> None:
+    def __init__(self, front: FaultProxy, say: Callable[[str], None]) -> None:
         self._front, self._say = front, say
         self._numbers = count(1)
         self._active: dict[int, Fault] = {}
@@ -379,7 +379,7 @@ class ManualFaults:
 
 
 def execute_lines(
-    front: Front, stop: threading.Event, say: Callable[[str], None], source: int
+    front: FaultProxy, stop: threading.Event, say: Callable[[str], None], source: int
 ) -> None:
     """Execute commands from the file descriptor `source` until `quit`, end of input or `stop`."""
     manual = ManualFaults(front, say)
@@ -445,7 +445,7 @@ class FrontOptions:
 def play(
     options: FrontOptions,
     stop: threading.Event,
-    opening: Callable[[Front], None],
+    opening: Callable[[FaultProxy], None],
     say: Callable[[str], None],
 ) -> None:
     """Start the proxy and inject the faults.
@@ -462,7 +462,7 @@ def play(
 def _play(
     options: FrontOptions,
     stop: threading.Event,
-    opening: Callable[[Front], None],
+    opening: Callable[[FaultProxy], None],
     say: Callable[[str], None],
 ) -> None:
     with open_front(options.endpoints, options.first_port, options.calls, options.seed) as front:
@@ -481,7 +481,7 @@ def _play(
 
 
 def _by_seed(
-    front: Front, options: FrontOptions, stop: threading.Event, say: Callable[[str], None]
+    front: FaultProxy, options: FrontOptions, stop: threading.Event, say: Callable[[str], None]
 ) -> None:
     begun = time.monotonic_ns()
 

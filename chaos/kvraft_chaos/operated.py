@@ -20,7 +20,7 @@ from typing import Any, Literal
 
 from kvraft_chaos import front
 from kvraft_chaos.access import Access
-from kvraft_chaos.front import Front
+from kvraft_chaos.front import FaultProxy
 from kvraft_chaos.machine import free_ports
 from kvraft_chaos.nemesis import links
 from kvraft_chaos.nemesis.fault import Fault
@@ -158,10 +158,10 @@ def possible(commands: Commands) -> dict[str, type[Fault]]:
 # -- The cluster
 
 
-class OperatedLinks:
+class ExternalLinks:
     """Implements `Links` with proxies for client links and operator commands for peer links."""
 
-    def __init__(self, proxies: Proxies, cluster: "OperatedCluster") -> None:
+    def __init__(self, proxies: Proxies, cluster: "ExternalCluster") -> None:
         self._proxies, self._cluster = proxies, cluster
         self._between = {
             cluster.link(peer_link(a, b)): (a, b) for a, b in peer_links(cluster.names)
@@ -214,7 +214,7 @@ class OperatedLinks:
                     everything.callback(self._cluster.act, "join", *reversed(self._between[name]))
 
 
-class OperatedCluster(Front):
+class ExternalCluster(FaultProxy):
     """A cluster that the run did not start, and that is left running afterwards."""
 
     def __init__(
@@ -224,7 +224,7 @@ class OperatedCluster(Front):
         self.access = access
         self.operated_at = ",".join(addresses.values())
         self._commands = commands
-        self._between = self.proxies = OperatedLinks(proxies, self)
+        self._between = self.proxies = ExternalLinks(proxies, self)
         self._down: set[str] = set()
         self._paused: set[str] = set()
 
@@ -304,10 +304,10 @@ CLIENT_SECONDS = 10.0
 @contextmanager
 def operated(
     proxies: Proxies, endpoints: Sequence[str], commands: Commands, access: Access
-) -> Iterator[OperatedCluster]:
+) -> Iterator[ExternalCluster]:
     """Create proxies for the nodes at these endpoints, and remove them when the block exits."""
     addresses = names_of(endpoints, access)
-    cluster = OperatedCluster(proxies, addresses, commands, access)
+    cluster = ExternalCluster(proxies, addresses, commands, access)
     try:
         cluster.open(free_ports(len(addresses)), addresses)
         hosts = {cluster.endpoint(name): cluster.host(name) for name in addresses}

@@ -14,7 +14,7 @@ from kvraft_chaos.history import Recorder
 from kvraft_chaos.negatives.catalogue import NEGATIVES
 from kvraft_chaos.nemesis.plan import HealError, Plan, instrumentation_for, write_plan
 from kvraft_chaos.observer import ClusterError, ObservedCluster
-from kvraft_chaos.operated import Commands, OperatedCluster, operated
+from kvraft_chaos.operated import Commands, ExternalCluster, operated
 from kvraft_chaos.proxies import Proxies, ToxiproxyError, found_server
 from kvraft_chaos.run.directory import Mark, Marks, RunDirectory, RunError
 from kvraft_chaos.run.runner import Runner, loops, pauses_clients
@@ -65,7 +65,7 @@ def run(
 @contextmanager
 def opened(
     endpoints: Sequence[str], commands: Commands, access: Access
-) -> Iterator[OperatedCluster]:
+) -> Iterator[ExternalCluster]:
     """Create proxies for an external cluster. Raise RunError if the cluster is unhealthy."""
     with (
         told_as_run_error(),
@@ -76,7 +76,7 @@ def opened(
 
 
 def run_on(
-    cluster: OperatedCluster, plan: Plan, path: Path, stop: threading.Event, view: View
+    cluster: ExternalCluster, plan: Plan, path: Path, stop: threading.Event, view: View
 ) -> RunDirectory:
     """Run a plan on an external cluster. Raise RunError if the run cannot be executed."""
     directory = make_directory(path)

@@ -23,7 +23,7 @@ from kvraft.cli.ui.output import console, print_json
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
 
 if TYPE_CHECKING:
-    from kvraft_chaos.front import Front
+    from kvraft_chaos.front import FaultProxy
     from kvraft_chaos.nemesis.plan import Plan
     from kvraft_chaos.run.directory import RunDirectory
     from kvraft_chaos.run.judge import Judgement
@@ -391,7 +391,7 @@ def _play(module: Any, asked: Any, *, as_json: bool) -> None:
         out.print(line)
         out.file.flush()
 
-    def opening(front: "Front") -> None:
+    def opening(front: "FaultProxy") -> None:
         for name in front.names:
             say(f"{name}  {front.endpoint(name)} -> {front.addresses[name]}")
         say(f"seed {asked.seed}; Toxiproxy {front.server.version()}; Ctrl-C heals and exits")

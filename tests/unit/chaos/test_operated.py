@@ -15,7 +15,7 @@ from kvraft_chaos.access import PLAIN
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, Step, write_plan
 from kvraft_chaos.nemesis.target import Unsupported
 from kvraft_chaos.observer import ClusterError
-from kvraft_chaos.operated import Commands, OperatedCluster, names_of, possible
+from kvraft_chaos.operated import Commands, ExternalCluster, names_of, possible
 from kvraft_chaos.run.directory import RunError
 from kvraft_chaos.run.request import Request
 from kvraft_chaos.topology import NODES, client_link
@@ -56,7 +56,7 @@ def cluster(told):
     on += [
         f"{action}={words} {action} {{node}} {{peer}} {{peer_host}}" for action in ("cut", "join")
     ]
-    made = OperatedCluster(FakeServer([]), ADDRESSES, Commands(on), PLAIN)
+    made = ExternalCluster(FakeServer([]), ADDRESSES, Commands(on), PLAIN)
     made.server.links = {made.link(client_link(name)): {} for name in NODES}
     made.leader = lambda: "n1"
     return made
