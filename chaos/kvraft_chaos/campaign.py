@@ -28,6 +28,7 @@ from typing import Any, NoReturn
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
+from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.machine import signals_noted
 from kvraft_chaos.nemesis.plan import FAULTS, unsupported
 from kvraft_chaos.workloads.catalogue import WORKLOADS
@@ -349,23 +350,24 @@ def _run_all(
             try:
                 result = future.result()
             except NoVerdictError as error:
-                report(f"no verdict: {error}")
+                report(f"no verdict: {error}", None)
                 continue
             except StoppedError:
                 continue
-            report(f"seed {result.seed} {result.workload}: {result.verdict} {result.why}".rstrip())
+            line = f"seed {result.seed} {result.workload}: {result.verdict} {result.why}"
+            report(line.rstrip(), Verdict(result.verdict))
             yield result
 
 
 @contextmanager
-def _progress(console: Console, total: int) -> Iterator[Callable[[str], None]]:
-    """Yield a function that reports a finished run.
+def _progress(console: Console, total: int) -> Iterator[Callable[[str, Verdict | None], None]]:
+    """Yield a function that reports a finished run, given a line of text and the verdict.
 
     On a terminal, the function advances a progress bar and prints only the runs that are not valid.
     Otherwise it prints a line for every run.
     """
     if not console.is_terminal:
-        yield console.print
+        yield lambda line, _verdict: console.print(line)
         return
     columns = (
         BarColumn(),
@@ -376,9 +378,9 @@ def _progress(console: Console, total: int) -> Iterator[Callable[[str], None]]:
     with Progress(*columns, console=console, transient=True) as progress:
         task = progress.add_task("", total=total)
 
-        def report(line: str) -> None:
+        def report(line: str, verdict: Verdict | None) -> None:
             progress.update(task, advance=1, description=line[:60])
-            if not line.endswith(": valid"):
+            if verdict is not Verdict.VALID:
                 console.print(line)
 
         yield report

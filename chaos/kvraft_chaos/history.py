@@ -51,6 +51,11 @@ class Event:
     error: str | None = None
     node: str | None = None
 
+    @property
+    def error_type(self) -> str:
+        """The exception type in `error`, which chaos runs record as `TYPE: message`."""
+        return (self.error or "").partition(":")[0]
+
 
 class JepsenEvent(Event):
     """An event from one of Jepsen's files, to which the rules in `checkers.knossos` apply."""

@@ -108,7 +108,7 @@ def store_transfer(
                     return refused
         except Deadlock as circle:
             refused += 1
-            out.say(who, f"refused: {str(circle).partition(' [')[0]}")
+            out.say(who, f"refused: {circle}")
 
 
 def transfer_at_once(

@@ -35,7 +35,7 @@ def _write(kv: Client, command: dict[str, Any], fence: Fence | None) -> dict[str
     try:
         kv.put(command["key"], command["value"], fence=fence)
     except KvraftError as error:
-        return {"error": type(error).__name__, "message": str(error).partition(" [")[0]}
+        return {"error": type(error).__name__, "message": str(error)}
     return {"error": None, "message": ""}
 
 

@@ -14,7 +14,7 @@ from kvraft_chaos.cluster import Instrumentation
 from kvraft_chaos.nemesis import links, processes
 from kvraft_chaos.nemesis.fault import Fault
 from kvraft_chaos.nemesis.target import Target, Unsupported
-from kvraft_chaos.run.directory import Mark
+from kvraft_chaos.run.directory import Injection, Mark
 
 # -- All faults by the names that plans and `--faults` use
 
@@ -301,17 +301,19 @@ class _Execution:
     def _inject(self, occurrence: _Occurrence) -> None:
         missing = occurrence.fault.needs()
         if missing is not None:
-            self._mark("strike", occurrence, f"{SKIPPED}this machine lacks {missing}")
+            detail = f"{SKIPPED}this machine lacks {missing}"
+            self._mark("strike", occurrence, detail, Injection.SKIPPED)
             return
         self._active[occurrence.number] = occurrence
         begun_ns = self.now_ns()  # the fault can take effect long before `inject` returns
+        result = Injection.INJECTED
         try:
             detail = occurrence.fault.inject(self.cluster, occurrence.step.arguments)
         except Unsupported as reason:
-            detail = f"{SKIPPED}{reason}"
+            result, detail = Injection.SKIPPED, f"{SKIPPED}{reason}"
         except Exception as error:  # noqa: BLE001 - the other faults must continue
-            detail = f"failed: {_line(error)}"
-        self._mark("strike", occurrence, detail, begun_ns)
+            result, detail = Injection.FAILED, f"failed: {_line(error)}"
+        self._mark("strike", occurrence, detail, result, begun_ns)
         self._schedule_tick(occurrence)
 
     def _schedule_tick(self, occurrence: _Occurrence) -> None:
@@ -325,7 +327,7 @@ class _Execution:
         try:
             occurrence.fault.tick(self.cluster, occurrence.ticks)
         except Exception as error:  # noqa: BLE001 - as above
-            self._mark("strike", occurrence, f"failed: {_line(error)}")
+            self._mark("strike", occurrence, f"failed: {_line(error)}", Injection.FAILED)
             return  # stop ticking; the fault stays active until it is healed
         self._schedule_tick(occurrence)
 
@@ -352,11 +354,12 @@ class _Execution:
         mark_type: Literal["strike", "heal"],
         occurrence: _Occurrence,
         detail: str,
+        result: Injection | None = None,
         time_ns: int | None = None,
     ) -> None:
         name, nodes = occurrence.fault.name, occurrence.fault.affected
         time_ns = self.now_ns() if time_ns is None else time_ns
-        self.mark(Mark(time_ns, mark_type, name, occurrence.number, detail, nodes))
+        self.mark(Mark(time_ns, mark_type, name, occurrence.number, detail, nodes, result))
 
 
 def _line(error: BaseException) -> str:

@@ -4,7 +4,8 @@ import json
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
@@ -21,6 +22,14 @@ class RunError(Exception):
 
     def __init__(self, text: str, logs: str = "") -> None:
         super().__init__("\n".join(map(printable, (text, *logs.splitlines()))))
+
+
+class Injection(StrEnum):
+    """The result of starting a fault, stored as the `value` of its `strike` record."""
+
+    INJECTED = "injected"
+    SKIPPED = "skipped"
+    FAILED = "failed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +50,7 @@ class Mark:
     value: Any = None
     """A value that depends on the type of the record:
 
+    - `strike`: an `Injection`.
     - `leader`: the term.
     - `recovered`: an object with `leader_ms`, `operations_ms` and `processor_percent`.
     - `busy`: the milliseconds for which the average node waited for a CPU.
@@ -162,6 +172,14 @@ def _mark(given: Any, where: str) -> Mark:
     problem = _problem(mark)
     if problem is not None:
         raise HistoryError(f"{where}: {problem}")
+    return _upgraded(mark)
+
+
+def _upgraded(mark: Mark) -> Mark:
+    """Convert a `strike` record of kvraft 0.3, which has its result only as a prefix of `detail`."""
+    prefix = mark.detail.partition(":")[0]
+    if mark.type == "strike" and mark.value is None and prefix in ("skipped", "failed"):
+        return replace(mark, value=Injection(prefix))
     return mark
 
 

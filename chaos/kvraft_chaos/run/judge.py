@@ -23,11 +23,12 @@ from kvraft_chaos.history import Event, HistoryError, load, operations
 from kvraft_chaos.nemesis.plan import Plan, PlanError, read_plan
 from kvraft_chaos.report.plots import write_plots
 from kvraft_chaos.report.timeline import write_timeline
-from kvraft_chaos.run.directory import Mark, RunDirectory, RunError, load_marks
+from kvraft_chaos.run.directory import Injection, Mark, RunDirectory, RunError, load_marks
 from kvraft_chaos.run.processors import STARVED_PERCENT
 from kvraft_chaos.run.request import DEFAULT_NODES, known
 from kvraft_chaos.run.served import longest_silence, served
 from kvraft_chaos.workloads.catalogue import WORKLOADS
+from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailable, Unreachable
 
 # -- Checks for every run, whatever its workload
 
@@ -122,7 +123,7 @@ def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
     struck = {
         mark.stroke
         for mark in marks
-        if mark.type == "strike" and not mark.detail.startswith(("skipped", "failed"))
+        if mark.type == "strike" and mark.value not in (Injection.SKIPPED, Injection.FAILED)
     }
     if planned and not struck:
         return Finding("complete", Verdict.UNKNOWN, f"none of {planned} faults struck")
@@ -147,8 +148,11 @@ LEADER_MS = 2 * Timing().election_max_ms
 """Time allowed for electing a leader: one election timeout, plus another for a split vote."""
 OPERATIONS_MS = 5_000
 """Time allowed after the last heal until every new operation succeeds."""
-UNSERVED = re.compile(r"(Unavailable|NoQuorum|Unreachable|DeadlineExceeded|OutcomeUnknown|Timeout)")
-"""Errors that mean that no node handled the request begin like this."""
+UNSERVED = frozenset(
+    kind.__name__
+    for kind in (Unavailable, NoQuorum, Unreachable, DeadlineExceeded, OutcomeUnknown, TimeoutError)
+)
+"""The names of the exception types that mean that no node served a request."""
 
 Recovery = Mapping[str, int | None]
 """The recovery times `leader_ms` and `operations_ms`. None means that recovery was not observed."""
@@ -215,7 +219,7 @@ def _last_unserved(events: Iterable[Event], healed_ns: int, end_ns: int | None) 
                 asked.add(event.process)
         elif event.process in asked:
             asked.discard(event.process)
-            if event.type != "ok" and UNSERVED.match(event.error or ""):
+            if event.type != "ok" and event.error_type in UNSERVED:
                 last = event
     return last
 

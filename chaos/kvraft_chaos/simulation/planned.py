@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from kvraft.consensus.settings import Switches
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.nemesis.plan import SKIPPED, Plan, execute_plan
-from kvraft_chaos.run.directory import Mark, MarkType
+from kvraft_chaos.run.directory import Injection, Mark, MarkType
 from kvraft_chaos.run.served import longest_silence, served
 from kvraft_chaos.simulation.campaign import Campaign, Run
 from kvraft_chaos.simulation.clients import Clients
@@ -66,7 +66,7 @@ class PlannedCampaign(Campaign):
         skipped = {
             f"{mark.name}: {mark.detail.removeprefix(SKIPPED)}"
             for mark in self.marks.made
-            if mark.detail.startswith(SKIPPED)
+            if mark.value == Injection.SKIPPED
         }
         return replace(run, skipped=tuple(sorted(skipped)))
 

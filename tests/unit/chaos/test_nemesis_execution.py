@@ -111,13 +111,14 @@ def test_a_fault_ticks_until_it_ends_and_is_healed_after_a_failed_tick():
     assert notes == [(0, "strike", 0), (300, "tick 1", 0), (600, "tick 2", 0), (700, "heal", 0)]
     notes, marks, _ = played((0, 5_000, "beating", {}))
     assert [what for _, what, _ in notes] == ["strike", "tick 1", "tick 2", "tick 3", "heal"]
+    assert (marks[0].value, marks[1].value) == ("injected", "failed")
     assert marks[1].detail == "failed: out of breath"
 
 
 def test_a_failed_injection_is_recorded_and_healed():
     notes, marks, _ = played((0, 100, "noted", {"raises": OSError("no such link")}))
     assert [what for _, what, _ in notes] == ["strike", "heal"]
-    assert marks[0].detail == "failed: no such link"
+    assert (marks[0].value, marks[0].detail) == ("failed", "failed: no such link")
 
 
 def test_an_unsupported_fault_is_skipped_with_a_reason():

@@ -88,12 +88,17 @@ def test_an_incomplete_run_is_unknown(phases, verdict):
 
 
 @pytest.mark.parametrize(
-    ("detail", "verdict"),
-    [("n1", Verdict.VALID), ("skipped: no", Verdict.UNKNOWN), (None, Verdict.UNKNOWN)],
+    ("result", "verdict"),
+    [
+        ("injected", Verdict.VALID),
+        ("skipped", Verdict.UNKNOWN),
+        ("failed", Verdict.UNKNOWN),
+        (None, Verdict.UNKNOWN),
+    ],
 )
-def test_a_run_without_any_effective_fault_is_unknown(detail, verdict):
+def test_a_run_without_any_effective_fault_is_unknown(result, verdict):
     """It was stopped before the first one, or none is possible on this machine."""
-    faults = [] if detail is None else [Mark(1, "strike", "kill", 0, detail)]
+    faults = [] if result is None else [Mark(1, "strike", "kill", 0, value=result)]
 
     assert judge.complete([*faults, Mark(2, "phase", "end")], planned=3).verdict is verdict
 

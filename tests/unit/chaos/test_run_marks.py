@@ -44,3 +44,17 @@ def test_a_malformed_line_is_named(tmp_path, line, what):
 
     with pytest.raises(HistoryError, match=f"faults.jsonl:2: {what}"):
         load_marks(path)
+
+
+@pytest.mark.parametrize(
+    ("detail", "result"),
+    [("n1", None), ("skipped: no clock", "skipped"), ("failed: no link", "failed")],
+)
+def test_a_fault_that_version_0_3_recorded_keeps_its_result(tmp_path, detail, result):
+    path = tmp_path / "faults.jsonl"
+    path.write_text(
+        f'{{"time_ns":1,"type":"strike","name":"kill","stroke":0,"detail":"{detail}",'
+        '"nodes":[],"value":null}\n'
+    )
+
+    assert [mark.value for mark in load_marks(path)] == [result]
