@@ -165,7 +165,7 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
                 left_s -= LOOK_SECONDS
                 if stop.is_set() or left_s < 0:
                     _end(process)
-                    raise StoppedError(f"seed {settings.seed} was broken off") from None
+                    raise StoppedError(f"seed {settings.seed} was stopped") from None
     try:
         verdict: Mapping[str, Any] = json.loads(out)
     except ValueError:
@@ -196,9 +196,9 @@ HEAD = (
     "valid",
     "invalid",
     "unknown verdicts",
-    "no success with a majority, longest",
-    "leader after healing, worst",
-    "all operations after healing, worst",
+    "longest outage with a quorum",
+    "longest time to a leader",
+    "longest time to full recovery",
 )
 
 
@@ -308,21 +308,25 @@ class _Parser(argparse.ArgumentParser):
 def _options(arguments: list[str] | None) -> argparse.Namespace:
     parser = _Parser(
         prog="python -m kvraft_chaos.campaign",
-        description="Many chaos runs, and one table.",
+        description="Execute many chaos runs, and print a table of the results.",
     )
     add = parser.add_argument
-    add("--histories", type=int, default=200, help="how many (default 200)")
-    add("--seconds", type=float, default=20.0, help="of clients at work in each (default 20)")
-    add("--jobs", type=int, default=1, help="at a time; a core each (default 1)")
-    add("--first-seed", type=int, default=1, help="seeds are counted up from it (default 1)")
+    add("--histories", type=int, default=200, help="number of runs (default 200)")
+    add("--seconds", type=float, default=20.0, help="duration of each run (default 20)")
+    add("--jobs", type=int, default=1, help="parallel runs, each needing a core (default 1)")
+    add("--first-seed", type=int, default=1, help="seed of the first run (default 1)")
     add(
-        "--out", type=Path, required=True, metavar="DIR", help="results; goes on with what is there"
+        "--out",
+        type=Path,
+        required=True,
+        metavar="DIR",
+        help="directory for the results; an interrupted campaign in it is continued",
     )
     options = parser.parse_args(arguments)
     if options.histories < 1 or options.jobs < 1:
-        parser.error("--histories and --jobs are at least 1")
+        parser.error("--histories and --jobs must be at least 1")
     if not SECONDS_MIN <= options.seconds < float("inf"):
-        parser.error(f"--seconds is at least {SECONDS_MIN:g}")
+        parser.error(f"--seconds must be at least {SECONDS_MIN:g}")
     return options
 
 

@@ -150,15 +150,15 @@ class LocalDisk:
 
     def slow(self, sync_ms: int) -> None:
         if not self._cluster.instrumentation.disks:
-            raise Unsupported("the nodes were not started with disks that can be slowed")
+            raise Unsupported("the nodes were not started with support for slow disks")
         replace_file(disk_file(self._node.directory), str(sync_ms))
 
     def fill(self) -> str:
         if self._node.directory.is_mount():
             fill(self._node.directory)
-            return "its file system"
+            return "file system filled"
         limit_files(self._node)
-        return "no file may grow"
+        return "file size limited"
 
     def free(self) -> None:
         (self._node.directory / FILLER).unlink(missing_ok=True)
@@ -315,7 +315,7 @@ class ChaosCluster(ObservedCluster):
         """Start a node that is not running, without waiting until it serves."""
         node = self.nodes[name]
         if node.running:
-            raise ClusterError(f"{name} is running already")
+            raise ClusterError(f"{name} is already running")
         additional = {**self._environment, **self.instrumentation.environment(node.directory)}
         with node.log.open("ab") as log:
             node.process = subprocess.Popen(  # noqa: S603  (our own command)
@@ -358,7 +358,7 @@ class ChaosCluster(ObservedCluster):
     def wipe(self, name: str) -> None:
         """Delete all data of a stopped node. The node is next started with `--rejoin`."""
         if self.running(name):
-            raise ClusterError(f"{name} runs: its directory stays")
+            raise ClusterError(f"cannot wipe {name}: the node is running")
         self.nodes[name].wipe()
         self._without_disk.add(name)
 
@@ -372,7 +372,7 @@ class ChaosCluster(ObservedCluster):
 
     def set_clock(self, name: str, seconds: int) -> None:
         if not self.instrumentation.clocks:
-            raise Unsupported("the nodes were not started with clocks that can jump")
+            raise Unsupported("the nodes were not started with support for clock jumps")
         replace_file(clock_file(self.nodes[name].directory), f"{seconds:+d}")
 
     def disk(self, name: str) -> NodeDisk:
@@ -435,7 +435,7 @@ class ChaosCluster(ObservedCluster):
             kept_down = self.holds.held(f"down {node.name}")
             if node.process is not None and node.process.poll() is not None and not kept_down:
                 status = node.process.returncode
-                raise ClusterError(f"{node.name} ended with status {status}\n{node.log_tail()}")
+                raise ClusterError(f"{node.name} exited with status {status}\n{node.log_tail()}")
 
     def logged_leaders(self) -> list[LeaderFact]:
         """Return the leaders and terms in the nodes' log files, including

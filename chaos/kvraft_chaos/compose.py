@@ -68,7 +68,7 @@ def proxies_text() -> str:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m kvraft_chaos.compose", description=__doc__)
-    parser.add_argument("--check", action="store_true", help="exit 1 where the file differs")
+    parser.add_argument("--check", action="store_true", help="exit with 1 if the file differs")
     parser.add_argument("--file", type=Path, default=PROXIES_FILE)
     options = parser.parse_args()
     if not options.check:
@@ -76,7 +76,7 @@ def main() -> int:
         return 0
     if options.file.exists() and options.file.read_text(encoding="utf-8") == proxies_text():
         return 0
-    sys.stderr.write(f"{options.file} differs: python -m kvraft_chaos.compose writes it\n")
+    sys.stderr.write(f"{options.file} is out of date: run python -m kvraft_chaos.compose\n")
     return 1
 
 

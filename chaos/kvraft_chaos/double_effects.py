@@ -163,7 +163,11 @@ def main(arguments: list[str] | None = None) -> int:
     """Return 0 if every operation had at most one effect, and none was lost."""
     parser = argparse.ArgumentParser(prog="python -m kvraft_chaos.double_effects")
     parser.add_argument("--operations", type=int, default=200_000)
-    parser.add_argument("--without-identities", action="store_true", help="the control")
+    parser.add_argument(
+        "--without-identities",
+        action="store_true",
+        help="send no request IDs, as a negative control",
+    )
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args(arguments)
     audit = run(options.operations, identities=not options.without_identities, seed=options.seed)

@@ -94,10 +94,10 @@ class FaultProxy(ObservedCluster):
         """Do nothing, because the node processes are managed elsewhere."""
 
     def log_tail(self, name: str) -> str:
-        return f"(the log of {name} is not in reach)"
+        return f"(the log of {name} is not available)"
 
     def out_of_reach(self, name: str) -> None:
-        raise Unsupported(f"{name} is not in reach: only links are")
+        raise Unsupported(f"the proxy can affect only client links, not the node {name}")
 
     start = kill = pause = resume = out_of_reach
 
@@ -125,7 +125,7 @@ def open_front(
         except ToxiproxyError as error:
             if "address already in use" not in str(error):
                 raise
-            words = f"--listen {ports[0]}: of the ports {ports[0]} to {ports[-1]}, one is in use"
+            words = f"--listen {ports[0]}: cannot listen on ports {ports[0]} to {ports[-1]}"
             raise RunError(f"{words} (address already in use)") from error
         yield front
 
@@ -141,7 +141,7 @@ def _check_reachable(endpoints: Sequence[str]) -> None:
             problem = error
         else:
             return
-    raise RunError(f"no node answers at {','.join(endpoints)}: {problem}")
+    raise RunError(f"no node is reachable at {','.join(endpoints)}: {problem}")
 
 
 @contextlib.contextmanager
@@ -204,7 +204,7 @@ class _ToNode(ReversibleFault):
 
 class Cut(_ToNode):
     name = "cut"
-    sentence = "nothing passes: connections stay open and silent, new ones hang"
+    sentence = "all data is dropped: open connections stall, and new ones hang"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = self.resolve_node(cluster, arguments)
@@ -214,7 +214,7 @@ class Cut(_ToNode):
 
 class OneWay(_ToNode):
     name = "one-way"
-    sentence = "requests never arrive, or they are done and no answer comes back"
+    sentence = "either requests are dropped, or they are processed and responses are dropped"
     takes = taking(node=links.ANY, lost=Choice(("requests", "answers")))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -239,7 +239,7 @@ class Refuse(_ToNode):
 
 class Flapping(_ToNode):
     name = "flapping"
-    sentence = "connections are closed and refused, and let in again, several times a second"
+    sentence = "the link alternates between refusing and accepting connections every 0.3 s"
     tick_ms: ClassVar[int | None] = 300
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
@@ -347,7 +347,7 @@ class ManualFaults:
 
     def _inject(self, name: str, words: list[str]) -> None:
         if name not in FAULTS:
-            raise CommandError(f"there is no {name!r}: {', '.join(FAULTS)}, heal, list, help, quit")
+            raise CommandError(f"unknown command {name!r}: use {', '.join(FAULTS)} or help")
         fault = FAULTS[name]()
         arguments = self._arguments(fault, words)
         number = next(self._numbers)
@@ -357,7 +357,7 @@ class ManualFaults:
     def _heal(self, numbers: list[str]) -> None:
         for each in numbers:
             if not each.isdigit() or int(each) not in self._active:
-                raise CommandError(f"there is no fault {each}")
+                raise CommandError(f"no active fault has the number {each}")
             fault = self._active.pop(int(each))
             fault.heal(self._front)
             self._say(f"{each}: {fault.name} is healed")
@@ -370,7 +370,9 @@ class ManualFaults:
             if not equals:
                 name, text = "node", word
             if name not in fault.takes:
-                raise CommandError(f"{fault.name} takes no {name!r}: {', '.join(fault.takes)}")
+                raise CommandError(
+                    f"unknown argument {name!r}: use one of {', '.join(fault.takes)}"
+                )
             given[name] = int(text) if text.lstrip("-").isdigit() else text
             problem = fault.takes[name].problem(given[name], self._front.names)
             if problem is not None:
@@ -436,10 +438,10 @@ class FrontOptions:
         """Raise RunError if an option is invalid."""
         for each in self.faults:
             if each not in FAULTS:
-                raise RunError(f"there is no fault {each!r}: {', '.join(FAULTS)}")
+                raise RunError(f"unknown fault {each!r}: use one of {', '.join(FAULTS)}")
         last = (self.first_port or 1) + len(self.endpoints) - 1
         if last > PORTS_MAX:
-            raise RunError(f"--listen {self.first_port}: there is no port {last}")
+            raise RunError(f"--listen {self.first_port}: port {last} is out of range")
 
 
 def play(

@@ -22,7 +22,7 @@ from kvraft_chaos import jepsen
 EventType = Literal["invoke", "ok", "fail", "info"]
 EVENT_TYPES: tuple[EventType, ...] = ("invoke", "ok", "fail", "info")
 
-TYPES = f"it is {', '.join(EVENT_TYPES)}"
+TYPES = f"expected one of {', '.join(EVENT_TYPES)}"
 
 MAX_EVENTS = 2_000_000
 """Maximum number of events in a history. Checking more would take too much memory and time."""
@@ -157,13 +157,13 @@ def load(path: Path) -> list[Event]:
     """
     with opened(path) as lines:
         if is_compressed(lines):
-            raise HistoryError(f"{path}: compressed: unpack it first")
+            raise HistoryError(f"{path}: the file is compressed: unpack it first")
         try:
             beginning = lines.readlines(SNIFFED_CHARACTERS)
             decode = _from_jepsen if jepsen.wrote("".join(beginning)) else decode_events
             events = list(decode(chain(beginning, lines), str(path)))
         except UnicodeDecodeError as error:
-            raise HistoryError(f"{path}: not UTF-8: save it as such") from error
+            raise HistoryError(f"{path}: the file is not UTF-8: convert it to UTF-8") from error
     operations(events)
     return events
 
@@ -205,8 +205,10 @@ def decode_lines(lines: Iterable[str], name: str) -> Iterator[tuple[str, Any]]:
             yield where, DECODER.decode(line)
         except (ValueError, RecursionError) as error:
             whole = line.endswith("\n")
-            what = "not JSON" if whole else "truncated: the last line has no end"
-            raise HistoryError(f"{where}: {what}: {error} (a line is one object)") from error
+            what = "not JSON" if whole else "truncated: the last line is incomplete"
+            raise HistoryError(
+                f"{where}: {what}: {error} (expected one object per line)"
+            ) from error
 
 
 def _decode_list(text: str, name: str) -> Iterator[tuple[str, Any]]:
@@ -221,7 +223,7 @@ def _decode_list(text: str, name: str) -> Iterator[tuple[str, Any]]:
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError(f"a field stands there twice, of {sorted(found)}")
+        raise ValueError(f"duplicate field in an object with the fields {sorted(found)}")
     return found
 
 
@@ -239,14 +241,14 @@ NUMBERS = {
 
 def _event(given: Any, where: str, *, expected_index: int) -> Event:
     if not isinstance(given, dict):
-        raise HistoryError(f"{where}: an event is an object, not {type(given).__name__}")
+        raise HistoryError(f"{where}: an event must be an object, not {type(given).__name__}")
     unknown = given.keys() - Event.__dataclass_fields__.keys()
     if unknown:
         known = ", ".join(Event.__dataclass_fields__)
         raise HistoryError(f"{where}: unknown fields {sorted(unknown)}: an event has {known}")
     for field, meaning in NUMBERS.items():
         if not isinstance(given.get(field), int):
-            is_not = f"not {given[field]!r}" if field in given else "and is missing"
+            is_not = f"not {given[field]!r}" if field in given else "but is missing"
             raise HistoryError(f"{where}: {field} must be an integer, {is_not} ({meaning})")
     if given.get("type") not in EVENT_TYPES:
         raise HistoryError(f"{where}: unknown event type {given.get('type')!r}: {TYPES}")
@@ -257,8 +259,8 @@ def _event(given: Any, where: str, *, expected_index: int) -> Event:
             raise HistoryError(f"{where}: {field} must be a string, not {given.get(field)!r}")
     if given["index"] != expected_index:
         raise HistoryError(
-            f"{where}: index {given['index']}, but {expected_index} comes here: an event is "
-            "missing, repeated or in the wrong place (the first one has 0)"
+            f"{where}: index is {given['index']}, expected {expected_index}: an event is "
+            "missing, repeated or out of order (indexes start at 0)"
         )
     return Event(**cast("dict[str, Any]", given))
 
@@ -274,8 +276,8 @@ def operations(events: Iterable[Event]) -> list[Operation]:
             if event.process in pending:
                 at = pending[event.process].index
                 raise HistoryError(
-                    f"{where} invokes {event.f} while another call is open, of event {at}: two "
-                    "clients share this number, or an answer is missing"
+                    f"{where} invokes {event.f} while its call from event {at} is open: two "
+                    "clients share this process number, or a completion is missing"
                 )
             if event.process in retired:
                 raise HistoryError(f"{where} invokes {event.f} after an unknown outcome")
@@ -284,7 +286,7 @@ def operations(events: Iterable[Event]) -> list[Operation]:
         invoke = pending.pop(event.process, None)
         if invoke is None or invoke.f != event.f or invoke.key != event.key:
             is_open = f"{invoke.f} {invoke.key} (event {invoke.index})" if invoke else "nothing"
-            words = f"completes {event.f} {event.key}, which is not open: {is_open} is"
+            words = f"completes {event.f} {event.key}, but its open call is: {is_open}"
             raise HistoryError(f"{where} {words}")
         if event.type == "ok":
             found.append(_operation(invoke, event.index, event.value))
@@ -300,9 +302,9 @@ def require_one_clock(events: Iterable[Event]) -> None:
     before_ns: int | None = None
     for event in events:
         if before_ns is not None and event.time_ns < before_ns:
-            words = f"its time is {before_ns - event.time_ns} ns before that of the one before"
+            words = f"its time is {before_ns - event.time_ns} ns earlier than the previous event's"
             raise HistoryError(
-                f"event {event.index}: {words}: sort by one monotonic clock, then number them"
+                f"event {event.index}: {words}: sort events by one monotonic clock, then index them"
             )
         before_ns = event.time_ns
 

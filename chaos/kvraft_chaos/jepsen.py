@@ -72,7 +72,7 @@ def steps(text: str) -> Iterator[Step]:
     """
     events = list(_from_edn(text) if _EDN.match(text) else _from_lines(text))
     if not events:
-        raise JepsenError("the history has no operation of a client")
+        raise JepsenError("the history has no client operation")
     if any(map(_shows_independent_keys, events)):
         _unwrap(events)
     _complete(events)
@@ -93,12 +93,12 @@ def _from_edn(text: str) -> Iterator[_Event]:
     for value in given:
         for each in value if isinstance(value, list) else [value]:
             if not isinstance(each, dict) or not {"process", "type", "f"} <= each.keys():
-                raise JepsenError(f"an event has :process, :type and :f, not {_shown(each)}")
+                raise JepsenError(f"an event needs :process, :type and :f, not {_shown(each)}")
             process, kind, f = each["process"], each["type"], str(each["f"])
             if not _is_client(process, f):
                 continue
             if kind not in _TYPES:
-                raise JepsenError(f"unknown event type {_shown(kind)}: it is {', '.join(_TYPES)}")
+                raise JepsenError(f"unknown event type {_shown(kind)}: use {', '.join(_TYPES)}")
             key = None if each.get("key") is None else str(each["key"])
             yield _Event(process, kind, f, each.get("value"), each.get("error"), key)
 
@@ -146,7 +146,7 @@ def _is_client(process: Any, f: str) -> bool:
     if isinstance(process, int):
         return True
     if process != "nemesis" and f in _NAMES:
-        raise JepsenError(f"the process of a {f} is a number, not {_shown(process)}")
+        raise JepsenError(f"the process of a {f} must be a number, not {_shown(process)}")
     return False
 
 
@@ -206,7 +206,7 @@ def _value(event: _Event) -> Any:
         case ("read", "ok") | ("write", "invoke"):
             return {"value": event.value}
         case "transfer", _:
-            raise JepsenError("Jepsen records no first balances: a bank needs an `open` with them")
+            raise JepsenError("cannot check a bank history: Jepsen records no opening balances")
     return None if event.f in _NAMES else event.value
 
 
@@ -216,7 +216,7 @@ def _is_pair(value: Any) -> bool:
 
 def _pair(event: _Event) -> tuple[Any, Any]:
     if not _is_pair(event.value):
-        raise JepsenError(f"the value of {event.f} is a pair, not {_shown(event.value)}")
+        raise JepsenError(f"the value of {event.f} must be a pair, not {_shown(event.value)}")
     return event.value[0], event.value[1]
 
 

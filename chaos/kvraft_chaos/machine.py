@@ -47,7 +47,7 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
             with contextlib.suppress(OSError):  # the port is in use
                 sockets.append(socket.create_server((host, block.next())))
         if len(sockets) < count:
-            raise OSError(f"{count} free ports are needed from {block.first} on, in {BLOCK}")
+            raise OSError(f"fewer than {count} of the {BLOCK} ports from {block.first} are free")
         return [sock.getsockname()[1] for sock in sockets]
     finally:
         for sock in sockets:
@@ -68,7 +68,7 @@ def free_base_port(nodes: int, step: int, host: str = "127.0.0.1") -> int:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # like a server
                     probe.bind((host, base + node * step + port))
             return base
-    raise OSError(f"no free ports for {nodes} nodes from {block.first} on, in {BLOCK}")
+    raise OSError(f"too few of the {BLOCK} ports from {block.first} are free for {nodes} nodes")
 
 
 class _Block:
@@ -82,7 +82,7 @@ class _Block:
     def next(self, count: int = 1) -> int:
         """Return the first of `count` consecutive ports, cycling through the range."""
         if count > BLOCK:
-            raise OSError(f"{count} ports in a row are needed; a process has {BLOCK}")
+            raise OSError(f"cannot allocate {count} consecutive ports: the limit is {BLOCK}")
         if self._used + count > BLOCK:
             self._used = 0
         self._used += count
@@ -135,7 +135,7 @@ def wait_until(
     start = now()
     while not condition():
         if now() - start > within_s:
-            raise TimeoutError(f"not within {within_s:g} s: {what}")
+            raise TimeoutError(f"timed out after {within_s:g} s waiting for: {what}")
         sleep(POLL_SECONDS)
     return now() - start
 

@@ -72,7 +72,7 @@ class Commands:
             if (action in self._words) != (undoing in self._words):
                 missing = undoing if action in self._words else action
                 raise RunError(
-                    f"--on {action} and --on {undoing} go together: {missing} is missing"
+                    f"--on {action} and --on {undoing} must both be given: {missing} is missing"
                 )
 
     def __contains__(self, action: str) -> bool:
@@ -100,10 +100,10 @@ class Commands:
         except OSError as error:
             raise ClusterError(f"--on {action}: {shlex.join(words)}: {error.strerror}") from error
         except subprocess.TimeoutExpired as error:
-            text = f"--on {action}: {shlex.join(words)}: no end within {COMMAND_SECONDS:g} s"
+            text = f"--on {action}: {shlex.join(words)}: timed out after {COMMAND_SECONDS:g} s"
             raise ClusterError(text) from error
         if done.returncode:
-            said = (done.stderr or done.stdout).strip().splitlines()[-1:] or ["it said nothing"]
+            said = (done.stderr or done.stdout).strip().splitlines()[-1:] or ["no output"]
             text = f"--on {action}: {shlex.join(words)}: exit status {done.returncode}: {said[0]}"
             raise ClusterError(text)
 
@@ -113,7 +113,7 @@ class Commands:
             return [_Fill().vformat(word, (), values) for word in self._words[action]]
         except (KeyError, IndexError, ValueError) as error:
             known = ", ".join(f"{{{word}}}" for word in WORDS)
-            text = f"--on {action}: braces may hold {known}; write {{{{ and }}}} for others"
+            text = f"--on {action}: the placeholders are {known}; double any other braces"
             raise RunError(text) from error
 
 
@@ -287,7 +287,7 @@ class ExternalCluster(FaultProxy):
                 with self._client() as client:
                     client.delete_prefix(prefix)
             except KvraftError as error:
-                text = f"the keys below {prefix} are left, as nobody deleted them: {error}"
+                text = f"could not delete the run's keys under {prefix}: {error}"
                 raise ClusterError(text) from error
 
     def _client(self) -> Client:
@@ -328,13 +328,13 @@ def names_of(endpoints: Sequence[str], access: Access) -> dict[str, str]:
     if ill:
         raise RunError(f"the cluster is not healthy: {'; '.join(ill)}")
     if len({each.cluster_id for each in statuses}) > 1:
-        raise RunError("--endpoints: these nodes are of different clusters")
+        raise RunError("--endpoints: these nodes belong to different clusters")
     names = {str(each.name): each.endpoint for each in statuses}
     members = {*names, *(peer.name for each in statuses for peer in each.peers)}
     if len(names) < len(statuses):
-        raise RunError(f"--endpoints: two of them are one node: {', '.join(sorted(names))}")
+        raise RunError(f"--endpoints: a node is listed twice; found {', '.join(sorted(names))}")
     if missing := sorted(members - names.keys()):
-        raise RunError(f"--endpoints: give all nodes: {', '.join(missing)} is missing")
+        raise RunError(f"--endpoints: all nodes must be listed: {', '.join(missing)} is missing")
     if len(names) not in SIZES:
         raise RunError(f"a cluster of 3 or 5 nodes is needed, and this one has {len(names)}")
     if len({each.leader for each in statuses}) > 1:
@@ -347,9 +347,9 @@ def _illness(status: NodeStatus) -> str | None:
     if status.error is not None:
         return f"{status.endpoint}: {status.error}"
     if status.name is None or not PLAIN_NAME.fullmatch(status.name):
-        return f"{status.endpoint}: its name {status.name!r} cannot stand in commands"
+        return f"{status.endpoint}: its name {status.name!r} is not safe to use in commands"
     if status.role == "rejoining":
-        return f"{status.name}: it has not got its data back yet"
+        return f"{status.name}: it is still rejoining"
     if status.leader is None or not status.quorum_reachable:
         return f"{status.name}: it has no leader"
     lost = [peer.name for peer in status.peers if not peer.connected]

@@ -165,9 +165,9 @@ class Proxies:
         except (InvalidToxic, NotFound, ProxyExists) as error:
             raise ToxiproxyError(f"{what}: {error.args[0].decode().strip()}") from error
         except requests.Timeout as error:
-            raise ToxiproxyError(f"{what}: no answer within {self._timeout_s:g} s") from error
+            raise ToxiproxyError(f"{what}: no response within {self._timeout_s:g} s") from error
         except requests.RequestException as error:
-            raise ToxiproxyError(f"{what}: no server answers there") from error
+            raise ToxiproxyError(f"{what}: cannot connect to the server") from error
         if not response.ok:
             raise ToxiproxyError(f"{what}: {response.status_code} {response.text.strip()}")
         return response.json() if response.content else {}
@@ -206,7 +206,7 @@ def real_server(binary: str, seed: int = 1) -> Iterator[Proxies]:
 
     def answers() -> bool:
         if process.poll() is not None:
-            raise ToxiproxyError(f"{binary} ended at once with status {process.returncode}")
+            raise ToxiproxyError(f"{binary} exited at startup with status {process.returncode}")
         with contextlib.suppress(ToxiproxyError):
             return bool(proxies.version())
         return False

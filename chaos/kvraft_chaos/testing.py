@@ -199,7 +199,7 @@ class History:
         """
         # a forked process would append only to its own copy of the history
         if os.getpid() != self._pid:
-            raise HistoryError("a forked process cannot add to the history of another: use threads")
+            raise HistoryError("a forked process cannot add to its parent's history: use threads")
         caller, value = _caller(), _json(argument)
         with self._lock:
             process = self._processes.get(caller, -1)
@@ -266,7 +266,7 @@ def _words(error: BaseException) -> str:
 def _text(value: Any) -> str:
     if isinstance(value, bytes | bytearray):
         return bytes(value).decode("utf-8", "backslashreplace")
-    raise TypeError(f"a history holds what JSON can say, not {type(value).__name__}: {value!r}")
+    raise TypeError(f"a history holds only JSON values, not {type(value).__name__}: {value!r}")
 
 
 def _caller() -> object:
@@ -332,7 +332,8 @@ def assert_linearizable(
     findings = judge(events, model)
     strange = not_judged(events, model, on_judged_keys=True) if isinstance(model, str) else {}
     for f, times in strange.items():
-        warnings.warn(f"not judged: {times} of {f!r}, which is no word of a {name}", stacklevel=2)
+        text = f"not judged: {times} of {f!r}, which is not an operation of the {name} model"
+        warnings.warn(text, stacklevel=2)
     for each in not_compared(events, model) if isinstance(model, str) else ():
         warnings.warn(each.sentence, stacklevel=2)
     wrong = [each for each in findings if each.verdict is Verdict.INVALID]
@@ -341,7 +342,7 @@ def assert_linearizable(
     doubtful = [each for each in findings if each.verdict is Verdict.UNKNOWN]
     if doubtful:
         words = "; ".join(each.sentence for each in doubtful)
-        raise AssertionError(f"it is not known whether this history of a {name} is right: {words}")
+        raise AssertionError(f"the verdict for this {name} history is unknown: {words}")
 
 
 def _events(history: "History | Sequence[Event] | str | Path") -> Sequence[Event]:
@@ -361,12 +362,12 @@ def _path(history: object) -> str | None:
 def _invalid(
     wrong: Sequence[Finding], events: Sequence[Event], model: str, path: str | None
 ) -> list[str]:
-    lines = [f"no order of the operations explains this history of a {model}:"]
+    lines = [f"no order of the operations explains this {model} history:"]
     for finding in wrong:
         lines.append(f"  {finding.checker}: {finding.sentence}")
         lines += [f"    {_shown(events[at])}" for at in finding.contradiction[:EVENTS_SHOWN]]
     if path is not None:
-        lines.append(f"  all of it: {path}")
+        lines.append(f"  full history: {path}")
     return lines
 
 
@@ -518,7 +519,7 @@ class LocalCluster:
                 found.append(leader)
             return bool(found)
 
-        self._nodes.wait(leads, LEADER_SECONDS, f"one of {', '.join(among)} leads")
+        self._nodes.wait(leads, LEADER_SECONDS, f"one of {', '.join(among)} is leader")
         return found[-1]
 
     def wait_ready(self) -> None:
@@ -664,5 +665,5 @@ class LocalCluster:
         if name == "leader":
             return self.leader()
         if name not in self.names:
-            raise ClusterError(f"there is no node {name!r}: {', '.join(self.names)}, or leader")
+            raise ClusterError(f"unknown node {name!r}: use {', '.join(self.names)} or leader")
         return name

@@ -105,4 +105,4 @@ def lacking() -> str | None:
     """Name the missing prerequisite for clock jumps, or return None if they are possible."""
     if library() is not None:
         return None
-    return "a sound libfaketime (0.9.10 breaks timed waits of Python), or a C compiler"
+    return "a working libfaketime (0.9.10 breaks Python's timed waits), or a C compiler"

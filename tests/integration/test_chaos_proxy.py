@@ -101,10 +101,10 @@ def test_commands_inject_and_heal_faults_at_once(proxy):
         kv.get("by hand")
         assert time.monotonic() - begun > 0.7
         for line, answer in (
-            ("tremble n1", "there is no 'tremble': cut, one-way"),
+            ("tremble n1", "unknown command 'tremble': use cut, one-way"),
             ("cut n9", "node: a node (n1, n2, n3) or a role"),
-            ("cut n1 latency_ms=3", "cut takes no 'latency_ms': node"),
-            ("heal 7", "there is no fault 7"),
+            ("cut n1 latency_ms=3", "unknown argument 'latency_ms': use one of node"),
+            ("heal 7", "no active fault has the number 7"),
             ("help delay", "faults: cut, one-way"),
         ):
             front.say(line)
@@ -159,7 +159,7 @@ def test_a_port_in_use_leaves_no_links_on_a_shared_toxiproxy(module_cluster):
         there = ("--endpoints", module_cluster.endpoints, "--listen", str(second - 1))
         status, said = failed(*there, TOXIPROXY_URL=server.url)
 
-        assert (status, "one is in use" in said) == (3, True), said
+        assert (status, "address already in use" in said) == (3, True), said
         assert server.names() == []
 
 
@@ -185,13 +185,19 @@ def test_an_impossible_option_is_one_line_of_error(module_cluster):
 
     assert failed("--endpoints", f"127.0.0.1:{free}") == (
         3,
-        f"kvraft: error: no node answers at 127.0.0.1:{free}: [Errno 111] Connection refused\n",
+        (
+            f"kvraft: error: no node is reachable at 127.0.0.1:{free}: "
+            "[Errno 111] Connection refused\n"
+        ),
     )
     for arguments, words in (
         (("--endpoints", "here"), "endpoint 'here' is not HOST:PORT"),
-        ((*there, "--faults", "cut, kill"), "there is no fault 'kill': cut, one-way, refuse"),
-        ((*there, "--listen", "65535"), "--listen 65535: there is no port 65537"),
-        ((*there, "--listen", taken), f"--listen {taken}: of the ports {taken} to"),
+        (
+            (*there, "--faults", "cut, kill"),
+            "unknown fault 'kill': use one of cut, one-way, refuse",
+        ),
+        ((*there, "--listen", "65535"), "--listen 65535: port 65537 is out of range"),
+        ((*there, "--listen", taken), f"--listen {taken}: cannot listen on ports {taken} to"),
         ((*there, "--listen", "-1"), "--listen"),
         ((*there, "--lose-replies", "2"), "--lose-replies"),
     ):
@@ -199,4 +205,4 @@ def test_an_impossible_option_is_one_line_of_error(module_cluster):
         assert status == 3
         assert words in said
     status, said = failed(*there, TOXIPROXY_URL=f"http://127.0.0.1:{free}")
-    assert (status, "no server answers there" in said) == (3, True)
+    assert (status, "cannot connect to the server" in said) == (3, True)

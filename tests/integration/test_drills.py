@@ -99,7 +99,7 @@ def test_a_signal_stops_a_drill_and_leaves_no_processes(begin, tmp_path):
     rest, errors = process.communicate(timeout=DRILL_SECONDS)
 
     assert process.returncode == 130
-    assert "stopped; nothing is left of it" in rest
+    assert "stopped; the cluster was removed" in rest
     assert errors == ""
     assert left_behind(tmp_path) == []
     assert own_time() - begun < DRILL_SECONDS / 2

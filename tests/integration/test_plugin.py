@@ -163,8 +163,8 @@ def test_it(kvraft_history):
 """)
 
     assert status == 1
-    assert "seat: invalid (3 operations): after 2 of them at most (last: put" in said
-    file = re.search(r"all of it: (\S+)", said)[1]
+    assert "seat: not linearizable (3 operations): the longest valid order has length 2" in said
+    file = re.search(r"full history: (\S+)", said)[1]
     assert Path(file).read_text().count("\n") == 6
 
 

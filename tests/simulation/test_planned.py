@@ -16,7 +16,7 @@ EVERY_MS, FOR_MS = 500, 400
 PEERS = {"node": "leader", "where": "peers"}
 NOT_SIMULATED = {
     "bandwidth": "simulated links of clients have no bandwidth",
-    "clock-jump": "the clock of n1 is out of reach",
+    "clock-jump": "the clock of n1 cannot be controlled",
     "half-open": "simulated links between nodes are never half-open",
     "slicing": "simulated links of clients have no slicer",
 }

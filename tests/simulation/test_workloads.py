@@ -109,7 +109,7 @@ def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen
     run = run_seed(3, workload="lock", plan=dies)
     (clients,) = seen
     events = clients.recorder.events
-    died = [event for event in events if event.error == "it never came back"]
+    died = [event for event in events if event.error == "the call was cancelled before it returned"]
     assert run.client_crashes == 3
     assert {event.type for event in died} == {"info"}, "it died in the middle of a call"
     over = {event.process: event.index for event in died}

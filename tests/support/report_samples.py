@@ -191,7 +191,7 @@ class Sample:
                 order.append(invokes[event.process])
         sentence = (
             f"k1: after {len(order)} operations the key holds another value, and event "
-            f"{self.stale.index} (get by process {self.stale.process}) fits nowhere"
+            f"{self.stale.index} (get by process {self.stale.process}) is impossible after that"
         )
         return {
             **finding("linearizability", sentence),

@@ -91,7 +91,7 @@ def _add(group: Group, element: str, call: TimedCall) -> None:
     other = group.added.setdefault(element, call)
     if other is not call:
         words = f"events {other.invoke.index} and {call.invoke.index} add the same element"
-        raise HistoryError(f"{words}: nobody could tell one effect from two")
+        raise HistoryError(f"{words}: elements must be unique to detect duplicates")
 
 
 def _read_groups(groups: dict[str, Group], call: TimedCall, found: Mapping[str, list[str]]) -> None:
@@ -122,16 +122,16 @@ def _judged(groups: Mapping[str, Group], order: Callable[[Group], Wrong | None])
         if wrong is not None:
             words, calls = wrong
             at = sorted({index for call in calls for index in call.indexes})
-            sentence = f"invalid: {name}: {words}"
+            sentence = f"{name}: {words}"
             return Finding(EFFECTS, Verdict.INVALID, sentence, key=name, contradiction=at)
         last = max((read.call.invoke.index for read in group.reads), default=-1)
         acknowledged = [call for call in group.added.values() if _is_done(call)]
         done, reads = done + len(acknowledged), reads + len(group.reads)
         unread += sum(call.indexes[-1] > last for call in acknowledged)
     if unread:
-        words = f"{unread} of {done} additions that were acknowledged were not read afterwards"
-        return Finding(EFFECTS, Verdict.UNKNOWN, f"unknown: {words}")
-    sentence = f"valid: {done} additions acknowledged, each there once in {reads} reads"
+        words = f"{unread} of {done} acknowledged additions were not read afterwards"
+        return Finding(EFFECTS, Verdict.UNKNOWN, words)
+    sentence = f"{done} acknowledged additions, each present exactly once in {reads} reads"
     return Finding(EFFECTS, Verdict.VALID, sentence)
 
 
@@ -152,7 +152,7 @@ def _wrong_group_read(group: Group) -> Wrong | None:
                 known[element] = read.call
         if len(set(read.found)) < len(read.found):
             element, times = Counter(read.found).most_common(1)[0]
-            words = f"event {read.call.indexes[-1]} shows {element} {times} times, added once"
+            words = f"event {read.call.indexes[-1]} shows {element} {times} times, not once"
             return words, [group.added[element], read.call]
     return _lost(known, group.reads)
 
@@ -161,11 +161,11 @@ def _wrongly_there(group: Group, element: str, read: GroupRead) -> Wrong | None:
     call = group.added.get(element)
     there = f"event {read.call.indexes[-1]} shows {element}"
     if call is None:
-        return f"{there}, which nobody added", [read.call]
+        return f"{there}, which no client added", [read.call]
     if not call.is_unknown and not _is_done(call):
-        return f"{there}, which was not added by event {call.indexes[-1]}", [call, read.call]
+        return f"{there}, but adding it failed in event {call.indexes[-1]}", [call, read.call]
     if call.invoke.index > read.call.indexes[-1]:
-        return f"{there}, asked for later by event {call.invoke.index}", [call, read.call]
+        return f"{there} before its request in event {call.invoke.index}", [call, read.call]
     return None
 
 
@@ -184,7 +184,7 @@ def _lost(known: Mapping[str, TimedCall], reads: Iterable[GroupRead]) -> Wrong |
             element = min(lost, key=lambda element: known[element].indexes[-1])
             missing = f"event {read.call.indexes[-1]} does not show {element}"
             call = known[element]
-            return f"{missing}, which was there by event {call.indexes[-1]}", [call, read.call]
+            return f"{missing}, which existed by event {call.indexes[-1]}", [call, read.call]
     return None
 
 
@@ -195,14 +195,14 @@ def _out_of_order(group: Group) -> Wrong | None:
     longest = max(group.reads, key=lambda read: len(read.found))
     for read in group.reads:
         if read.found != longest.found[: len(read.found)]:
-            words = f"event {read.call.indexes[-1]} shows another order than"
+            words = f"event {read.call.indexes[-1]} shows a different order than"
             return f"{words} event {longest.call.indexes[-1]}", [read.call, longest.call]
     earliest: TimedCall | None = None
     for word in reversed(longest.found):
         call = group.added[word]
         if earliest is not None and earliest.indexes[-1] < call.invoke.index:
             words = f"event {earliest.indexes[-1]} was acknowledged before event"
-            return f"{words} {call.invoke.index} began, and comes after it", [earliest, call]
+            return f"{words} {call.invoke.index} started, but is listed later", [earliest, call]
         if _is_done(call) and (earliest is None or call.indexes[-1] < earliest.indexes[-1]):
             earliest = call
     return None
@@ -245,8 +245,8 @@ def _counted(
     unknown = sum(each.call.is_unknown for each in increments)
     settled = sum(by_value[each.key, each.value or ""].is_unknown for each in log)
     sentence = (
-        f"{len(log)} increments: {acknowledged} acknowledged, and {settled} of {unknown} unknown "
-        "ones, which the log settled; each counts once"
+        f"{len(log)} increments: {acknowledged} acknowledged, and {settled} of {unknown} with "
+        "an unknown outcome found in the change log; each counts once"
     )
     return Finding(COUNTERS, Verdict.VALID, sentence)
 
@@ -262,10 +262,10 @@ def _broken_chain(
         call = by_value.get((change.key, change.value or ""))
         where = f"revision {change.revision} of {change.key}"
         if call is None or change.value is None:
-            return _invalid(f"{where} is {change.value!r}, which nobody wrote", change.key)
+            return _invalid(f"{where} is {change.value!r}, which no client wrote", change.key)
         if change.value in seen:
             first = seen[change.value].revision
-            sentence = f"{where} repeats {change.value!r} of revision {first}: one increment twice"
+            sentence = f"{where} repeats {change.value!r} of revision {first}: applied twice"
             return _invalid(sentence, change.key, call)
         expected = 1 if before is None else _number(before) + 1
         if _number(change) != expected:
@@ -284,7 +284,7 @@ def _wrong_read(calls: Iterable[TimedCall], log: Sequence[Change]) -> Finding | 
             continue
         value, revision = call.result["value"], call.result["mod_revision"]
         if at.get((call.key, revision)) != value:
-            sentence = f"{value!r} was read at revision {revision} of {call.key}, the log differs"
+            sentence = f"{value!r} was read at revision {revision} of {call.key}, unlike the log"
             return _invalid(sentence, call.key, call)
     return None
 
@@ -307,8 +307,8 @@ def _stale_read(calls: Iterable[TimedCall]) -> Finding | None:
         before = floor.get(call.invoke.index)
         if before is not None and shown < _shown(before):
             sentence = (
-                f"{call.key} was shown at revision {shown} after revision {_shown(before)} was: "
-                "a stale read"
+                f"{call.key} was read at revision {shown} after revision {_shown(before)} was "
+                "seen: a stale read"
             )
             return _invalid(sentence, call.key, before, call)
         if known is None or shown > _shown(known):
@@ -326,7 +326,7 @@ def _without_log(increments: Iterable[Write]) -> Finding:
         if first is not call:
             sentence = f"{call.key} was set to {number} twice: an increment is lost"
             return _invalid(sentence, call.key, first, call)
-    return Finding(COUNTERS, Verdict.UNKNOWN, "the store's log of the counters was not read")
+    return Finding(COUNTERS, Verdict.UNKNOWN, "the change log of the counters was not read")
 
 
 def _number(change: Change) -> int:
@@ -371,7 +371,7 @@ class BankReport:
     def sentence(self) -> str:
         """Return a one-line summary."""
         found = "; ".join(self.problems[:PROBLEMS]) or "the sum never changed"
-        return f"bank: {len(self.transfers)} transfers in {self.revisions} revisions: {found}"
+        return f"{len(self.transfers)} transfers in {self.revisions} revisions: {found}"
 
 
 def check_log(changes: Iterable[Change], opening: Mapping[str, int]) -> BankReport:
@@ -386,14 +386,14 @@ def check_log(changes: Iterable[Change], opening: Mapping[str, int]) -> BankRepo
             if key.startswith(ACCOUNT):
                 balances[key] = int(change.value or 0)
                 if balances[key] < 0:
-                    report.problems.append(f"{key} is {balances[key]} at {revision}")
+                    report.problems.append(f"{key} is {balances[key]} at revision {revision}")
             elif key.startswith(TRANSFER):
                 if key in report.transfers:
-                    report.problems.append(f"{key} was made again at {revision}")
+                    report.problems.append(f"{key} was applied again at revision {revision}")
                 report.transfers.add(key)
         now = sum(balances.values())
         if now != total:
-            report.problems.append(f"the sum was {total} and is {now} at {revision}")
+            report.problems.append(f"the sum changed from {total} to {now} at revision {revision}")
             total = now
     return report
 
@@ -403,11 +403,11 @@ def check_bank(events: Iterable[Event]) -> Finding:
     calls = [call for call in timed_calls(events) if call.key.startswith(BANK)]
     opening = next(filter(None, map(_opening, calls)), None)
     if opening is None:
-        return Finding(BANK_CHECKER, Verdict.UNKNOWN, "unknown: no accounts were opened")
+        return Finding(BANK_CHECKER, Verdict.UNKNOWN, "no accounts were opened")
     try:
         return _bank_judged(calls, opening)
     except ValueError as error:  # from int(): a stored or returned value is not a number
-        return Finding(BANK_CHECKER, Verdict.INVALID, f"invalid: a balance is no number: {error}")
+        return Finding(BANK_CHECKER, Verdict.INVALID, f"a balance is not a number: {error}")
 
 
 def _bank_judged(calls: Sequence[TimedCall], opening: Mapping[str, int]) -> Finding:
@@ -416,16 +416,16 @@ def _bank_judged(calls: Sequence[TimedCall], opening: Mapping[str, int]) -> Find
         counts += 1
         wrong = _wrong(balances, sum(opening.values()))
         if wrong is not None:
-            words = f"invalid: event {call.indexes[-1]} shows {wrong}"
+            words = f"event {call.indexes[-1]} shows {wrong}"
             return Finding(BANK_CHECKER, Verdict.INVALID, words, contradiction=call.indexes)
     log = final_log(calls, BANK)
     if log is None:
         return Finding(
-            BANK_CHECKER, Verdict.UNKNOWN, f"unknown: {counts} counts are right; no final log"
+            BANK_CHECKER, Verdict.UNKNOWN, f"{counts} totals are correct; no final change log"
         )
     opened = log[0].revision if log else 0
     report = check_log((change for change in log if change.revision > opened), opening)
-    sentence = f"{report.verdict.value}: {counts} counts are right; {report.sentence()}"
+    sentence = f"{counts} totals that clients read are correct; {report.sentence()}"
     return Finding(BANK_CHECKER, report.verdict, sentence)
 
 

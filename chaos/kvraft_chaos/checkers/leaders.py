@@ -43,9 +43,9 @@ class LeaderReport:
     def sentence(self) -> str:
         """Return a summary, followed by one line for each contradicting observation."""
         if self.verdict is Verdict.UNKNOWN:
-            return "unknown: nobody was seen leading"
+            return "no leader was observed"
         terms = ", ".join(f"{term}: {'+'.join(nodes)}" for term, nodes in self.leaders.items())
-        words = f"{self.verdict.value}: leaders by term {terms}"
+        words = f"leaders by term {terms}"
         return "\n  ".join(
             [words, *(f"{f.node} in {f.term}: {f.source}" for f in self.contradictions)]
         )

@@ -107,22 +107,22 @@ def _wrong_times(lease: ObservedLease, healed: str) -> Iterator[Finding | None]:
     first, last, revoke = lease.first_gone, lease.last_alive, lease.revoke
     if first is not None and first.ended_ns < lease.earliest_ns:
         early_ms = (lease.earliest_ns - first.ended_ns) / MS
-        ended = f"was over {early_ms:.0f} ms early (event {first.ended_index})"
+        ended = f"expired {early_ms:.0f} ms early (event {first.ended_index})"
         yield _invalid(TIMES, lease, ended, lease.sure, first)
     if revoke is not None and revoke.is_ok:
         signs = [each for each in (*lease.alive, *lease.renewals) if each.follows(revoke)]
         for sign in signs[:1]:
-            lived = f"lives (event {sign.ended_index}) after it was revoked"
+            lived = f"still existed (event {sign.ended_index}) after it was revoked"
             yield _invalid(TIMES, lease, lived, revoke, sign)
     over = min(lease.gone, key=lambda each: each.ended_index, default=None)
     if over is not None:
         lives = (*lease.alive, *lease.renewals, *lease.written.values())
         for sign in [each for each in lives if each.follows(over)][:1]:
-            lived = f"lives (event {sign.ended_index}) after it was over"
+            lived = f"existed again (event {sign.ended_index}) after it had expired"
             yield _invalid(TIMES, lease, lived, over, sign)
     is_healed = any(key.startswith(healed) for key in lease.written)
     if is_healed and last is not None and lease.late_ms > LATE_MS:
-        lived = f"lived for {lease.late_ms:.0f} ms too long, and no fault was left"
+        lived = f"expired {lease.late_ms:.0f} ms late, although no fault was active"
         yield _invalid(TIMES, lease, lived, lease.sure, last)
 
 
@@ -130,11 +130,11 @@ def _figures(leases: Sequence[ObservedLease]) -> Finding:
     ended = [(each, each.first_gone) for each in leases]
     late_ms = [(gone.ended_ns - each.earliest_ns) / MS for each, gone in ended if gone is not None]
     if not late_ms:
-        return Finding(TIMES, Verdict.UNKNOWN, "no lease was seen to run out")
+        return Finding(TIMES, Verdict.UNKNOWN, "no lease expiry was observed")
     at_least_ms = max(each.late_ms for each in leases)
     sentence = (
-        f"{len(late_ms)} of {len(leases)} leases were seen to run out, none early; the latest "
-        f"between {at_least_ms:.0f} and {max(late_ms):.0f} ms late, faults included"
+        f"{len(late_ms)} of {len(leases)} leases were seen to expire, none early; the largest "
+        f"delay was {at_least_ms:.0f} to {max(late_ms):.0f} ms, including periods with faults"
     )
     return Finding(TIMES, Verdict.VALID, sentence)
 
@@ -146,7 +146,7 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
     calls = timed_calls(events)
     log = final_log(calls, prefix)
     if log is None:
-        return Finding(KEYS, Verdict.UNKNOWN, "the store's log of the leases' keys was not read")
+        return Finding(KEYS, Verdict.UNKNOWN, "the change log of the leases' keys was not read")
     wrong = contradicted(KEYS, writes(calls), log)
     if wrong is not None:
         return wrong
@@ -158,16 +158,16 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
         revisions = {deleted[key] for key in lease.written if key in deleted}
         left = [key for key in lease.written if key in standing]
         if len(revisions) > 1 or (revisions and left):
-            torn = f"took its keys in parts: revisions {sorted(revisions)}, still there {left}"
+            torn = f"was not deleted atomically: revisions {sorted(revisions)}, remaining {left}"
             return _invalid(KEYS, lease, torn, *lease.written.values())
         latest_ns = lease.latest_ns
         if not left or latest_ns is None or healed_ns is None:
             continue
         late_ms = (read_ns - max(latest_ns, healed_ns)) / MS
         if late_ms > LATE_MS:
-            kept = f"left {left} behind, {late_ms:.0f} ms after its end, and no fault was left"
+            kept = f"still had {left} {late_ms:.0f} ms after its expiry, with no fault active"
             return _invalid(KEYS, lease, kept, *lease.written.values())
-    sentence = f"{len(deleted)} keys went, those of each lease in one revision"
+    sentence = f"{len(deleted)} keys were deleted, in one revision for each lease"
     return Finding(KEYS, Verdict.VALID, sentence)
 
 

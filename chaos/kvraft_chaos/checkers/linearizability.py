@@ -352,6 +352,13 @@ Keys with very many operations reach it first.
 """
 
 
+KEY_VERDICTS = {
+    Verdict.VALID: "linearizable",
+    Verdict.INVALID: "not linearizable",
+    Verdict.UNKNOWN: "the search reached its time or memory limit",
+}
+
+
 @dataclass(frozen=True, slots=True)
 class KeyReport:
     """The verdict for one key. For an invalid key, it includes the longest valid order."""
@@ -370,13 +377,13 @@ class KeyReport:
     def sentence(self) -> str:
         """Return a one-line summary."""
         name = "" if self.key is None else f"{self.key}: "
-        words = f"{name}{self.verdict.value} ({self.operations} operations)"
+        words = f"{name}{KEY_VERDICTS[self.verdict]} ({self.operations} operations)"
         if self.stuck is None:
             return words
         last = f" (last: {described(self.prefix[-1])})" if self.prefix else ""
         return (
-            f"{words}: after {len(self.prefix)} of them at most{last} it "
-            f"holds {self.state}; then {described(self.stuck)} fits nowhere"
+            f"{words}: the longest valid order has length {len(self.prefix)}{last} "
+            f"and leaves {self.state}; {described(self.stuck)} is impossible after that"
         )
 
 
@@ -391,7 +398,7 @@ class Report:
     def sentence(self) -> str:
         doubtful = [report.sentence() for report in self.keys if report.verdict != Verdict.VALID]
         count = sum(report.operations for report in self.keys)
-        head = f"{self.verdict.value}: {count} operations on {len(self.keys)} keys"
+        head = f"checked {count} operations on {len(self.keys)} keys"
         return "\n  ".join([head, *doubtful])
 
 
@@ -523,7 +530,7 @@ class RevisionReport:
 
     def sentence(self) -> str:
         """Return a one-line summary."""
-        words = f"{self.verdict.value}: {self.writes} writes in one order of revisions"
+        words = f"checked the revision order of {self.writes} writes"
         return f"{words}: {self.contradiction}" if self.contradiction else words
 
 
@@ -567,7 +574,7 @@ def check_revisions(events: Iterable[Event]) -> RevisionReport:
             floor, witness = before[operation.invoked]
             if revision <= floor:
                 why = (
-                    f"event {index} wrote {revision}, but event {witness} had shown {floor} before"
+                    f"event {index} wrote revision {revision} after event {witness} showed {floor}"
                 )
                 return RevisionReport(Verdict.INVALID, len(owners), why, (witness, index))
             other = owners.setdefault(revision, operation)

@@ -103,7 +103,8 @@ def check_exclusion(events: Iterable[Event]) -> Finding:
             overlap_ms = (min(holding.until_ns, other.until_ns) - holding.from_ns) / MS
             long = f" for at least {overlap_ms:.0f} ms" if overlap_ms >= 1 else ""
             sentence = (
-                f"two held {holding.name} at one time{long}: {other.given()} and {holding.given()}"
+                f"two clients held {holding.name} at the same time{long}: "
+                f"{other.given()} and {holding.given()}"
             )
             shown = (other.acquire, other.witness, holding.acquire, holding.witness)
             indexes = tuple(dict.fromkeys(index for each in shown for index in each.indexes))
@@ -111,8 +112,8 @@ def check_exclusion(events: Iterable[Event]) -> Finding:
         if other is None or holding.until_ns > other.until_ns:
             longest[holding.name] = holding
     if not found:
-        return Finding(EXCLUSION, Verdict.UNKNOWN, "nobody held a lock")
-    sentence = f"{len(found)} holds of {len(longest)} locks, never two of one at a time"
+        return Finding(EXCLUSION, Verdict.UNKNOWN, "no client held a lock")
+    sentence = f"{len(found)} grants of {len(longest)} locks, never two holders at once"
     return Finding(EXCLUSION, Verdict.VALID, sentence)
 
 
@@ -125,7 +126,7 @@ def check_tokens(events: Iterable[Event]) -> Finding:
         return Finding(TOKENS, Verdict.UNKNOWN, "no lock was granted")
     for first, second in pairwise(sorted(grants, key=_token)):
         if _token(first) == _token(second):
-            sentence = f"token {_token(first)} was given twice: {first.key} and {second.key}"
+            sentence = f"token {_token(first)} was granted twice: {first.key} and {second.key}"
             return _invalid(TOKENS, sentence, first, second)
     newest: TimedCall | None = None
     answers = iter(sorted(grants, key=lambda call: call.ended_index))
@@ -137,11 +138,11 @@ def check_tokens(events: Iterable[Event]) -> Finding:
             answered = next(answers, None)
         if newest is not None and _token(grant) < _token(newest):
             sentence = (
-                f"token {_token(grant)} of {grant.key} was asked for after token "
-                f"{_token(newest)} of {newest.key} was given"
+                f"token {_token(grant)} of {grant.key} was requested after token "
+                f"{_token(newest)} of {newest.key} was granted"
             )
             return _invalid(TOKENS, sentence, newest, grant)
-    return Finding(TOKENS, Verdict.VALID, f"{len(grants)} tokens, each above those before it")
+    return Finding(TOKENS, Verdict.VALID, f"{len(grants)} tokens, each larger than earlier ones")
 
 
 def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
@@ -199,7 +200,7 @@ def check_fences(events: Iterable[Event]) -> Finding:
     calls = timed_calls(events)
     fenced = [call for call in calls if call.f == "fenced_put"]
     if not fenced:
-        return Finding(NAME, Verdict.UNKNOWN, "nothing was written under a fence")
+        return Finding(NAME, Verdict.UNKNOWN, "no write carried a fencing token")
     return (
         _out_of_order(calls, fenced)
         or _accepted_after_its_end(calls)
@@ -213,7 +214,7 @@ def check_fences(events: Iterable[Event]) -> Finding:
 def _as_promised(fenced: Sequence[TimedCall]) -> Finding:
     accepted = sum(call.is_ok for call in fenced)
     stale = sum(call.failed_with("STALE_FENCE") for call in fenced)
-    sentence = f"{accepted} fenced writes accepted, {stale} refused for a stale token, all rightly"
+    sentence = f"{accepted} fenced writes accepted, {stale} correctly rejected as stale"
     return Finding(NAME, Verdict.VALID, sentence)
 
 
@@ -276,7 +277,7 @@ def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
         if ended_by is not None:
             sentence = (
                 f"token {token} of {name} was accepted (event {call.indexes[-1]}) after event "
-                f"{ended_by.ended_index} showed that it holds no more"
+                f"{ended_by.ended_index} showed that it was stale"
             )
             return _unfenced(sentence, name, ended_by, call)
     return None
@@ -313,7 +314,7 @@ def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
         if last >= 0 and token != begun[last].token and call.ended_ns <= begun[last].until_ns:
             sentence = (
                 f"token {token} of {name} was accepted (event {call.ended_index}) while "
-                f"token {begun[last].token} held it"
+                f"token {begun[last].token} held the lock"
             )
             return _unfenced(sentence, name, begun[last].acquire, call, begun[last].witness)
     return None
@@ -331,7 +332,7 @@ def _refused_while_held(calls: Sequence[TimedCall]) -> Finding | None:
             early_ms = (holding.until_ns - refusal.ended_ns) / 1_000_000
             sentence = (
                 f"token {holding.token} of {holding.name} was refused (event "
-                f"{refusal.ended_index}) at least {early_ms:.0f} ms before its time was over"
+                f"{refusal.ended_index}) at least {early_ms:.0f} ms before the lock could expire"
             )
             return _unfenced(sentence, holding.name, holding.acquire, holding.witness, refusal)
     return None

@@ -19,7 +19,7 @@ def yes_or_no(said: Mapping[str, Any], name: str) -> bool | None:
     """
     value = said.get(name)
     if not isinstance(value, bool | None):
-        raise TypeError(f"{name} is true or false, not {value!r}")
+        raise TypeError(f"{name} must be true or false, not {value!r}")
     return value
 
 

@@ -103,7 +103,7 @@ def mixed(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
                 is_word = isinstance(value, bool)
                 if seen.setdefault((event.key, value), is_word) is not is_word:
                     where = f"of key {event.key!r} (first: event {event.index})"
-                    problem = f"not compared: true and false with numbers, {where}"
+                    problem = f"not compared: booleans are mixed with numbers in the values {where}"
                     return [Finding(FIELDS, Verdict.UNKNOWN, problem)]
     return []
 
@@ -197,8 +197,8 @@ def _with_initial_value(
     if unwritten is None or initial is not None or finding.verdict is not Verdict.INVALID:
         return finding
     hint = (
-        "nobody wrote that value here: was it there before (see `kvraft verify --initial`), "
-        "or is it recorded in another form?"
+        "no operation in the history wrote that value: it may be the initial value (see "
+        "`kvraft verify --initial`), or its write may be recorded in another form"
     )
     return replace(finding, sentence=f"{finding.sentence}; {hint}")
 
@@ -222,7 +222,7 @@ def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
 def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, str]:
     """Map each key that an operation unknown to the model may have changed to an explanation."""
     return {
-        event.key: f"{event.f!r} (event {event.index}) is not judged and may have changed it"
+        event.key: f"{event.f!r} (event {event.index}) is not judged and may have changed the key"
         for event in events
         if event.type in ("ok", "info") and event.f not in _harmless(model)
     }
@@ -241,7 +241,7 @@ def _numbers_as_text(
         if event.f in STEPS:
             values[event.key].update(_values_of(event.value))
     return {
-        key: f"it holds {value!r} and the text {json.dumps(value)!r} (record both as text)"
+        key: f"the key holds {value!r} and the text {json.dumps(value)!r} (record both as text)"
         for key, held in values.items()
         for value in held
         if isinstance(value, int | float) and json.dumps(value) in held
@@ -260,10 +260,10 @@ def _other_keys(events: Sequence[Event], model: str) -> dict[str | None, str]:
     )
     found: dict[str | None, str] = {}
     if named:
-        found[None] = "arguments name a key, which belongs into the event's own field 'key'"
+        found[None] = "the key is recorded in the argument instead of the event's field 'key'"
     opened = {event.key for event in events if event.f == "open"}
     if model == "bank" and opened:
-        reason = "no account was opened under this key, only under others: one bank has one key"
+        reason = "the accounts were opened under another key (use one key for each bank)"
         found |= {event.key: reason for event in events if event.key not in opened}
     return found
 
@@ -276,10 +276,10 @@ PARTS: dict[str, tuple[type | UnionType, str]] = {
     "current": (dict | None, "an object or null"),
     "balances": (dict, "an object"),
     "value": (str | int | float | None, "text, a number or null (record others as text)"),
-    "from": (str, "a text"),
-    "to": (str, "a text"),
-    "lock": (str, "a text"),
-    "lease_id": (int | None, "a whole number"),
+    "from": (str, "a string"),
+    "to": (str, "a string"),
+    "lock": (str, "a string"),
+    "lease_id": (int | None, "an integer"),
     "ms": (int | float, "a number"),
 }
 """The required type of each field of an argument or result, and its description for errors."""
@@ -309,9 +309,9 @@ def objects(
         answers = event.type == "ok"
         if answers and event.f in yes_or_no and isinstance(event.value, bool):
             continue
-        what = "answer" if answers else "argument"
+        what = "result" if answers else "argument"
         raise HistoryError(
-            f"event {event.index}: the {what} of {event.f} is an object, "
+            f"event {event.index}: the {what} of {event.f} must be an object, "
             f"not {shortened(event.value)}"
         )
 
@@ -324,7 +324,7 @@ def _parts(event: Event, value: dict[str, Any]) -> None:
     for name in value.keys() & PARTS.keys():
         wanted, words = PARTS[name]
         if not isinstance(value[name], wanted):
-            raise HistoryError(f"{where}: {name!r} is {words}, not {shortened(value[name])}")
+            raise HistoryError(f"{where}: {name!r} must be {words}, not {shortened(value[name])}")
 
 
 # -- The specification of a bank in a user's program: all accounts are one object
@@ -366,7 +366,7 @@ def _step(operation: Operation) -> Step:
         case "read":
             seen = _balances(result) if result else {}
             return lambda state: state if _shows(state, seen) else None
-    raise HistoryError(f"event {operation.invoked}: a bank knows no operation {operation.f!r}")
+    raise HistoryError(f"event {operation.invoked}: unknown bank operation {operation.f!r}")
 
 
 def _balances(said: Mapping[str, Any]) -> dict[str, int]:
@@ -375,11 +375,11 @@ def _balances(said: Mapping[str, Any]) -> dict[str, int]:
 
 def _whole(money: Any) -> int:
     if isinstance(money, float) and not money.is_integer():
-        raise ValueError(f"{money!r} is not whole: count in cents")
+        raise ValueError(f"{money!r} is not an integer: record amounts in cents")
     try:
         return int(money)
     except (TypeError, ValueError) as error:
-        raise TypeError(f"money is a whole number, not {money!r}") from error
+        raise TypeError(f"an amount must be an integer, not {money!r}") from error
 
 
 def _thawed(state: State) -> dict[str, int]:
@@ -460,9 +460,10 @@ class LockEvents:
         event = self._ambiguous
         if event is None:
             return None
-        words = f"event {event.index}: process {event.process} released {event.key}, which another"
-        advice = 'give release the {"token"} of its acquire'
-        return Finding(RELEASES, Verdict.UNKNOWN, f"{words} acquired: {advice}", event.key)
+        words = f"event {event.index}: process {event.process} released {event.key}, which"
+        advice = 'record the "token" of the acquire in the argument of the release'
+        sentence = f"{words} another process acquired: {advice}"
+        return Finding(RELEASES, Verdict.UNKNOWN, sentence, event.key)
 
     def convert(self, events: Iterable[Event]) -> Iterator[Event]:
         """Yield the converted events, with strictly increasing timestamps."""
@@ -476,7 +477,9 @@ class LockEvents:
         # a null token means that the lock was not acquired
         number = int | None if event.type == "ok" else int
         if not isinstance(answer.get("token", 0), number):
-            raise HistoryError(f"event {event.index}: a token is a number, not {answer['token']!r}")
+            raise HistoryError(
+                f"event {event.index}: token must be an integer, not {answer['token']!r}"
+            )
         if event.type == "invoke":
             self._invokes[event.process] = event
         match event.f, event.type:
@@ -536,7 +539,7 @@ def judge(
     are absent. Raises HistoryError if the history does not fit the model.
     """
     if isinstance(model, str) and model not in OPERATIONS:
-        raise HistoryError(f"there is no model {model!r}: {', '.join(OPERATIONS)}")
+        raise HistoryError(f"unknown model {model!r}: use one of {', '.join(OPERATIONS)}")
     if initial is not None and model != "register":
         raise HistoryError("only the model register takes an initial value")
     operations(events)  # report unpaired events before any other problem
@@ -553,7 +556,7 @@ def judge(
                 findings = _mutex(events) if is_from_jepsen(events) else _lock(events)
         return excused(findings, events, model, initial)
     except (KeyError, TypeError, ValueError, AttributeError, IndexError) as error:
-        raise HistoryError(f"this is no history of a {model}: {error!r}") from error
+        raise HistoryError(f"the history does not fit the {model} model: {error!r}") from error
 
 
 def _harmless(model: str) -> frozenset[str]:
@@ -635,7 +638,8 @@ def _some(events: Sequence[Event], words: Collection[str], model: str) -> None:
     if not any(event.f in words for event in events):
         said = ", ".join(sorted({event.f for event in events})[:OTHERS_SHOWN])
         raise HistoryError(
-            f"no event is of a {model}: it says {', '.join(sorted(words))}, not {said}"
+            f"the history has no {model} operation: expected {', '.join(sorted(words))}; "
+            f"found {said}"
         )
 
 

@@ -23,7 +23,7 @@ def check_seats(events: Iterable[Event], prefix: str, seats: int) -> Finding:
     calls = timed_calls(events)
     log = final_log(calls, f"{prefix}/")
     if log is None:
-        return Finding(SEATS, Verdict.UNKNOWN, "the store's log of the seats was not read")
+        return Finding(SEATS, Verdict.UNKNOWN, "the change log of the seats was not read")
     shows: dict[str, list[Change]] = {}
     for change in log:
         shows.setdefault("/".join(change.key.split("/")[:2]), []).append(change)
@@ -43,7 +43,7 @@ def check_seats(events: Iterable[Event], prefix: str, seats: int) -> Finding:
                 SEATS, Verdict.INVALID, f"guest {guest} of {show} {fault}", show, indexes
             )
     taken = sum(change.value is not None and "/guests/" in change.key for change in log)
-    sentence = f"{taken} seats taken at {len(shows)} shows of {seats}, none twice, all as told"
+    sentence = f"{taken} seats taken at {len(shows)} shows with {seats} seats, none oversold"
     return Finding(SEATS, Verdict.VALID, sentence)
 
 
@@ -59,7 +59,9 @@ def _wrong_seats(show: str, changes: Sequence[Change], seats: int) -> str | None
             else:
                 guests.add(change.key)
         if free < 0 or free + len(guests) != seats:
-            return f"{show} has {len(guests)} guests and {free} of {seats} free at {revision}"
+            return (
+                f"{show} has {len(guests)} guests and {free} of {seats} free at revision {revision}"
+            )
     return None
 
 
@@ -77,14 +79,14 @@ def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Cha
             continue  # after an unknown outcome, the guest's state is uncertain
         elif step is TAKEN and ask.result["seated"] is not has_one:
             if has_one:
-                return f"was turned away (event {ask.ended_index}), and has a seat"
+                return f"was turned away (event {ask.ended_index}), but has a seat"
             known.append(TAKEN)
         elif step is FREED and ask.result["freed"]:
             known.append(FREED)
         elif step is FREED and has_one:
-            return f"was told that it has no seat (event {ask.ended_index}), and has one"
+            return f"was told that it has no seat (event {ask.ended_index}), but has one"
     if happened[: len(known)] != known or len(happened) > len(known) + len(open_ends):
-        return f"was told {known or 'nothing'}, and the log has {happened or 'nothing'}"
+        return f"was told {known or 'nothing'}, but the log has {happened or 'nothing'}"
     return None
 
 
@@ -99,7 +101,7 @@ def check_quota(events: Iterable[Event], prefix: str, total: int) -> Finding:
     calls = timed_calls(events)
     log = final_log(calls, f"{prefix}/")
     if log is None:
-        return Finding(QUOTA, Verdict.UNKNOWN, "the store's log of the quota was not read")
+        return Finding(QUOTA, Verdict.UNKNOWN, "the change log of the quota was not read")
     fault = _wrong_sum(log, total)
     if fault is not None:
         return Finding(QUOTA, Verdict.INVALID, fault, prefix)
@@ -133,9 +135,9 @@ def _spent_otherwise(key: str, spends: Sequence[TimedCall], log: Sequence[Change
     unknown = Counter(call.argument["amount"] for call in spends if call.is_unknown)
     lost, doubled = told - counted, counted - told - unknown
     if lost:
-        return f"amounts {sorted(lost.elements())} were spent as told, and count nowhere"
+        return f"amounts {sorted(lost.elements())} were acknowledged, but never counted"
     if doubled:
-        return f"amounts {sorted(doubled.elements())} count, and nobody was told so"
+        return f"amounts {sorted(doubled.elements())} were counted, but never acknowledged"
     return None
 
 
@@ -150,7 +152,7 @@ def check_queue(events: Iterable[Event], prefix: str) -> Finding:
     calls = timed_calls(events)
     queue, done = final_log(calls, f"{prefix}/"), final_log(calls, f"{prefix}-done/")
     if queue is None or done is None:
-        return Finding(QUEUE, Verdict.UNKNOWN, "the store's log of the work queue was not read")
+        return Finding(QUEUE, Verdict.UNKNOWN, "the change log of the work queue was not read")
     adds = [call for call in calls if call.f == "queue_add" and call.key == prefix]
     fault = (
         _twice(queue, "was added")
@@ -163,9 +165,9 @@ def check_queue(events: Iterable[Event], prefix: str) -> Finding:
         return Finding(QUEUE, Verdict.INVALID, fault, prefix)
     added = sum(change.value is not None for change in queue)
     if len(done) < added:
-        sentence = f"{added - len(done)} of {added} items were left when all was over"
+        sentence = f"{added - len(done)} of {added} items were still queued at the end"
         return Finding(QUEUE, Verdict.UNKNOWN, sentence, prefix)
-    sentence = f"{len(done)} items, each done once and in order; {len(adds)} were asked for"
+    sentence = f"{len(done)} items, each done once and in order; {len(adds)} were submitted"
     return Finding(QUEUE, Verdict.VALID, sentence)
 
 
@@ -186,9 +188,9 @@ def _added_otherwise(adds: Iterable[TimedCall], queue: Sequence[Change], prefix:
     for call in adds:
         key = f"{prefix}/{call.argument['of']}/{call.argument['item']}"
         if call.is_ok and key not in there:
-            return f"{key} was added as told (event {call.ended_index}), and never stood there"
+            return f"{key} was acknowledged (event {call.ended_index}), but never queued"
         if not call.is_ok and not call.is_unknown and key in there:
-            return f"{key} was refused (event {call.ended_index}), and stands there"
+            return f"{key} was refused (event {call.ended_index}), but was queued"
     return None
 
 
@@ -199,10 +201,10 @@ def _done_otherwise(queue: Sequence[Change], done: Sequence[Change], prefix: str
     for item, change in removed.items():
         if effects.get(item) != change.revision:
             stands = effects.get(item, "no revision")
-            return f"{change.key} was removed at {change.revision}, its effect is of {stands}"
+            return f"{change.key} was removed at {change.revision}, but its result at {stands}"
     for item, revision in effects.items():
         if item not in removed:
-            return f"{item} had its effect at {revision}, and was not removed"
+            return f"{item} was processed at revision {revision}, but not removed"
     return None
 
 

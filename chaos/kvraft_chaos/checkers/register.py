@@ -127,12 +127,10 @@ def step_of(operation: Operation) -> Step:
     """
     make = STEPS.get(operation.f)
     if make is None:
-        raise HistoryError(
-            f"event {operation.invoked}: a register knows no operation {operation.f!r}"
-        )
+        raise HistoryError(f"event {operation.invoked}: unknown register operation {operation.f!r}")
     if operation.f == "get" and operation.result is None and operation.completed is not None:
-        null = '{"value": null} where nothing stood, and {} where it is of no interest'
-        raise HistoryError(f"event {operation.completed}: a get answered null: say {null}")
+        null = '{"value": null} for an absent key, or {} to skip the check'
+        raise HistoryError(f"event {operation.completed}: a get has a null result: use {null}")
     try:
         return make(operation.argument or {}, operation.result or {}, operation.completed is None)
     except (KeyError, TypeError) as error:
@@ -148,9 +146,9 @@ def _revision(said: dict[str, Any], name: str = "mod_revision") -> int | None:
     """
     revision, value = said.get(name), said.get("value")
     if not isinstance(revision, int | None):
-        raise TypeError(f"{name} is a whole number, not {revision!r}")
+        raise TypeError(f"{name} must be an integer, not {revision!r}")
     if isinstance(value, dict | list) or value != value:  # noqa: PLR0124 - NaN equals nothing
-        raise TypeError(f"a value is text, a number or null, not {value!r}: record it as text")
+        raise TypeError(f"a value must be text, a number or null, not {value!r}: record it as text")
     return revision
 
 
@@ -185,7 +183,7 @@ def _delete(_argument: dict[str, Any], result: dict[str, Any], unknown: bool) ->
 def _cas(argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Step:  # noqa: FBT001
     value, expect, revision = argument["value"], argument["expect"], _revision(result)
     if expect.keys() - EXPECTATIONS:
-        raise TypeError(f"expect has {sorted(EXPECTATIONS)}, not {sorted(expect)}")
+        raise TypeError(f"expect may have {sorted(EXPECTATIONS)}, not {sorted(expect)}")
     for said in (argument, expect, result.get("current") or {}):
         _revision(said)
     model.yes_or_no(expect, "absent")

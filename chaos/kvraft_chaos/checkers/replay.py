@@ -194,14 +194,14 @@ def _step(store: _Overlay, step: Sequence[Any]) -> dict[str, Any]:
             return {"deleted": store.delete(key)}
         case [kind, key, operand] if kind in {"append", "add"}:
             return {"value": store.change(key, kind, operand)}
-    raise Refused(f"no step: {step!r}")
+    raise Refused(f"invalid step: {step!r}")
 
 
 def _number(text: str) -> int:
     try:
         return int(text)
     except ValueError as error:
-        raise Refused(f"{text!r} is no number") from error
+        raise Refused(f"{text!r} is not a number") from error
 
 
 # -- All versions of every key, from the store's final log
@@ -328,7 +328,7 @@ def check_replay(events: Iterable[Event], prefix: str) -> Finding:
     every = timed_calls(events)
     log = final_log(every, prefix)
     if log is None:
-        return Finding(NAME, Verdict.UNKNOWN, f"no final log of {prefix}: nothing to replay")
+        return Finding(NAME, Verdict.UNKNOWN, f"no final change log of {prefix} to replay")
     calls = [call for call in every if call.f in ANSWERS and call.key.startswith(prefix)]
     replay = _Replay(Versions(log))
     try:
@@ -338,13 +338,13 @@ def check_replay(events: Iterable[Event], prefix: str) -> Finding:
         return Finding(
             NAME,
             Verdict.INVALID,
-            f"invalid: {found}",
+            str(found),
             key=found.calls[0].key if found.calls else None,
             contradiction=sorted(index for call in found.calls for index in call.indexes),
             prefix=replay.explained(),
         )
-    settled = f"{replay.settled} unknown ones settled"
-    sentence = f"valid: {len(calls)} calls in one order of {len(log)} changes, {settled}"
+    settled = f"{replay.settled} unknown outcomes resolved"
+    sentence = f"{len(calls)} calls are consistent with {len(log)} logged changes, {settled}"
     return Finding(NAME, Verdict.VALID, sentence)
 
 
@@ -425,17 +425,17 @@ class _Replay:
         floor = self._floors[call.invoke.index]
         if revision <= floor.revision and floor.witness is not None:
             shown = f"event {floor.witness.indexes[-1]} had shown {floor.revision} before"
-            raise _Contradiction(f"{words}, but {shown} it began", floor.witness, call)
+            raise _Contradiction(f"{words}, but {shown} it started", floor.witness, call)
         group = self._versions.groups.get(revision)
         if group is None:
-            raise _Contradiction(f"{words}, where the log has none", call)
+            raise _Contradiction(f"{words}, but the log has no such revision", call)
         writes, answer = self._asked(call, revision - 1, revision)
         if writes != group:
             raise _Contradiction(
                 f"{words}: {_shown(writes)}, but the log has {_shown(group)}", call
             )
         if not agrees(call.result, answer):
-            told = f"it answered {call.result}, and had to answer {answer}"
+            told = f"its result was {call.result}, expected {answer}"
             raise _Contradiction(f"{words}: {told}", call)
         self._owners[revision] = call
         self._points.append((revision, False, call.invoke.index))
@@ -467,14 +467,14 @@ class _Replay:
             if agrees(call.result, self._asked(call, point, point)[1]):
                 return point
             point = self._versions.next_change(keys, point)
-        words = f"event {call.indexes[-1]}: {call.f} {call.key} answered {call.result}"
+        words = f"event {call.indexes[-1]}: {call.f} {call.key} returned {call.result}"
         raise self._stale(words, call, floor)
 
     def _explains(self, call: TimedCall, revision: int) -> None:
         _, answer = self._asked(call, revision, revision)
         if not agrees(call.result, answer):
-            words = f"event {call.indexes[-1]}: {call.f} answered {call.result}"
-            raise _Contradiction(f"{words}, and at revision {revision} {answer} is right", call)
+            words = f"event {call.indexes[-1]}: {call.f} returned {call.result}"
+            raise _Contradiction(f"{words}, expected {answer} at revision {revision}", call)
 
     def _asked(self, call: TimedCall, before: int, revision: int) -> tuple[Writes, Any]:
         view = self._versions.at(before)
@@ -498,7 +498,8 @@ class _Replay:
         others.sort(key=lambda call: call.result.get("revision") != revision)
         denied = self._behind(others, revision, group)
         if denied is not None:
-            return _Contradiction(f"{words}: event {denied.indexes[-1]} denies it", denied)
+            reported = f"event {denied.indexes[-1]} reported no write"
+            return _Contradiction(f"{words}, but {reported}", denied)
         twice = self._behind(owners.values(), revision, group)
         if twice is not None:
             return _Contradiction(f"{words}: event {twice.indexes[-1]} took effect twice", twice)
@@ -508,7 +509,7 @@ class _Replay:
     def _stale(words: str, call: TimedCall, floor: _Floor) -> _Contradiction:
         if floor.witness is None:
             return _Contradiction(f"{words}, which no revision explains", call)
-        before = f"event {floor.witness.indexes[-1]} had shown {floor.revision} before it began"
+        before = f"event {floor.witness.indexes[-1]} had shown {floor.revision} before it started"
         return _Contradiction(f"{words}; {before}", floor.witness, call)
 
 

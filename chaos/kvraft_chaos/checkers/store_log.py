@@ -162,12 +162,12 @@ def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Wri
         if write.value is None:  # a key can be deleted many times, so match by revision
             revision = write.revision if (write.key, write.revision) in deleted else None
         if call.is_ok and (revision is None or write.revision not in (None, revision)):
-            stands = "nowhere" if revision is None else f"at revision {revision}"
+            found = "is not in the log" if revision is None else f"is logged at revision {revision}"
             said = f"{write.value!r} of {write.key} was acknowledged at revision {write.revision}"
-            return f"{said}, and stands in the log {stands}", write
+            return f"{said}, but {found}", write
         if not call.is_ok and not call.is_unknown and revision is not None:
             said = f"{write.value!r} of {write.key} was refused"
-            return f"{said}, and stands in the log at revision {revision}", write
+            return f"{said}, but is in the log at revision {revision}", write
     return None
 
 
@@ -192,7 +192,7 @@ def _nobodys(given: Iterable[Write], log: Iterable[Change]) -> str | None:
             continue
         where = f"revision {change.revision} of {change.key}"
         if (change.key, change.value) not in written:
-            return f"{where} is {change.value!r}, which nobody wrote"
+            return f"{where} is {change.value!r}, which no client wrote"
         first = seen.setdefault((change.key, change.value), change.revision)
         if first != change.revision:
             return f"{where} repeats {change.value!r} of revision {first}"
@@ -206,5 +206,5 @@ def _changes(given: Any, index: int) -> list[Change]:
     except (TypeError, ValueError) as error:
         raise HistoryError(f"event {index}: malformed log: {error}") from error
     if not in_order:
-        raise HistoryError(f"event {index}: malformed log: its revisions go back")
+        raise HistoryError(f"event {index}: malformed log: its revisions decrease")
     return changes

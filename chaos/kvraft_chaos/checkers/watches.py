@@ -43,11 +43,11 @@ def check_watches(events: Iterable[Event], prefix: str) -> Finding:
     if late is not None:
         return late
     if log is None:
-        return Finding(NAME, Verdict.UNKNOWN, "the store's log of the watched keys was not read")
+        return Finding(NAME, Verdict.UNKNOWN, "the change log of the watched keys was not read")
     if not watches:
-        return Finding(NAME, Verdict.UNKNOWN, "no watch gave an answer")
+        return Finding(NAME, Verdict.UNKNOWN, "no watch call succeeded")
     seen = sum(len(_changes(watch)) for watch in watches)
-    sentence = f"{seen} events in {len(watches)} answers, all as the log has them, none missing"
+    sentence = f"{seen} events in {len(watches)} watch results match the change log, with no gaps"
     return Finding(NAME, Verdict.VALID, sentence)
 
 
@@ -56,19 +56,19 @@ def _out_of_itself(watch: TimedCall) -> str | None:
     begins, through = watch.result["from"], watch.result["through"]
     wanted = watch.argument.get("from")
     if wanted is not None and begins > wanted:
-        return f"begins at {begins}, and {wanted} was asked for"
+        return f"starts at revision {begins}, but {wanted} was requested"
     before: Change | None = None
     seen: set[tuple[int, str]] = set()
     for change in _changes(watch):
         place = change.revision, change.key
         if place in seen:
-            return f"{_words(change)} came twice"
+            return f"{_words(change)} was delivered twice"
         if before is not None and change.revision < before.revision:
-            return f"{_words(change)} came after {_words(before)}: out of order"
+            return f"{_words(change)} was delivered after {_words(before)}: out of order"
         if change.revision < begins:
-            return f"{_words(change)} came again: it is from before {begins}"
+            return f"{_words(change)} was delivered again: the watch was already at {begins}"
         if change.revision > through:
-            return f"{_words(change)} came, and says itself that it stands at {through} only"
+            return f"{_words(change)} was delivered, but the watch claims to be at {through}"
         seen.add(place)
         before = change
     return None
@@ -80,7 +80,7 @@ def _behind(watch: TimedCall) -> str | None:
     if until is None or watch.result["through"] >= until:
         return None
     waited = watch.argument["ms"]
-    return f"stands at {watch.result['through']} after {waited} ms, and {until} is the last"
+    return f"reached only revision {watch.result['through']} of {until} after {waited} ms"
 
 
 def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
@@ -97,13 +97,13 @@ def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
     for change in had:
         place = change.revision, change.key
         if place not in values:
-            return f"{_words(change)} came, and is not in the log"
+            return f"{_words(change)} was delivered, but is not in the log"
         if values[place] != change.value:
-            return f"{_words(change)} came with {change.value!r}, the log has {values[place]!r}"
+            return f"{_words(change)} had {change.value!r}, but the log has {values[place]!r}"
     missing = next((change for change in owed if change not in had), None)
     if missing is not None:
-        return f"{_words(missing)} is missing: the answer is of {begins} to {through}"
-    return "the events of one revision came in another order"
+        return f"{_words(missing)} is missing from the events of revisions {begins} to {through}"
+    return "the events of one revision were delivered out of order"
 
 
 def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
@@ -126,7 +126,7 @@ def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
             continue
         begins = watch.result["from"]
         if newest is not None and (newest.revision or 0) >= begins:
-            fault = f"begins at {begins}: revision {newest.revision} was acknowledged before it"
+            fault = f"starts at {begins}, but revision {newest.revision} was acknowledged earlier"
             return _invalid(fault, watch, newest.call)
     return None
 

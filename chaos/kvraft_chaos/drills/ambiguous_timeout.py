@@ -36,11 +36,11 @@ OUTAGE_S = 0.8
 def run(out: Output, environment: Environment) -> None:
     """Compare blind retries, retries with a request ID, and asking the store for the outcome."""
     with environment.client() as kv:
-        out.act("the naive way: no answer, so send it again")
+        out.act("the naive program: retry when no response arrives")
         naive = naive_payment(out, environment, kv)
-        out.act("the client's way: send it again with the same identity")
+        out.act("the kvraft client: retry with the same request ID")
         store = store_payment(out, environment, kv)
-        out.act("the same time-out twice: the answer is lost, or the leader with the request")
+        out.act("two timeouts that look the same: a lost response, and an isolated leader")
         fates = _ask(out, environment, kv)
 
     out.figure("charges for one payment", naive=naive, store=store)
@@ -48,15 +48,15 @@ def run(out: Output, environment: Environment) -> None:
     out.figure("answer lost: outcome()", store=type(fates[0]).__name__)
     out.figure("leader cut off: outcome()", store=type(fates[1]).__name__)
     out.check_naive(naive > 1, "the account is charged more than once")
-    out.check_store(store == 1, "charged once, though it was sent more than once")
+    out.check_store(store == 1, "the account is charged once, despite the retries")
     out.check_store(
-        isinstance(fates[0], Applied), "the payment whose answer was lost is known to be applied"
+        isinstance(fates[0], Applied), "the payment with the lost response is reported as applied"
     )
     out.check_store(
-        isinstance(fates[1], NeverApplied), "the other one is settled: it will never be applied"
+        isinstance(fates[1], NeverApplied), "the payment to the isolated leader is never applied"
     )
     out.close(
-        "A time-out does not say what happened: retry with one identity, or ask the store.",
+        "A timeout leaves the outcome unknown: retry with the same request ID, or ask the store.",
         "except OutcomeUnknown as unknown: kv.outcome(unknown.identity)",
     )
 
@@ -70,7 +70,7 @@ def naive_payment(out: Output, environment: Environment, kv: Client) -> int:
             go.wait()
             out.say("the shop", f"charges {PRICE} ...")
             while not calls.add("naive/account", -PRICE, NAIVE_TIMEOUT_S):
-                out.say("the shop", "no answer: send it again")
+                out.say("the shop", "gets no response, and retries")
             out.say("the shop", "OK: paid")
 
         _lose_the_answer(out, environment, pay)
@@ -88,7 +88,7 @@ def store_payment(out: Output, environment: Environment, kv: Client) -> int:
         kv.update("store/account", actions.add(-PRICE))
         now = kv.metrics()
         sent, replayed = now.attempts - before.attempts, now.replayed - before.replayed
-        out.say("the shop", f"OK: sent {sent} times; stored answers: {replayed}")
+        out.say("the shop", f"OK: sent {sent} times; stored responses used: {replayed}")
 
     _lose_the_answer(out, environment, pay)
     return _charges(out, kv, "store/account")
@@ -103,7 +103,7 @@ def _lose_the_answer(out: Output, environment: Environment, pay: Callable[[Event
             go.set()
             time.sleep(ARRIVAL_S)
             with environment.replies_lost(leader):
-                out.say("the network", "loses every answer from now on")
+                out.say("the network", "starts dropping all responses")
                 time.sleep(OUTAGE_S)
         out.say("the network", "works again")
 
@@ -123,12 +123,12 @@ def _ask(out: Output, environment: Environment, kv: Client) -> list[Fate]:
         try:
             kv.update("asked/account", actions.add(-PRICE), timeout=TIMEOUT_S)
         except OutcomeUnknown as unknown:
-            out.say("the shop", "time-out: OutcomeUnknown, with an identity to ask about")
+            out.say("the shop", "times out with OutcomeUnknown, which has the request ID")
             if unknown.identity is None:
                 raise AssertionError("a session's request has an identity") from unknown
             identities.append(unknown.identity)
         else:
-            raise Unavailable("the answer came before it was lost: this machine is too busy")
+            raise Unavailable("the response arrived before the outage: this machine is too busy")
 
     kv.put("asked/account", str(OPENING))
     _lose_the_answer(out, environment, pay)
@@ -140,7 +140,7 @@ def _ask(out: Output, environment: Environment, kv: Client) -> list[Fate]:
     with environment.isolated(leader):
         out.say("the network", f"cuts {leader}, the leader, off from the other nodes")
         pay(at_once)
-        out.say("the cluster", f"{environment.elected_without(leader)[0]} leads by now")
+        out.say("the cluster", f"{environment.elected_without(leader)[0]} is now the leader")
     return [*fates, _settle(out, kv, identities.pop())]
 
 

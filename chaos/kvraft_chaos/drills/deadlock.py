@@ -33,11 +33,11 @@ def run(out: Output, environment: Environment) -> None:
     both locks in one call.
     """
     with environment.client() as kv:
-        out.act("the naive way: keys as locks, taken one after the other, with retries")
+        out.act("the naive program: keys as locks, acquired one at a time with retries")
         naive, naive_s = _ring(out, kv, naive_transfer)
-        out.act("the store's locks: the request that would close the cycle is refused")
+        out.act("kvraft's locks: the request that would close the cycle is refused")
         store, store_s = _ring(out, kv, store_transfer)
-        out.act("both locks at once")
+        out.act("both locks in one call")
         at_once, at_once_s = _ring(out, kv, transfer_at_once)
 
     done = [sum(each is not None for each in those) for those in (naive, store, at_once)]
@@ -47,10 +47,10 @@ def run(out: Output, environment: Environment) -> None:
     out.figure("refused as a deadlock", store=refused)
     out.figure("done with both locks at once", store=done[2])
     out.figure("... until all were done", store=at_once_s)
-    out.check_naive(done[0] == 0, f"nobody finishes within {PATIENCE_S:g} s, and nobody knows why")
-    out.check_store(refused == 1, "exactly one is refused, and the error names the cycle")
-    out.check_store(done[1] == len(RING), "all three finish, the refused one by starting again")
-    out.check_store(store_s < PATIENCE_S, "at once, not by a time-out")
+    out.check_naive(done[0] == 0, f"no transfer finishes within {PATIENCE_S:g} s or learns why")
+    out.check_store(refused == 1, "one request is refused, and the error names the cycle")
+    out.check_store(done[1] == len(RING), "all three transfers finish, one after a retry")
+    out.check_store(store_s < PATIENCE_S, "the deadlock is detected without waiting for a timeout")
     out.check_store(done[2] == len(RING), "locks taken in one call cannot deadlock")
     out.close(
         "Take all locks in one call. If you cannot, release them on Deadlock and start again.",

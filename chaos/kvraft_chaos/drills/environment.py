@@ -61,7 +61,7 @@ class Environment:
         self.cluster.wait_ready()
         leader = self.cluster.leader()
         if leader is None:
-            raise RuntimeError("nobody leads a cluster that was ready")
+            raise RuntimeError("the cluster lost its leader just after it became ready")
         return leader
 
     @contextlib.contextmanager
@@ -235,7 +235,7 @@ def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
     if errors:
         raise errors[0]
     if len(results) < len(threads):
-        raise TimeoutError(f"an actor did nothing for {ACT_SECONDS:g} s")
+        raise TimeoutError(f"an actor of the drill did not finish within {ACT_SECONDS:g} s")
     return [results[place] for place in range(len(threads))]
 
 
@@ -280,7 +280,7 @@ class CardCompany:
         with socket.create_connection(address, timeout=ANSWER_SECONDS) as connection:
             connection.sendall(words.encode() + b"\n")
             if connection.makefile("rb").readline() != b"OK\n":
-                raise ConnectionError(f"the card company did not answer to {words!r}")
+                raise ConnectionError(f"the card company did not respond to {words!r}")
 
 
 @contextlib.contextmanager

@@ -57,23 +57,23 @@ def run(out: Output, environment: Environment) -> None:
     locks and reservations.
     """
     with environment.client() as kv, card_company(environment) as company:
-        out.act("the naive way: an expiring key keeps others out while the card is charged")
+        out.act("the naive program: an expiring key locks the seat during the payment")
         naive = _sell(Sale(out, kv, company, "naive/seat"), naive_buy)
-        out.act("the store's way: hold, call, then a confirmation that can fail")
+        out.act("with kvraft: reserve the seat, pay, then confirm the reservation")
         store = _sell(Sale(out, kv, company, "store/seat"), store_buy)
-        out.act(f"{BUYERS} buyers of {BUYERS} seats, {QUEUE_CALL_MS} ms a call")
+        out.act(f"{BUYERS} buyers of {BUYERS} seats, {QUEUE_CALL_MS} ms per payment")
         company.slow_down(QUEUE_CALL_MS)
         naive_s = _together(out, "a lock around the call", partial(locked_buy, kv, company))
-        store_s = _together(out, "a hold before the call", partial(held_buy, kv, company))
+        store_s = _together(out, "a reservation", partial(held_buy, kv, company))
 
     out.figure("told that the seat is theirs", naive=naive[0], store=store[0])
     out.figure("charged for 1 seat, after refunds", naive=naive[1], store=store[1])
     out.figure(f"until {BUYERS} buyers had their seats", naive=naive_s, store=store_s)
-    out.check_naive(naive[0] == 2, "both are told that the seat is theirs")
-    out.check_naive(naive[1] == 2, "both are charged")
-    out.check_naive(naive_s > store_s, "a lock around a slow call makes everybody wait for it")
-    out.check_store(store[0] == 1, "only one is: the other's confirmation is refused")
-    out.check_store(store[1] == 1, "one is charged, the other gets a refund")
+    out.check_naive(naive[0] == 2, "both buyers are told that the seat is theirs")
+    out.check_naive(naive[1] == 2, "both buyers are charged")
+    out.check_naive(naive_s > store_s, "a lock around a slow call makes all other buyers wait")
+    out.check_store(store[0] == 1, "one buyer gets the seat; the other's confirmation is refused")
+    out.check_store(store[1] == 1, "one buyer is charged; the other gets a refund")
     out.close(
         "Do not hold a lock during a slow call: reserve, call, confirm; refund if refused.",
         "recipes.Reservations(kv, prefix, capacity): hold(order, ttl), confirm(order)",
@@ -86,7 +86,7 @@ def _sell(sale: Sale, buy: Buy) -> tuple[int, int]:
     sale.company.slow_down(SLOW_MS)
     told = together([partial(buy, sale, each) for each in (ALICE, BOB)])
     charged = sum(sale.company.charged.values())
-    sale.out.say("the hall", f"1 seat, {sum(told)} buyer(s) with it, {charged} charged")
+    sale.out.say("the result", f"1 seat, promised to {sum(told)} buyer(s), {charged} charged")
     return sum(told), charged
 
 
@@ -108,13 +108,13 @@ def naive_buy(sale: Sale, buyer: str) -> bool:
     _come(sale, buyer)
     while not sale.kv.try_cas(f"{sale.seat}/lock", buyer, expect_absent=True, ttl=HOLD_S):
         time.sleep(TRY_AGAIN_S)
-    sale.out.say(buyer, f"has the key, for {HOLD_S:g} s")
+    sale.out.say(buyer, f"locks the seat with a key, for {HOLD_S:g} s")
     if sale.kv.get(f"{sale.seat}/sold") is not None:
         sale.out.say(buyer, "the seat is taken")
         return False
     _pay(sale, buyer)
     sale.kv.put(f"{sale.seat}/sold", buyer)
-    sale.out.say(buyer, "writes the seat: mine")
+    sale.out.say(buyer, "records the seat as bought")
     return True
 
 
@@ -127,10 +127,10 @@ def store_buy(sale: Sale, buyer: str) -> bool:
     sale.out.say(buyer, f"holds the seat, for {HOLD_S:g} s")
     _pay(sale, buyer)
     if seats.confirm(buyer):
-        sale.out.say(buyer, "confirms: mine")
+        sale.out.say(buyer, "confirms the reservation, and gets the seat")
         return True
     sale.company.refund(buyer)
-    sale.out.say(buyer, "the hold has expired: refused, and refunded")
+    sale.out.say(buyer, "cannot confirm the expired reservation, and gets a refund")
     return False
 
 
@@ -151,7 +151,7 @@ def held_buy(kv: Client, company: CardCompany, number: int) -> None:
     is_held = seats.hold(order, 5.0)
     company.charge(order, SLOW)
     if not (is_held and seats.confirm(order)):
-        raise AssertionError("there are enough seats, and the hold is long")
+        raise AssertionError("a reservation failed although there was a seat for every buyer")
 
 
 def _together(out: Output, what: str, buy: Callable[[int], None]) -> float:

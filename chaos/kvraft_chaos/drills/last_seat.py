@@ -28,11 +28,11 @@ It prints only if it has an `Output`.
 def run(out: Output, environment: Environment) -> None:
     """Offer the last seat to two buyers and then to twenty, with and without a transaction."""
     with environment.client() as kv:
-        out.act("the naive way: check, then take the seat")
+        out.act("the naive program: check, then take the seat")
         naive = _sell(out, kv, "naive/pair", PAIR, naive_buy)
-        out.act("the store's way: check and take in one step")
+        out.act("with kvraft: check and take the seat in one transaction")
         store = _sell(out, kv, "store/pair", PAIR, store_buy)
-        out.act(f"{len(CROWD)} buyers at once, {LATENCY_MS} ms away")
+        out.act(f"{len(CROWD)} buyers at once, with {LATENCY_MS} ms of network latency")
         with environment.latency(LATENCY_MS):
             naive_crowd = _sell(None, kv, "naive/crowd", CROWD, naive_buy)
             out.say("naive", f"{naive_crowd} of {len(CROWD)} have a ticket for the same seat")
@@ -42,11 +42,11 @@ def run(out: Output, environment: Environment) -> None:
     out.figure("tickets for 1 seat, 2 buyers", naive=naive, store=store)
     out.figure(f"tickets for 1 seat, {len(CROWD)} buyers", naive=naive_crowd, store=store_crowd)
     out.check_naive(naive == len(PAIR), "both buyers are sold the one seat")
-    out.check_naive(naive_crowd > 1, "a crowd is sold the seat many times")
-    out.check_store(store == 1, "one of two buyers gets it")
-    out.check_store(store_crowd == 1, "one of a crowd gets it")
+    out.check_naive(naive_crowd > 1, "many buyers are sold the same seat")
+    out.check_store(store == 1, "one of two buyers gets the seat")
+    out.check_store(store_crowd == 1, f"one of {len(CROWD)} buyers gets the seat")
     out.close(
-        "What you check first may be gone when you take it: check and take in one step.",
+        "A value can change between a check and a write: do both in one transaction.",
         "kv.txn(when='number(\"seats\") >= 1', then=[...]), or recipes.Seats(kv, prefix).take(me)",
     )
 
@@ -59,9 +59,9 @@ def _sell(out: Output | None, kv: Client, event: str, buyers: Sequence[str], buy
     told = together([partial(buy, out, kv, event, each, all_have_looked) for each in buyers])
     tickets = [entry.key for entry in kv.list(f"{event}/tickets/")]
     if sum(told) != len(tickets):
-        raise AssertionError(f"{sum(told)} were told that they have one of {len(tickets)} tickets")
+        raise AssertionError(f"{sum(told)} purchases succeeded, but {len(tickets)} tickets exist")
     if out is not None:
-        out.say("the hall", f"1 seat, {len(tickets)} ticket(s)")
+        out.say("the result", f"1 seat, {len(tickets)} ticket(s)")
     return len(tickets)
 
 

@@ -30,11 +30,13 @@ def run(out: Output, environment: Environment) -> None:
     without compare-and-set.
     """
     with environment.client() as kv:
-        out.act("the naive way: read, change, write")
+        out.act("the naive program: read, change, write")
         naive = _two_clerks(out, kv, "naive/balance", naive_change)
-        out.act("the store's way: the write says what was read")
+        out.act("with kvraft: compare-and-set writes only if the balance is unchanged")
         store = _two_clerks(out, kv, "store/balance", store_change)
-        out.act(f"a crowd: {CROWD} workers add 1, {EACH} times each, from {LATENCY_MS} ms away")
+        out.act(
+            f"{CROWD} workers each add 1 to a counter {EACH} times, with {LATENCY_MS} ms latency"
+        )
         with environment.latency(LATENCY_MS):
             naive_lost = _crowd(out, kv, "naive/counter", naive_increment)
             store_lost = _crowd(out, kv, "store/counter", store_increment)
@@ -42,11 +44,11 @@ def run(out: Output, environment: Environment) -> None:
     out.figure(f"balance ({EXPECTED} is right)", naive=naive, store=store)
     out.figure(f"increments lost, of {CROWD * EACH}", naive=naive_lost, store=store_lost)
     out.check_naive(naive != EXPECTED, "one of two changes is silently lost")
-    out.check_naive(naive_lost > 0, "a crowd loses increments")
+    out.check_naive(naive_lost > 0, "concurrent workers lose increments")
     out.check_store(store == EXPECTED, "both changes are kept")
-    out.check_store(store_lost == 0, "no increment of a crowd is lost")
+    out.check_store(store_lost == 0, "concurrent workers lose no increment")
     out.close(
-        "What you read may have changed when you write: let the write name what it builds on.",
+        "A value can change between a read and a write: make the write conditional on the read.",
         "kv.cas(key, value, expect=entry), kv.modify(key, change), kv.update(key, 'value += 30')",
     )
 
@@ -111,7 +113,7 @@ def _crowd(out: Output, kv: Client, key: str, increment: Increment) -> int:
 
     together([work] * CROWD)
     counted = _number(kv, key)
-    out.say("the crowd", f"{key} is {counted} after {CROWD * EACH} increments")
+    out.say("the workers", f"{key} is {counted} after {CROWD * EACH} increments")
     return CROWD * EACH - counted
 
 

@@ -15,8 +15,8 @@ from kvraft_chaos.drills.output import Drill, Output
 from kvraft_client import Client, FenceRequired, Lock
 
 QUESTION = (
-    "A worker takes a lock and is paused. The lock ends, another worker takes it. "
-    "The first one wakes up and writes. Which write wins?"
+    "A worker takes a lock and is paused. The lock expires, and another worker takes it. "
+    "The first worker resumes and writes. Which write wins?"
 )
 LOCK = "jobs/report"
 TTL_S = 1.0
@@ -41,7 +41,7 @@ def run(out: Output, environment: Environment) -> None:
         first = worker.take_lock()
         out.say("worker 1", f"has the lock {LOCK!r}, token {first}")
         worker.pause()
-        out.say("the machine", "pauses worker 1 (SIGSTOP): it can neither renew nor notice")
+        out.say("the machine", "pauses worker 1 (SIGSTOP), so it cannot renew its lock")
         begun = time.monotonic()
         with kv.lock(LOCK, ttl=10.0, wait=WAIT_S) as second:
             waited = time.monotonic() - begun
@@ -55,18 +55,18 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def _late_writes(out: Output, kv: Client, worker: "_Worker", second: Lock, first: int) -> None:
-    out.act("the naive way: worker 1 writes, because it had the lock")
+    out.act("the naive program: worker 1 writes without a fencing token")
     naive_error = late_write(out, worker, "naive/report", fenced=False)
     naive = _report(out, kv, "naive/report")
-    out.act("the store's way: worker 1 writes with the token of its lock")
+    out.act("with kvraft: worker 1 writes with the fencing token of its lock")
     store_error = late_write(out, worker, "store/report", fenced=True)
     store = _report(out, kv, "store/report")
-    out.act("if somebody forgets the token: a guarded prefix")
+    out.act("a guarded prefix: the store refuses writes that omit the token")
     kv.guard("guarded/", lock=LOCK)
     guard_error = late_write(out, worker, "guarded/report", fenced=False)
     guarded = _report(out, kv, "guarded/report")
     kv.put("guarded/report", "by worker 2, again", fence=second)
-    out.say("worker 2", "writes there with its token: done")
+    out.say("worker 2", "writes under the prefix with its token: done")
 
     out.figure("token of worker 1, of worker 2", store=f"{first}, {second.token}")
     out.figure("whose report stands", naive=naive, store=store)
@@ -76,10 +76,10 @@ def _late_writes(out: Output, kv: Client, worker: "_Worker", second: Lock, first
     out.check_store(second.token > first, "a later holder has a larger token")
     out.check_store(store_error == "StaleFence", "the late write is refused by the store")
     out.check_store(store == "by worker 2", "the current holder's report is kept")
-    out.check_store(guard_error == FenceRequired.__name__, "nobody writes there without a token")
-    out.check_store(guarded == "by worker 2", "... and nothing was written")
+    out.check_store(guard_error == FenceRequired.__name__, "a guarded prefix requires a token")
+    out.check_store(guarded == "by worker 2", "the guarded report is unchanged")
     out.close(
-        "A lock protects nothing unless each write checks it: pass its fence to every write.",
+        "A lock can expire without its holder noticing: pass its fencing token to every write.",
         "with kv.lock(name) as lock: kv.put(key, value, fence=lock); once: kv.guard(prefix, lock=)",
     )
 
@@ -138,7 +138,7 @@ class _Worker:
         to.flush()
         answer = answers.readline()
         if not answer:
-            raise RuntimeError("worker 1 ended by itself")
+            raise RuntimeError("worker 1 exited unexpectedly")
         told: dict[str, Any] = json.loads(answer)
         return told
 

@@ -16,8 +16,8 @@ from kvraft_chaos.machine import wait_until
 from kvraft_client import Client, actions
 
 QUESTION = (
-    "No answer arrives for a second, and every caller tries again. How many orders does the store "
-    "get for 20?"
+    "20 callers each place one order. No response arrives for a second, so they retry. "
+    "How many orders does the store get?"
 )
 CALLERS = 20
 OUTAGE_S = 1.0
@@ -40,20 +40,20 @@ def run(out: Output, environment: Environment) -> None:
     then with the client.
     """
     with environment.client() as kv:
-        out.act(f"the naive way: {CALLERS} callers, {NAIVE_TIMEOUT_S:g} s time-out, no back-off")
+        out.act(f"the naive program: {CALLERS} callers, {NAIVE_TIMEOUT_S:g} s timeout, no backoff")
         naive_sent, naive_orders = naive_storm(out, environment, kv)
-        out.act(f"the client's way: {CALLERS} callers, one deadline, one identity each")
+        out.act(f"the kvraft client: {CALLERS} callers, each with one deadline and request ID")
         store_sent, store_orders = store_storm(out, environment, kv)
 
     out.figure("orders wanted", naive=CALLERS, store=CALLERS)
     out.figure("requests sent", naive=naive_sent, store=store_sent)
     out.figure("orders in the store", naive=naive_orders, store=store_orders)
-    out.check_naive(naive_sent >= 3 * CALLERS, "the load multiplies at the worst moment")
+    out.check_naive(naive_sent >= 3 * CALLERS, "retries multiply the load during the outage")
     out.check_naive(naive_orders > CALLERS, "unwanted orders are placed")
     out.check_store(store_orders == CALLERS, "every order is placed once")
-    out.check_store(store_sent <= 3 * CALLERS, "few retries: a deadline, back-off and a budget")
+    out.check_store(store_sent <= 3 * CALLERS, "backoff and a retry budget limit the retries")
     out.close(
-        "Use one deadline for the whole call, and retries that the store can recognise.",
+        "Use one deadline for the whole call, and send the same request ID with each retry.",
         "Client(endpoints, timeout=5.0), and for a process that may die: idempotency_key=",
     )
 
@@ -89,7 +89,7 @@ def store_storm(out: Output, environment: Environment, kv: Client) -> tuple[int,
 
     _through_an_outage(out, environment, caller, lambda: _sent(kv, before) >= CALLERS)
     replayed = kv.metrics().replayed
-    out.say("the client", f"{replayed} of the answers are stored answers to the first request")
+    out.say("the client", f"{replayed} retries got the stored response of the first attempt")
     return _told(out, kv, "store/orders", _sent(kv, before))
 
 
@@ -118,7 +118,7 @@ def _through_an_outage(
                 outage.set()
                 wait_until(all_sent, SENT_SECONDS, "all callers have sent their requests")
             with environment.replies_lost(leader):
-                out.say("the network", "loses every answer from now on")
+                out.say("the network", "starts dropping all responses")
                 outage.set()
                 time.sleep(OUTAGE_S)
         out.say("the network", "works again")

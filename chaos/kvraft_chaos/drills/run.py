@@ -59,7 +59,7 @@ def run(
     """
     out.open(drill.name, drill.question)
     with signals_noted() as told_to_stop:
-        out.note("starting a private cluster of three nodes, every link through a fault proxy")
+        out.note("starting a private cluster of three nodes, with a fault proxy on every link")
         with environment() as ready:
             errors: list[BaseException] = []
             thread = threading.Thread(
@@ -71,7 +71,7 @@ def run(
             out.report.interrupted = thread.is_alive()
             ready.end_children()
     if out.report.interrupted:
-        out.note("stopped; nothing is left of it")
+        out.note("stopped; the cluster was removed")
     elif errors:
         raise errors[0]
     return out.report

@@ -15,7 +15,7 @@ from kvraft_chaos.drills.output import Drill, Output
 from kvraft_client import Client, KvraftError, Outcome
 
 QUESTION = (
-    "The east is cut off from the west, with the leader in it. Both sides have clients. "
+    "A partition isolates the leader in the east from the west. Both sides have clients. "
     "How many sides sell order 1?"
 )
 KEY = "primary"
@@ -41,20 +41,20 @@ def run(out: Output, environment: Environment) -> None:
     """Cut the leader off, sell on both sides, heal, and compare the nodes' states."""
     with _sides(environment) as sides:
         sides.east.put(KEY, "east")
-        out.act("the leader is cut off, and the others elect a new one")
+        out.act("the leader is cut off, and the other nodes elect a new leader")
         with environment.isolated(sides.old_leader):
-            out.say("the network", f"cuts {sides.old_leader}, the leader, off from the others")
+            out.say("the network", f"cuts {sides.old_leader}, the leader, off from its peers")
             leader, elected_s = environment.elected_without(sides.old_leader)
-            out.say("west", f"{leader} leads, after {elected_s:.2f} s")
+            out.say("west", f"{leader} is the new leader after {elected_s:.2f} s")
             sides.west.put(KEY, "west")
             out.say("west", "writes: the primary is now west (acknowledged by a majority)")
-            out.act("the naive way: ask the nearest node")
+            out.act("the naive program: read the nearest node's local state")
             naive = _sell(out, sides, naive_may_sell)
-            out.act("the store's way: ask a majority")
+            out.act("with kvraft: use a linearizable read, which needs a quorum")
             store = _sell(out, sides, store_may_sell)
             refusal, refused_s = _write_in_the_east(out, sides)
             written = _write_in_the_west(out, sides)
-        out.act("the link works again")
+        out.act("the partition is healed")
         lost, hashes = _compare(out, environment, sides, written)
 
     out.figure(f"orders sold twice, of {ORDERS}", naive=naive, store=store)
@@ -63,12 +63,12 @@ def run(out: Output, environment: Environment) -> None:
     out.figure(f"acknowledged writes lost, of {len(written)}", store=lost)
     out.figure("different states afterwards", store=hashes)
     out.check_naive(naive == ORDERS, "both sides believe that they are the primary, and both sell")
-    out.check_store(store == 0, "only one side sells: the other gets no answer")
+    out.check_store(store == 0, "only one side sells, because the other side's read fails")
     out.check_store(refusal is not None, "a write without a majority is never acknowledged")
-    out.check_store(lost == 0, "the west's acknowledged writes are all there afterwards")
+    out.check_store(lost == 0, "the west's acknowledged writes all survive the partition")
     out.check_store(hashes == 1, "all three nodes have the same state afterwards")
     out.close(
-        "A single node cannot know what the others decided: only a majority can answer.",
+        "An isolated node can have stale data: base decisions on linearizable reads.",
         "kv.get(key) is linearizable; consistency='serializable' is for data that may be stale",
     )
 
@@ -148,7 +148,7 @@ def _compare(
     lost = len(written.items() - found.items())
     out.say("east", f"reads {len(found)} orders of the west")
     digests = {each.digest for each in sides.west.state_hash().hashes}
-    out.say("the cluster", f"hash of the state on every node: {len(digests)} different")
+    out.say("the cluster", f"distinct state hashes among the nodes: {len(digests)}")
     return lost, len(digests)
 
 

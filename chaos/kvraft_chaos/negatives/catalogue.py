@@ -97,7 +97,7 @@ class Impatient(Performer):
             async with asyncio.timeout(self._patience_s):
                 return await super().perform(call)
         except TimeoutError:
-            told = f"no answer within {self._patience_s} s"
+            told = f"no response within {self._patience_s} s"
             return Answer("fail" if self._handlers[call.f].reads else "info", error=told)
 
 
@@ -131,7 +131,7 @@ _ALL = (
     ),
     Negative(
         name="no-fence",
-        sentence="nodes ignore fences, so a former holder of a lock can still write",
+        sentence="nodes ignore fencing tokens, so a former lock holder can still write",
         workload="fenced-counter",
         duration_ms=4_500,
         steps=(*_paused(0, 1, 2, at_ms=600), *_paused(3, 4, 5, at_ms=2_500)),
@@ -139,7 +139,7 @@ _ALL = (
     ),
     Negative(
         name="no-identity",
-        sentence="clients retry without an identity",
+        sentence="clients retry without a request ID",
         workload="append",
         duration_ms=4_000,
         steps=(Step(700, 2_500, "half-open", {"node": "all", "where": "clients"}),),
@@ -163,7 +163,7 @@ _ALL = (
     ),
     Negative(
         name="plain-pysyncobj",
-        sentence="plain PySyncObj: its own transport and journal, without kvraft's guards",
+        sentence="plain PySyncObj: its own transport and journal, without kvraft's checks",
         workload="register",
         duration_ms=5_000,
         steps=(Step(600, 4_100, "isolate-leader"),),

@@ -121,8 +121,8 @@ class Cost(Enum):
     """The effect of an active fault on the availability of the cluster."""
 
     NOTHING = "every node still serves"
-    MINORITY = "the affected nodes may be of no use, and the others are a majority"
-    MAJORITY = "there may be no majority that serves"
+    MINORITY = "the affected nodes may be unavailable, but the others are a quorum"
+    MAJORITY = "the cluster may lose its quorum"
 
 
 SHORTEST_MS = 1_000
@@ -258,7 +258,7 @@ class ReversibleFault(Fault):
         """Kill a node, and prevent its start until this fault ends."""
         if not cluster.running(node) and not cluster.holds.held(f"down {node}"):
             # a fault must not hide an unexpected exit
-            raise ClusterError(f"{node} ended by itself")
+            raise ClusterError(f"{node} exited unexpectedly")
         self.keep_down(cluster, node)
         if cluster.running(node):
             cluster.kill(node)

@@ -51,7 +51,7 @@ class _Isolated(ReversibleFault):
         node = resolve(cluster, self.role)
         self.affected = (node,)
         self.cut(cluster, around(node, cluster.names))
-        return f"{node} alone"
+        return f"{node} isolated"
 
 
 class IsolateLeader(_Isolated):
@@ -68,7 +68,7 @@ class IsolateFollower(_Isolated):
 
 class OneWay(ReversibleFault):
     name = "one-way"
-    sentence = "a node's messages do not reach the others (out), or theirs do not reach it (in)"
+    sentence = "all peer messages from a node (out) or to a node (in) are dropped"
     takes = taking(node=NodeOrRole(), direction=Choice(("in", "out")))
     costs = Cost.MINORITY
 
@@ -77,9 +77,9 @@ class OneWay(ReversibleFault):
         self.affected = (node,)
         if arguments["direction"] == "out":
             self.cut(cluster, links_out(cluster, node))
-            return f"nobody hears {node}"
+            return f"messages from {node} are dropped"
         self.cut(cluster, links_in(cluster, node))
-        return f"{node} hears nobody"
+        return f"messages to {node} are dropped"
 
 
 class Bridge(ReversibleFault):

@@ -120,14 +120,14 @@ def read_plan(path: Path, nodes: Sequence[str] | None = None) -> Plan:
     except OSError as error:
         raise PlanError(f"{path}: cannot be read: {error.strerror}") from error
     except UnicodeDecodeError as error:
-        raise PlanError(f"{path}: not UTF-8: save it as such") from error
+        raise PlanError(f"{path}: the file is not UTF-8: convert it to UTF-8") from error
     except (ValueError, RecursionError) as error:
         raise PlanError(f"{path}: not JSON: {error}") from error
     plan = parse_plan(given, str(path))
     if nodes is not None and plan.nodes != tuple(nodes):
         raise PlanError(
-            f"{path}: a plan for {len(plan.nodes)} nodes ({', '.join(plan.nodes)}), "
-            f"and there are {len(nodes)} ({', '.join(nodes)})"
+            f"{path}: the plan is for {len(plan.nodes)} nodes ({', '.join(plan.nodes)}), "
+            f"but the cluster has {len(nodes)} ({', '.join(nodes)})"
         )
     return plan
 
@@ -163,14 +163,14 @@ def _step(given: Any, where: str, names: tuple[str, ...], duration_ms: int) -> S
     at_ms = _integer(given["at_ms"], f"{where}: at_ms", 0, duration_ms)
     for_ms = _integer(given["for_ms"], f"{where}: for_ms", 1, duration_ms)
     if at_ms + for_ms > duration_ms:
-        raise PlanError(f"{where}: it ends at {at_ms + for_ms} ms, the run at {duration_ms} ms")
+        raise PlanError(f"{where}: ends at {at_ms + for_ms} ms, after the run ({duration_ms} ms)")
     arguments = given.get("arguments", {})
     if not isinstance(arguments, dict):
         raise PlanError(f"{where}: arguments: an object is needed, not {_short(arguments)}")
     takes = FAULTS[fault].takes
     for name in arguments:
         if name not in takes:
-            raise PlanError(f"{where}: {fault} takes no {name!r}")
+            raise PlanError(f"{where}: {fault} has no argument {name!r}")
     for name, argument in takes.items():
         if name not in arguments:
             raise PlanError(f"{where}: {fault} needs {name!r}")
@@ -184,7 +184,7 @@ def known_fault(fault: Any, where: str) -> str:
     """Return the name if it names a fault, and raise PlanError otherwise."""
     if isinstance(fault, str) and fault in FAULTS:
         return fault
-    raise PlanError(f"{where}: unknown fault {_short(fault)}; known are {', '.join(FAULTS)}")
+    raise PlanError(f"{where}: unknown fault {_short(fault)}; use one of {', '.join(FAULTS)}")
 
 
 def _fields(given: Any, shape: type[Plan | Step], where: str, optional: set[str]) -> Any:
@@ -203,7 +203,7 @@ def _fields(given: Any, shape: type[Plan | Step], where: str, optional: set[str]
 def _text(value: Any, where: str) -> str:
     if isinstance(value, str):
         return value
-    raise PlanError(f"{where}: a text is needed, not {_short(value)}")
+    raise PlanError(f"{where}: a string is needed, not {_short(value)}")
 
 
 def _integer(value: Any, where: str, low: int | None = None, high: int | None = None) -> int:

@@ -20,7 +20,7 @@ PAUSE_MS = 2_500
 
 class Kill(ReversibleFault):
     name = "kill"
-    sentence = "kill -9 of a node, which restarts when this heals"
+    sentence = "kill -9 of a node, which restarts when the fault is healed"
     costs = Cost.MINORITY
     takes = taking(node=NodeOrRole())
 
@@ -114,7 +114,7 @@ class LoopClient:
 
 class PauseClient(ReversibleFault):
     name = "pause-client"
-    sentence = "a client pauses for longer than its lease, then continues unaware of it"
+    sentence = "a client pauses for longer than its lease, then continues as before"
     takes = taking(client=Number(0, 99))
     shortest_ms = PAUSE_MS
 
@@ -142,7 +142,7 @@ DAY_SECONDS = 86_400
 
 class ClockJump(ReversibleFault):
     name = "clock-jump"
-    sentence = "a node's wall clock jumps forwards or backwards, and back when this heals"
+    sentence = "a node's wall clock jumps forwards or backwards until the fault is healed"
     takes = taking(
         node=NodeOrRole(),
         by_s=Number(-3_600, 3_600, least=-365 * DAY_SECONDS, most=365 * DAY_SECONDS),
@@ -254,14 +254,14 @@ class Rejoin(ReversibleFault):
     """Wipes one node at a time, because wiping two disks could lose acknowledged writes."""
 
     name = "rejoin"
-    sentence = "a node is killed and loses its disk; it returns with --rejoin when this heals"
+    sentence = "a node is killed and its data is deleted; it then restarts with --rejoin"
     costs = Cost.MINORITY
     takes = taking(node=NodeOrRole(("follower",)))
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         empty = cluster.without_disk()
         if empty:
-            return f"nobody: {empty[0]} has not got everything back yet"
+            return f"nobody: {empty[0]} is still rejoining"
         node = resolve(cluster, arguments["node"])
         disk = cluster.disk(node)
         self.affected = (node,)

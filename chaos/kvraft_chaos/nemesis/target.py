@@ -161,11 +161,11 @@ class Target(ABC):
     def set_clock(self, name: str, seconds: int) -> None:
         """Offset a node's wall clock by this number of seconds."""
         del seconds
-        raise Unsupported(f"the clock of {name} is out of reach")
+        raise Unsupported(f"the clock of {name} cannot be controlled")
 
     def disk(self, name: str) -> NodeDisk:
         """Return the disk of a node."""
-        raise Unsupported(f"the disk of {name} is out of reach")
+        raise Unsupported(f"the disk of {name} cannot be controlled")
 
     def without_disk(self) -> list[str]:
         """Return the nodes whose data was deleted and that have not finished rejoining."""

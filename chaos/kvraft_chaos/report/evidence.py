@@ -137,5 +137,5 @@ def _verdict(directory: RunDirectory) -> Mapping[str, Any]:
     except ValueError as error:
         raise HistoryError(f"{directory.verdict}: not JSON: {error}") from error
     if not isinstance(given, dict):
-        raise HistoryError(f"{directory.verdict}: a verdict is an object")
+        raise HistoryError(f"{directory.verdict}: the verdict must be a JSON object")
     return given

@@ -258,7 +258,7 @@ def write_plots(directory: RunDirectory) -> None:
 
 def latency(evidence: Evidence) -> str:
     """Plot each operation's latency on a logarithmic scale, with the median and 99th percentile."""
-    drawing = Drawing("Time from request to answer", _described(evidence))
+    drawing = Drawing("Latency", _described(evidence))
     frame = framed(drawing, evidence)
     ended = [pair for pair in paired(evidence.events) if pair.completion is not None]
     low, high = _decades([_millis(pair) for pair in ended])
@@ -293,7 +293,7 @@ def latency(evidence: Evidence) -> str:
 
 def rate(evidence: Evidence) -> str:
     """Plot the completed operations per second, stacked by outcome."""
-    drawing = Drawing("Operations a second", _described(evidence))
+    drawing = Drawing("Operations per second", _described(evidence))
     frame = framed(drawing, evidence)
     step = max(nice_step(frame.seconds, BINS_MAX), 0.1)
     bins = [dict.fromkeys(TYPES, 0) for _ in range(math.ceil(frame.seconds / step))]

@@ -160,11 +160,11 @@ def load_marks(path: Path) -> list[Mark]:
 
 def _mark(given: Any, where: str) -> Mark:
     if not isinstance(given, dict) or given.keys() - Mark.__dataclass_fields__.keys():
-        raise HistoryError(f"{where}: no mark: {json.dumps(given)[:80]}")
+        raise HistoryError(f"{where}: invalid record: {json.dumps(given)[:80]}")
     if given.get("type") not in MARK_TYPES:
-        raise HistoryError(f"{where}: unknown type of mark {given.get('type')!r}")
+        raise HistoryError(f"{where}: unknown record type {given.get('type')!r}")
     if not isinstance(given.get("time_ns"), int) or not isinstance(given.get("name"), str):
-        raise HistoryError(f"{where}: a mark has a time_ns and a name")
+        raise HistoryError(f"{where}: a record needs a time_ns and a name")
     nodes = given.get("nodes", [])
     if not isinstance(nodes, list) or not all(isinstance(node, str) for node in nodes):
         raise HistoryError(f"{where}: nodes: names are needed, not {nodes!r}")
@@ -176,7 +176,7 @@ def _mark(given: Any, where: str) -> Mark:
 
 
 def _upgraded(mark: Mark) -> Mark:
-    """Convert a `strike` record of kvraft 0.3, which has its result only as a prefix of `detail`."""
+    """Convert a `strike` record of kvraft 0.3, whose result is only a prefix of `detail`."""
     prefix = mark.detail.partition(":")[0]
     if mark.type == "strike" and mark.value is None and prefix in ("skipped", "failed"):
         return replace(mark, value=Injection(prefix))
@@ -188,13 +188,13 @@ def _problem(mark: Mark) -> str | None:
     if not isinstance(mark.stroke, int | None):
         return f"stroke: a number is needed, not {mark.stroke!r}"
     if not isinstance(mark.detail, str):
-        return f"detail: a text is needed, not {mark.detail!r}"
+        return f"detail: a string is needed, not {mark.detail!r}"
     if mark.type in VALUES and not isinstance(mark.value, int):
-        return f"a {mark.type} has {VALUES[mark.type]}, not {mark.value!r}"
+        return f"a {mark.type} record needs {VALUES[mark.type]}, not {mark.value!r}"
     if mark.type == "phase" and not isinstance(mark.value, str | None):
-        return f"a phase has a text or nothing, not {mark.value!r}"
+        return f"a phase record needs a string or null, not {mark.value!r}"
     if mark.type == "recovered" and not _is_measured(mark.value):
-        return f"recovered has leader_ms and operations_ms, not {mark.value!r}"
+        return f"a recovered record needs leader_ms and operations_ms, not {mark.value!r}"
     return None
 
 

@@ -77,12 +77,12 @@ def crashes(logs: Logs, marks: Sequence[Mark], nodes: Iterable[str] = ()) -> Fin
     if found:
         return Finding("crashes", Verdict.INVALID, "; ".join(found[:SHOWN]))
     if operated_at(marks) is not None:
-        return Finding("crashes", Verdict.NOT_LOOKED_AT, "the logs of the nodes are out of reach")
+        return Finding("crashes", Verdict.NOT_LOOKED_AT, "the external nodes' logs are unavailable")
     missing = [name for name in nodes if name not in logs]
     if missing:
-        words = f"there is no log of {', '.join(missing)}: a run that was killed leaves none"
+        words = f"there is no log of {', '.join(missing)}: the run may have been killed"
         return Finding("crashes", Verdict.UNKNOWN, words)
-    return Finding("crashes", Verdict.VALID, f"the logs of {len(logs)} nodes show none")
+    return Finding("crashes", Verdict.VALID, f"the logs of {len(logs)} nodes show no crash")
 
 
 def operated_at(marks: Iterable[Mark]) -> str | None:
@@ -110,7 +110,9 @@ def states(events: Iterable[Event], nodes: Sequence[str]) -> Finding:
     if missing:
         return Finding("states", Verdict.UNKNOWN, f"no state hash of {', '.join(missing)}")
     return Finding(
-        "states", Verdict.VALID, f"{len(hashes)} nodes hold the same: {next(iter(by_digest))}"
+        "states",
+        Verdict.VALID,
+        f"{len(hashes)} nodes have the same state hash: {next(iter(by_digest))}",
     )
 
 
@@ -118,24 +120,24 @@ def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
     """Check that the run reached its last phase, and injected at least one planned fault."""
     phases = [mark.name for mark in marks if mark.type == "phase"]
     if "end" not in phases:
-        last = phases[-1] if phases else "nothing"
-        return Finding("complete", Verdict.UNKNOWN, f"the run broke off during {last}")
+        last = phases[-1] if phases else "starting"
+        return Finding("complete", Verdict.UNKNOWN, f"the run stopped early, in phase {last}")
     struck = {
         mark.stroke
         for mark in marks
         if mark.type == "strike" and mark.value not in (Injection.SKIPPED, Injection.FAILED)
     }
     if planned and not struck:
-        return Finding("complete", Verdict.UNKNOWN, f"none of {planned} faults struck")
-    words = f"clients ran, {len(struck)} of {planned} faults struck and healed, finals were read"
+        return Finding("complete", Verdict.UNKNOWN, f"none of {planned} faults was injected")
+    words = f"the run finished; {len(struck)} of {planned} faults were injected and healed"
     return Finding("complete", Verdict.VALID, words)
 
 
 def share(operations: int, unknown: int) -> Finding:
     """Check that enough outcomes are known for the verdict to be meaningful."""
-    sentence = f"{unknown} of {operations} operations are unknown"
+    sentence = f"{unknown} of {operations} operations have an unknown outcome"
     if not operations:
-        return Finding("unknown-share", Verdict.UNKNOWN, "nothing was asked")
+        return Finding("unknown-share", Verdict.UNKNOWN, "the history has no operations")
     if unknown > UNKNOWN_SHARE_MAX * operations:
         return Finding("unknown-share", Verdict.UNKNOWN, f"{sentence}: more than a tenth")
     return Finding("unknown-share", Verdict.VALID, sentence)
@@ -183,9 +185,9 @@ def recovered(found: Recovery, marks: Iterable[Mark]) -> Finding:
     """Check that the cluster recovered within the allowed times."""
     mark = next((each for each in marks if each.type == "recovered"), None)
     if mark is None:
-        return Finding("recovery", Verdict.UNKNOWN, "the run broke off before it was measured")
+        return Finding("recovery", Verdict.UNKNOWN, "the run stopped before recovery was measured")
     if mark.nodes:
-        return _late(f"after the last heal no answer from {', '.join(mark.nodes)}", mark)
+        return _late(f"no response from {', '.join(mark.nodes)} after the last heal", mark)
     leader = _compared(found["leader_ms"], LEADER_MS, "a leader")
     served = _compared(found["operations_ms"], OPERATIONS_MS, "all new operations succeed")
     late = [words for words, in_time in (leader, served) if not in_time]
@@ -199,7 +201,7 @@ def _late(words: str, mark: Mark) -> Finding:
     percent = mark.value.get("processor_percent")
     if percent is None or percent >= STARVED_PERCENT:
         return Finding("recovery", Verdict.INVALID, words)
-    busy = f"the machine is too busy: nodes had {percent} % of the processor time they asked for"
+    busy = f"the machine is too busy: nodes got {percent} % of the CPU time they needed"
     return Finding("recovery", Verdict.UNKNOWN, f"{words}; {busy}")
 
 
@@ -311,7 +313,7 @@ def _by_workload(name: str, events: Sequence[Event]) -> list[Finding]:
     try:
         return WORKLOADS[name]().check(events)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
-        raise HistoryError(f"this is no history of {name}: {error!r}") from error
+        raise HistoryError(f"the history does not fit the workload {name}: {error!r}") from error
 
 
 def _read(
@@ -323,7 +325,7 @@ def _read(
         raise RunError(f"there is no directory {directory.path}")
     for path in (directory.plan, directory.history, directory.faults):
         if not path.is_file():
-            raise RunError(f"{directory.path} is no run: {path.name} is missing")
+            raise RunError(f"{directory.path} is not a run directory: {path.name} is missing")
     try:
         plan = known(read_plan(directory.plan))
     except PlanError as error:
@@ -362,22 +364,17 @@ def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> 
     good = [each for each in judgement.findings if each.verdict is Verdict.VALID]
     for finding in judgement.findings:
         if finding.verdict is not Verdict.VALID or verbose:
-            yield Text.assemble("  ", _coloured(finding.verdict), f"  {_line(finding)}")
+            line = f"  {finding.checker}: {finding.sentence}"
+            yield Text.assemble("  ", _coloured(finding.verdict), line)
     if good and not verbose:
         yield Text.assemble("  ", _coloured(Verdict.VALID), f"  {_names(good)}")
     look = directory.timeline if directory.timeline.exists() else directory.path
-    yield Text(f"  look    {printable(str(look))}")
+    yield Text(f"  report  {printable(str(look))}")
     yield Text(f"  repeat  {printable(judgement.command)}")
 
 
 def _coloured(verdict: Verdict) -> tuple[str, str]:
     return f"{verdict.value:<7}", COLOURS[verdict]
-
-
-def _line(finding: Finding) -> str:
-    sentence = finding.sentence.removeprefix(f"{finding.verdict.value}: ")
-    where = f" {finding.key}" if finding.key and not sentence.startswith(finding.key) else ""
-    return f"{finding.checker}{where}: {sentence}"
 
 
 def _names(findings: list[Finding]) -> str:

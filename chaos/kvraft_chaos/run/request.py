@@ -54,7 +54,7 @@ class Request:
         """Generate or read the plan. Raise RunError if an option is invalid."""
         plan = self._plan()
         if plan.http and self.names is not None:
-            raise RunError("--http is for a private cluster: not with --endpoints")
+            raise RunError("--http cannot be combined with --endpoints")
         return plan
 
     def _plan(self) -> Plan:
@@ -65,7 +65,9 @@ class Request:
             if self.plan is not None:
                 given = (self.workload, self.faults, self.seconds, self.seed, self.negative)
                 if self.storm or self.http or any(each is not None for each in given):
-                    raise RunError("--plan says it all: give no workload, faults, duration or seed")
+                    raise RunError(
+                        "--plan excludes options for workload, faults, duration and seed"
+                    )
                 return self._checked(known(read_plan(self.plan, names)))
             if self.negative is not None:
                 return self._checked(self._negative(self.negative, names))
@@ -75,7 +77,7 @@ class Request:
 
     def _drawn(self, names: tuple[str, ...]) -> Plan:
         if self.workload is None:
-            raise RunError(f"give --workload: one of {', '.join(WORKLOADS)}; --list explains")
+            raise RunError(f"--workload is required: one of {', '.join(WORKLOADS)} (see --list)")
         seed, faults = self._seed(), self.faults
         if faults is None:
             missing = unsupported(DEFAULT_FAULTS)
@@ -108,15 +110,15 @@ class Request:
         for fault in faults:
             if fault in FAULTS and fault not in self.possible:
                 there = ", ".join(self.possible)
-                raise RunError(f"{fault} is not possible here; with these --on there are {there}")
+                raise RunError(f"{fault} is not possible with these --on commands: use {there}")
 
     def _negative(self, name: str, names: tuple[str, ...]) -> Plan:
         """Return the fixed plan of a negative control."""
         negative = NEGATIVES.get(name)
         if negative is None:
-            raise RunError(f"unknown negative {name!r}: one of {', '.join(NEGATIVES)}")
+            raise RunError(f"unknown negative control {name!r}: one of {', '.join(NEGATIVES)}")
         if self.storm or self.faults is not None or self.seconds is not None:
-            raise RunError("--negative brings its own plan: give no faults and no duration")
+            raise RunError("--negative has its own plan: omit --faults, --storm and --duration")
         if self.workload not in (None, negative.workload):
             raise RunError(f"--negative {name} is for --workload {negative.workload}")
         return Plan(
@@ -146,7 +148,7 @@ def known(plan: Plan) -> Plan:
     if plan.workload not in WORKLOADS:
         raise RunError(f"unknown workload {plan.workload!r}: one of {', '.join(WORKLOADS)}")
     if plan.negative is not None and plan.negative not in NEGATIVES:
-        raise RunError(f"unknown negative {plan.negative!r}: one of {', '.join(NEGATIVES)}")
+        raise RunError(f"unknown negative control {plan.negative!r}: one of {', '.join(NEGATIVES)}")
     return plan
 
 

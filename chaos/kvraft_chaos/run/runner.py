@@ -121,7 +121,7 @@ class Process:
     async def call(self, call: Call) -> Answer:
         """Perform one operation, and record its invocation and completion."""
         self._recorder.record(self._number, "invoke", call.f, key=call.key, value=call.argument)
-        answer = Answer("info", error="it never came back")
+        answer = Answer("info", error="the call was cancelled before it returned")
         try:
             answer = await self._performer.perform(call)
         finally:  # a call that is cancelled at the end of the run is recorded as unknown
@@ -196,7 +196,7 @@ class Client:
             return False
         if self.failed:
             error = self._work.exception()
-            raise RunError(f"client {self.name} broke: {error!r}") from error
+            raise RunError(f"client {self.name} failed: {error!r}") from error
         return True
 
     async def _live(self) -> None:
@@ -471,7 +471,7 @@ class Runner:
         if nemesis.is_alive():
             raise RunError(f"the faults are not healed after {NEMESIS_SECONDS:g} s")
         if errors:
-            raise RunError(f"the nemesis broke: {errors[0]}") from errors[0]
+            raise RunError(f"fault injection failed: {errors[0]}") from errors[0]
 
     def _recover(self) -> None:
         """Wait until all nodes respond after the last heal, then measure the recovery."""

@@ -60,8 +60,8 @@ def served(silence: Silence | None, marks: Iterable[Mark]) -> list[Finding]:
     if not _is_measured(marks):
         return []
     if silence is None:
-        return [Finding("served", Verdict.VALID, "there never was a majority during the faults")]
-    words = f"with a majority, clients waited at most {silence.ms} ms for a success"
+        return [Finding("served", Verdict.VALID, "there was no quorum during the faults")]
+    words = f"with a quorum available, clients waited at most {silence.ms} ms for a success"
     words += f" ({SILENT_MS} allowed)"
     if silence.ms <= SILENT_MS:
         return [Finding("served", Verdict.VALID, words)]

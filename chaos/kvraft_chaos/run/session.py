@@ -37,7 +37,7 @@ def found_proxies() -> Iterator[Proxies]:
 def make_directory(path: Path) -> RunDirectory:
     """Create the run directory, and point the symbolic link `latest` in its parent to it."""
     if path.exists() and (not path.is_dir() or any(path.iterdir())):
-        raise RunError(f"{path} is there already, and not empty")
+        raise RunError(f"{path} already exists and is not empty: choose another --out")
     path.mkdir(parents=True, exist_ok=True)
     latest = path.parent / LATEST
     if latest.is_symlink() or not latest.exists():

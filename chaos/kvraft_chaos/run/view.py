@@ -161,7 +161,7 @@ def line(mark: Mark, score: Score) -> str:
 def panel(title: str, score: Score) -> Panel:
     """Render the state of the run as a panel."""
     head = Table.grid(padding=(0, 3))
-    leader = f"{score.leader} (term {score.term})" if score.leader else "nobody yet"
+    leader = f"{score.leader} (term {score.term})" if score.leader else "none yet"
     head.add_row(
         Text.assemble(("phase ", "dim"), (score.phase, "bold")),
         Text.assemble(("leader ", "dim"), (leader, "bold")),

@@ -169,7 +169,7 @@ class Append(Workload):
     """
 
     name = "append"
-    sentence = "appends and additions, retried until they are answered; each takes effect once"
+    sentence = "appends and additions, retried until a response arrives; each takes effect once"
 
     def __init__(self) -> None:
         self._calls = count()
@@ -253,7 +253,7 @@ class Bank(Workload):
     """The transaction's own condition refuses a transfer that the payer cannot afford."""
 
     name = "bank"
-    sentence = "transfers in transactions; the sum never changes, no overdraft, nothing twice"
+    sentence = "transfers in transactions; the sum never changes, no overdrafts, no duplicates"
 
     def __init__(self) -> None:
         self._transfers = count()

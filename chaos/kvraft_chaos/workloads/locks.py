@@ -34,7 +34,7 @@ class Lease(Workload):
     """Clients renew a lease a few times, then stop and poll its keys until they are deleted."""
 
     name = "lease"
-    sentence = "keys on leases: expire never early, barely late, and all in one revision"
+    sentence = "leased keys never expire early or very late, and are deleted in one revision"
     clients = 10
 
     def script(self, number: int, chance: Random) -> Script:

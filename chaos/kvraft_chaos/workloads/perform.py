@@ -350,7 +350,7 @@ def _clause(clause: Sequence[Any]) -> Condition:
         case [target, key, comparison, operand]:
             compared: Condition = COMPARISONS[comparison](TARGETS[target](key), operand)
             return compared
-    raise ValueError(f"no clause: {clause!r}")
+    raise ValueError(f"invalid clause: {clause!r}")
 
 
 def _steps(steps: Sequence[Sequence[Any]]) -> list[Operation]:
@@ -383,7 +383,7 @@ def _result_json(result: OperationResult) -> dict[str, Any]:
             return {"value": entry.value.decode()}
         case PutResult() | UpdateResult():
             return {}
-    raise ValueError(f"no step of a script answers {result!r}")
+    raise ValueError(f"unexpected transaction result: {result!r}")
 
 
 # -- The store's change log for a prefix, which shows the outcome of every write
@@ -451,7 +451,7 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         try:
             watch.check()
             if watch.begins is None:
-                raise Unavailable("the watch did not begin in time")
+                raise Unavailable("the watch was not established in time")
         except KvraftError:
             await resources.watches.pop(prefix).close()
             raise
@@ -688,7 +688,7 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             fate = await self._settled(unknown)
             if isinstance(fate, NeverApplied):
-                raise Abandoned(f"never applied, by the store's word: {unknown}") from unknown
+                raise Abandoned(f"the store confirmed it was never applied: {unknown}") from unknown
         done = fate.result if isinstance(fate, Applied) else None
         return isinstance(done, TxnResult) and done.succeeded
 
@@ -743,7 +743,7 @@ class Performer:
         handler = self._handlers.get(call.f)
         if handler is None:
             raise ValueError(
-                f"nobody performs {call.f!r}: one of {', '.join(sorted(self._handlers))}"
+                f"unknown operation {call.f!r}: use one of {', '.join(sorted(self._handlers))}"
             )
         try:
             return Answer("ok", handler.tell(await handler.ask(call)))
@@ -762,7 +762,7 @@ class Performer:
         try:
             fate = await self._client.outcome(unknown.identity, timeout=SETTLE_SECONDS)
         except KvraftError as error:
-            return Answer("info", error=f"{words}; asked what became of it: {_words(error)}")
+            return Answer("info", error=f"{words}; resolving the outcome failed: {_words(error)}")
         return _answer(handler, fate)
 
 
@@ -775,7 +775,7 @@ def _answer(handler: CallHandler, fate: Applied | Refused | NeverApplied) -> Ans
         case Refused():
             return Answer("fail", error=f"{fate.reason}: {fate.message}")
         case NeverApplied():
-            return Answer("fail", error="never applied, and never will be, by the store's word")
+            return Answer("fail", error="the store confirmed that the call will never be applied")
 
 
 def _words(error: Exception) -> str:

@@ -42,13 +42,16 @@ def test_a_log_of_transfers_is_valid():
 @pytest.mark.parametrize(
     ("log", "words"),
     [
-        (MOVED[:1], "the sum was 20 and is 14 at 3"),
-        ([Change(3, "bank/account/0", None)], "the sum was 20 and is 10 at 3"),
+        (MOVED[:1], "the sum changed from 20 to 14 at revision 3"),
+        ([Change(3, "bank/account/0", None)], "the sum changed from 20 to 10 at revision 3"),
         (
             [Change(3, "bank/account/0", "-1"), Change(3, "bank/account/1", "21")],
-            "bank/account/0 is -1 at 3",
+            "bank/account/0 is -1 at revision 3",
         ),
-        ([*MOVED, Change(4, "bank/transfer/1", "0 1 6")], "bank/transfer/1 was made again at 4"),
+        (
+            [*MOVED, Change(4, "bank/transfer/1", "0 1 6")],
+            "bank/transfer/1 was applied again at revision 4",
+        ),
     ],
 )
 def test_a_wrong_log_is_invalid(log, words):
@@ -90,4 +93,4 @@ def test_a_balance_that_is_no_number_is_invalid():
     entries = [[key, "torn", revision] for key, _, revision in listed.value["entries"]]
     finding = check_bank(events_with(listed.index, {"entries": entries}))
     assert finding.verdict is Verdict.INVALID
-    assert "a balance is no number" in finding.sentence
+    assert "a balance is not a number" in finding.sentence

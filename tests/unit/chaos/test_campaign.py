@@ -21,6 +21,7 @@ from kvraft_chaos.campaign import (
     rows,
     run_history,
 )
+from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 ASKED = HistorySettings(5, "bank", ("kill",), 6.0)
@@ -193,8 +194,8 @@ def test_a_terminal_has_a_bar_and_keeps_what_is_not_valid():
     out = StringIO()
     console = Console(file=out, force_terminal=True, width=100, color_system=None)
     with campaign._progress(console, 2) as report:
-        report("seed 1 bank: valid")
-        report("seed 2 lock: invalid one holder: two at a time")
+        report("seed 1 bank: valid", Verdict.VALID)
+        report("seed 2 lock: invalid one holder: two at a time", Verdict.INVALID)
 
     assert "2/2" in out.getvalue()
     erased = "\x1b[2K"  # what stays begins where the bar was

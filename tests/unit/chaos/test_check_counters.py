@@ -31,7 +31,8 @@ def test_increments_counted_once_are_valid():
     assert verdict(history) == (
         Verdict.VALID,
         (
-            "3 increments: 3 acknowledged, and 0 of 0 unknown ones, which the log settled; "
+            "3 increments: 3 acknowledged, and 0 of 0 with an unknown outcome found "
+            "in the change log; "
             "each counts once"
         ),
     )
@@ -44,7 +45,7 @@ def test_an_unknown_increment_is_settled_by_the_log(logged, settled):
     history.log("counter/", *HONEST[:logged])
     found, sentence = verdict(history)
     assert found is Verdict.VALID
-    assert f"{settled} of 1 unknown" in sentence
+    assert f"{settled} of 1 with an unknown outcome" in sentence
 
 
 @pytest.mark.parametrize(
@@ -53,10 +54,10 @@ def test_an_unknown_increment_is_settled_by_the_log(logged, settled):
         ([(2, KEY, "1 a"), (3, KEY, "1 b")], None, "lost"),
         ([(2, KEY, "1 a"), (3, KEY, "3 b")], None, "lost"),
         ([(2, KEY, "2 a")], None, "over nothing"),
-        ([(2, KEY, "1 a"), (3, KEY, "2 b")], [(2, KEY, "1 a")], "nowhere"),
+        ([(2, KEY, "1 a"), (3, KEY, "2 b")], [(2, KEY, "1 a")], "is not in the log"),
         ([(2, KEY, "1 a"), (3, KEY, "2 b")], [(2, KEY, "1 a"), (4, KEY, "2 b")], "revision 4"),
-        ([(2, KEY, "1 a")], [(2, KEY, "1 a"), (3, KEY, "2 x")], "nobody wrote"),
-        ([(2, KEY, "1 a")], [(2, KEY, "1 a"), (3, KEY, None)], "nobody wrote"),
+        ([(2, KEY, "1 a")], [(2, KEY, "1 a"), (3, KEY, "2 x")], "no client wrote"),
+        ([(2, KEY, "1 a")], [(2, KEY, "1 a"), (3, KEY, None)], "no client wrote"),
     ],
 )
 def test_a_lost_or_invented_increment_is_invalid(told, log, word):
@@ -72,7 +73,7 @@ def test_an_increment_counted_twice_is_invalid():
     history.log("counter/", (2, KEY, "1 a"), (3, KEY, "1 a"))
     found, sentence = verdict(history)
     assert found is Verdict.INVALID
-    assert "one increment twice" in sentence
+    assert "applied twice" in sentence
 
 
 def test_a_refused_increment_that_counts_is_invalid():

@@ -43,7 +43,7 @@ def test_writes_of_successive_holders_are_valid():
     history.ok({"held": False}, "check_fence", NAME, token=1)
     assert verdict(history) == (
         Verdict.VALID,
-        "2 fenced writes accepted, 1 refused for a stale token, all rightly",
+        "2 fenced writes accepted, 1 correctly rejected as stale",
     )
 
 
@@ -146,7 +146,7 @@ def test_a_refusal_before_the_end_of_the_lease_is_invalid():
     refused(history, 1)
     found, sentence = verdict(history)
     assert found is Verdict.INVALID
-    assert "at least 349 ms before its time was over" in sentence
+    assert "at least 349 ms before the lock could expire" in sentence
 
 
 @pytest.mark.parametrize("ms", [960, 1_500])
@@ -180,9 +180,9 @@ def test_a_failure_for_another_reason_is_no_refusal():
     ("logged", "word"),
     [
         ([(2, KEY, "v"), (3, KEY, "r")], "'r' of guarded/lock/a was refused"),
-        ([], "stands in the log nowhere"),
-        ([(2, KEY, "v"), (3, KEY, "g")], "which nobody wrote"),
-        ([(2, KEY, "v"), (3, KEY, "v")], "stands in the log at revision 3"),
+        ([], "but is not in the log"),
+        ([(2, KEY, "v"), (3, KEY, "g")], "which no client wrote"),
+        ([(2, KEY, "v"), (3, KEY, "v")], "is logged at revision 3"),
     ],
     ids=["refused", "accepted", "nobody's", "twice"],
 )

@@ -52,8 +52,8 @@ def test_a_lease_that_lasts_its_ttl_is_valid_and_its_lateness_is_reported():
     found, sentence = times(history)
     assert found is Verdict.VALID
     assert sentence == (
-        "1 of 1 leases were seen to run out, none early; the latest between 89 and 220 ms late, "
-        "faults included"
+        "1 of 1 leases were seen to expire, none early; the largest delay was 89 to 220 ms, "
+        "including periods with faults"
     )
 
 
@@ -69,7 +69,7 @@ def test_a_lease_that_ends_early_is_invalid(sign):
         history.fail("[LEASE_NOT_FOUND]", "put_leased", "lease/x", value="x", lease_id=7)
     found, sentence = times(history)
     assert found is Verdict.INVALID
-    assert "lease 7 (TTL 1000 ms) was over" in sentence
+    assert "lease 7 (TTL 1000 ms) expired" in sentence
 
 
 @pytest.mark.parametrize("sign", ["same key", "other key", "keep_alive"])
@@ -84,7 +84,7 @@ def test_a_lease_that_exists_again_after_its_end_is_invalid(sign):
     found, sentence = times(history)
     assert found is Verdict.INVALID
     if sign != "keep_alive":  # a renewal promises a whole TTL, so it was over early
-        assert "lives (event 9) after it was over" in sentence
+        assert "existed again (event 9) after it had expired" in sentence
 
 
 def test_a_read_concurrent_with_the_expiry_may_see_the_key():
@@ -136,7 +136,7 @@ def test_an_unanswered_revoke_may_have_ended_the_lease(ending):
     looked(history, KEYS[0], sent=200, ended=210, there=False)
     found, sentence = times(history)
     assert found is Verdict.UNKNOWN
-    assert sentence == "no lease was seen to run out"
+    assert sentence == "no lease expiry was observed"
 
 
 def test_a_revoke_does_not_excuse_an_earlier_early_end():
@@ -195,7 +195,7 @@ def keys(history):
 def test_keys_deleted_in_one_revision_are_valid():
     history = granted()
     history.log(PREFIX, *WRITTEN, *ENDED)
-    assert keys(history) == (Verdict.VALID, "2 keys went, those of each lease in one revision")
+    assert keys(history) == (Verdict.VALID, "2 keys were deleted, in one revision for each lease")
 
 
 def test_without_the_log_the_result_is_unknown():
@@ -212,7 +212,7 @@ def test_keys_deleted_in_several_revisions_are_invalid(ends):
     history.log(PREFIX, *WRITTEN, *ends)
     found, sentence = keys(history)
     assert found is Verdict.INVALID
-    assert "took its keys in parts" in sentence
+    assert "was not deleted atomically" in sentence
 
 
 def test_a_key_with_an_unknown_write_may_be_missing():
@@ -238,7 +238,7 @@ def test_an_acknowledged_write_missing_in_the_log_is_invalid():
     history.log(PREFIX, WRITTEN[0], (4, KEYS[0], None))
     found, sentence = keys(history)
     assert found is Verdict.INVALID
-    assert "nowhere" in sentence
+    assert "is not in the log" in sentence
 
 
 def test_a_logged_write_that_nobody_sent_is_invalid():
@@ -246,4 +246,4 @@ def test_a_logged_write_that_nobody_sent_is_invalid():
     history.log(PREFIX, *WRITTEN, *ENDED, (9, "lease/9-9/0", "ghost"))
     found, sentence = keys(history)
     assert found is Verdict.INVALID
-    assert "which nobody wrote" in sentence
+    assert "which no client wrote" in sentence

@@ -40,7 +40,7 @@ def test_successive_holders_are_valid():
     release(history, 2, at=500)
     assert exclusion(history) == (
         Verdict.VALID,
-        "2 holds of 1 locks, never two of one at a time",
+        "2 grants of 1 locks, never two holders at once",
     )
 
 
@@ -210,7 +210,7 @@ def test_growing_tokens_are_valid_and_concurrent_ones_in_any_order():
     acquire(history, 4)
     finding = check_tokens(history.events)
     assert finding.verdict is Verdict.VALID
-    assert finding.sentence == "3 tokens, each above those before it"
+    assert finding.sentence == "3 tokens, each larger than earlier ones"
 
 
 @pytest.mark.parametrize("name", [NAME, "lock/b"])
@@ -222,7 +222,7 @@ def test_a_token_granted_twice_is_invalid_for_any_lock(name):
     history.end(second, "ok", {"token": 3})
     finding = check_tokens(history.events)
     assert finding.verdict is Verdict.INVALID
-    assert "token 3 was given twice" in finding.sentence
+    assert "token 3 was granted twice" in finding.sentence
     assert finding.contradiction == (0, 2, 1, 3)
 
 
@@ -233,4 +233,4 @@ def test_a_smaller_token_after_a_larger_one_is_invalid():
     acquire(history, 6)
     finding = check_tokens(history.events)
     assert finding.verdict is Verdict.INVALID
-    assert "token 6 of lock/a was asked for after token 9 of lock/b" in finding.sentence
+    assert "token 6 of lock/a was requested after token 9 of lock/b" in finding.sentence

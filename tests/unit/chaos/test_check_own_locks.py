@@ -55,13 +55,16 @@ def test_a_failed_acquisition_is_no_hold(calls):
     ("call", "words"),
     [
         ((0, ("fenced_put", None), {}), "event 2: fenced_put needs 'token'"),
-        ((0, ("fenced_put", {"token": None}), {}), "event 2: a token is a number, not None"),
-        ((0, ("fenced_put", {"token": 1, "lock": 7}), {}), "event 2: fenced_put: 'lock' is a text"),
+        ((0, ("fenced_put", {"token": None}), {}), "event 2: token must be an integer, not None"),
+        (
+            (0, ("fenced_put", {"token": 1, "lock": 7}), {}),
+            "event 2: fenced_put: 'lock' must be a string",
+        ),
         ((0, ("hold", {"token": 1}), {"held": True}), "event 2: hold needs 'ms'"),
         ((0, ("check_fence", {"token": 1}), None), "event 3: check_fence needs 'held'"),
         (
             (0, ("acquire", {"lease_id": []}), None),
-            "event 2: acquire: 'lease_id' is a whole number",
+            "event 2: acquire: 'lease_id' must be an integer",
         ),
     ],
 )
@@ -73,14 +76,14 @@ def test_a_missing_or_malformed_field_is_named(call, words):
 def test_accepting_a_token_of_another_holder_is_invalid():
     write = (0, ("fenced_put", {"value": "v", "token": 7, "lock": "job"}), {})
     findings = judge(history(TWO_HOLD[0], write, TWO_HOLD[2]), "lock")
-    words = "token 7 of job was accepted (event 3) while token 1 held it"
+    words = "token 7 of job was accepted (event 3) while token 1 held the lock"
     assert words in [each.sentence for each in findings if each.verdict is INVALID]
 
 
 def test_two_holders_are_invalid_even_with_equal_timestamps():
     assert verdict(*TWO_HOLD) is INVALID
     assert verdict(*TWO_HOLD, times=[5] * 6) is INVALID
-    with pytest.raises(HistoryError, match="event 3: its time is 2 ns before"):
+    with pytest.raises(HistoryError, match="event 3: its time is 2 ns earlier"):
         verdict(*TWO_HOLD, times=[1, 2, 5, 3, 6, 7])
 
 
@@ -94,7 +97,7 @@ def test_a_release_after_an_unknown_outcome_needs_its_token():
 
 
 def test_a_token_is_a_number():
-    with pytest.raises(HistoryError, match="event 1: a token is a number, not '9'"):
+    with pytest.raises(HistoryError, match="event 1: token must be an integer, not '9'"):
         verdict((0, HAD, {"token": "9"}))
 
 
@@ -106,5 +109,5 @@ def test_a_recorded_refusal_by_the_store_is_recognised():
         raise StaleFence("no")
     with recorded.call("fenced_put", "k", WRITE[1]):
         pass
-    with pytest.raises(AssertionError, match="after event 3 showed that it holds no more"):
+    with pytest.raises(AssertionError, match="after event 3 showed that it was stale"):
         assert_linearizable(recorded, model="lock")

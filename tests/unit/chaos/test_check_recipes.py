@@ -88,7 +88,7 @@ def test_seats_that_contradict_the_answers_are_invalid(log, steps):
 
 def test_a_finding_quotes_the_answer_to_the_guest():
     told = [("ann", "take", True), ("ann", "take", False)]
-    expected = "guest ann of seats/0 was turned away (event 3), and has a seat"
+    expected = "guest ann of seats/0 was turned away (event 3), but has a seat"
     assert seats(ONE_SEAT, *told) == (Verdict.INVALID, expected)
 
 

@@ -44,7 +44,7 @@ def test_answers_equal_to_the_log_are_valid():
     watched(history, 3, 5, LOG[1], LOG[3], key=B)
     assert verdict(history) == (
         Verdict.VALID,
-        "7 events in 5 answers, all as the log has them, none missing",
+        "7 events in 5 watch results match the change log, with no gaps",
     )
 
 
@@ -55,14 +55,14 @@ def test_answers_equal_to_the_log_are_valid():
         (1, 4, [LOG[0]], "revision 3 of watch/1 is missing"),
         (5, 5, [LOG[2]], "revision 5 of watch/1 is missing"),
         (6, 9, [], "revision 6 of watch/0 is missing"),
-        (1, 3, [LOG[0], LOG[0], LOG[1]], "came twice"),
+        (1, 3, [LOG[0], LOG[0], LOG[1]], "was delivered twice"),
         (1, 3, [LOG[1], LOG[0]], "out of order"),
-        (3, 3, [LOG[0], LOG[1]], "it is from before 3"),
-        (1, 2, [LOG[0], LOG[1]], "stands at 2 only"),
-        (1, 2, [(2, A, "x")], "came with 'x', the log has 'a'"),
-        (6, 6, [(6, A, "x")], "came with 'x', the log has None"),
+        (3, 3, [LOG[0], LOG[1]], "the watch was already at 3"),
+        (1, 2, [LOG[0], LOG[1]], "claims to be at 2"),
+        (1, 2, [(2, A, "x")], "had 'x', but the log has 'a'"),
+        (6, 6, [(6, A, "x")], "had 'x', but the log has None"),
         (1, 2, [LOG[0], (2, B, "x")], "is not in the log"),
-        (5, 5, [LOG[3], LOG[2]], "in another order"),
+        (5, 5, [LOG[3], LOG[2]], "were delivered out of order"),
     ],
 )
 def test_an_answer_that_differs_from_the_log_is_invalid(begins, through, events, word):
@@ -118,7 +118,7 @@ def test_a_watch_that_never_reaches_the_end_is_invalid_if_it_was_awaited(through
 
 @pytest.mark.parametrize(
     ("log", "word"),
-    [(LOG[1:], "nowhere"), ([(4, A, "a"), *LOG[2:]], "at revision 4")],
+    [(LOG[1:], "is not in the log"), ([(4, A, "a"), *LOG[2:]], "at revision 4")],
 )
 def test_an_acknowledged_write_logged_at_another_revision_is_invalid(log, word):
     found, sentence = verdict(written(), log)
@@ -157,7 +157,7 @@ def test_a_logged_write_that_was_refused_is_invalid():
 @pytest.mark.parametrize(
     ("changes", "word"),
     [
-        ([(7, A, "ghost")], "nobody wrote"),
+        ([(7, A, "ghost")], "no client wrote"),
         ([(7, A, "u"), (8, A, "u")], "repeats 'u' of revision 7"),
     ],
 )
@@ -176,7 +176,7 @@ def test_a_watch_that_starts_later_than_requested_is_invalid():
     watched(history, 3, 9, *LOG[1:], asked=1)
     found, sentence = verdict(history)
     assert found is Verdict.INVALID
-    assert "begins at 3, and 1 was asked for" in sentence
+    assert "starts at revision 3, but 1 was requested" in sentence
 
 
 @pytest.mark.parametrize("log", [[(2, A)], [(3, A, "x"), (2, A, "y")], [5]])

@@ -93,7 +93,7 @@ def test_kill_restart_pause_and_resume_act_on_the_process(sleepers):
         sleepers.kill("n1")
     sleepers.restart("n1")
     assert sleepers.nodes["n1"].process.pid != first
-    with pytest.raises(ClusterError, match="n1 is running already"):
+    with pytest.raises(ClusterError, match="n1 is already running"):
         sleepers.start("n1")
 
 
@@ -113,7 +113,7 @@ def test_stopping_also_ends_paused_and_unresponsive_nodes(tmp_path, proxies, mon
 
 
 def test_a_node_that_ends_by_itself_is_reported_with_its_last_log_lines(tmp_path, proxies):
-    with pytest.raises(ClusterError, match=r"n\d ended with status 1\nno space on the moon"):
+    with pytest.raises(ClusterError, match=r"n\d exited with status 1\nno space on the moon"):
         ChaosCluster(tmp_path, proxies, command=FAILING).__enter__()
     assert proxies.names() == []
 
@@ -131,7 +131,7 @@ def test_a_wiped_node_rejoins_once(sleepers):
     directory.mkdir()
     (directory / "identity").write_text("n2")
     (directory / "wal").mkdir()
-    with pytest.raises(ClusterError, match="n2 runs"):
+    with pytest.raises(ClusterError, match="cannot wipe n2"):
         sleepers.wipe("n2")
     sleepers.kill("n2")
     sleepers.wipe("n2")
@@ -157,7 +157,7 @@ def test_repairing_restores_everything_except_a_node_that_ended_by_itself(sleepe
     assert sleepers.holds.things() == []
     assert all(proxies.show(name)["enabled"] for name in proxies.names())
     assert not any(proxies.toxics(name) for name in proxies.names())
-    with pytest.raises(ClusterError, match="n3 ended with status -9"):
+    with pytest.raises(ClusterError, match="n3 exited with status -9"):
         sleepers.check_alive()
     sleepers.holds.take("down n3", "a full disk")
     sleepers.check_alive()

@@ -53,7 +53,7 @@ def test_appends_in_order_are_valid():
     history.append("4", value="1;2;4;")
     history.read("1;2;4;")
     assert history.appends().sentence == (
-        "valid: 2 additions acknowledged, each there once in 5 reads"
+        "2 acknowledged additions, each present exactly once in 5 reads"
     )
 
 
@@ -71,9 +71,9 @@ def test_a_list_without_appends_reads_as_empty_in_every_form():
         ("1;1;2;", "shows 1 2 times"),
         ("1;", "does not show 2"),
         (None, "does not show 1"),
-        ("2;1;", "comes after it"),
-        ("1;2;9;", "which nobody added"),
-        ("1;2;3;", "was not added by event 5"),
+        ("2;1;", "is listed later"),
+        ("1;2;9;", "which no client added"),
+        ("1;2;3;", "adding it failed in event 5"),
     ],
 )
 def test_a_wrong_list_is_invalid(value, words):
@@ -94,7 +94,7 @@ def test_a_word_read_before_its_append_was_sent_is_invalid():
     history.read("1;")
     history.append("1")
     history.read("1;")
-    assert "asked for later by event 2" in history.appends().sentence
+    assert "before its request in event 2" in history.appends().sentence
 
 
 @pytest.mark.parametrize("later", ["2;", "", "2;1;"])
@@ -136,7 +136,7 @@ def test_a_set_with_all_acknowledged_elements_is_valid():
     history.list(1, 5)
     history.list(1, 2, 5, prefix="s/")
     finding = history.set()
-    assert finding.sentence == "valid: 2 additions acknowledged, each there once in 3 reads"
+    assert finding.sentence == "2 acknowledged additions, each present exactly once in 3 reads"
 
 
 @pytest.mark.parametrize("prefix", ["s/0/", "s/"])
@@ -145,9 +145,9 @@ def test_a_set_with_all_acknowledged_elements_is_valid():
     [
         ((1,), "does not show s/0/5"),
         ((), "does not show s/0/1"),
-        ((1, 5, 3), "was not added by event"),
-        ((1, 5, 4), "was not added by event"),
-        ((1, 5, 9), "which nobody added"),
+        ((1, 5, 3), "adding it failed in event"),
+        ((1, 5, 4), "adding it failed in event"),
+        ((1, 5, 9), "which no client added"),
         ((1, 5, 5), "shows s/0/5 2 times"),
     ],
 )

@@ -27,9 +27,7 @@ def test_only_the_given_url_is_used(tmp_path):
 
 
 def test_a_url_without_a_server_is_one_line_of_error():
-    with pytest.raises(
-        ToxiproxyError, match=r"http://127.0.0.1:9: GET /version: no server answers"
-    ):
+    with pytest.raises(ToxiproxyError, match=r"http://127.0.0.1:9: GET /version: cannot connect"):
         found_server({"TOXIPROXY_URL": "http://127.0.0.1:9"}).__enter__()
 
 
@@ -42,13 +40,13 @@ def test_a_malformed_url_is_named(url):
 def test_a_hanging_server_does_not_block_the_run():
     with socket.create_server(("127.0.0.1", 0)) as nobody:
         url = f"http://127.0.0.1:{nobody.getsockname()[1]}"
-        with pytest.raises(ToxiproxyError, match=r"no answer within 0\.2 s"):
+        with pytest.raises(ToxiproxyError, match=r"no response within 0\.2 s"):
             Proxies(url, timeout_s=0.2).version()
 
 
 def test_a_binary_that_exits_at_once_is_reported(tmp_path):
     binary = program(tmp_path, "toxiproxy-server")
-    with pytest.raises(ToxiproxyError, match="ended at once with status 3"):
+    with pytest.raises(ToxiproxyError, match="exited at startup with status 3"):
         found_server({"TOXIPROXY_BIN": str(binary)}).__enter__()
 
 

@@ -37,14 +37,14 @@ def test_a_recorded_history_can_be_loaded(tmp_path):
     [
         ([line(0)[:-5]], "history:1: truncated"),
         ([line(0)[:-5] + "\n"], "history:1: not JSON"),
-        (["[[]]\n"], "history: entry 0 of the list: an event is an object, not list"),
+        (["[[]]\n"], "history: entry 0 of the list: an event must be an object, not list"),
         ([line(0, type="maybe")], "history:1: unknown event type 'maybe'"),
         ([line(0, type=["ok"])], "history:1: unknown event type"),
-        ([line(0)[:-2] + ', "f": "put"}\n'], "not JSON: a field stands there twice"),
+        ([line(0)[:-2] + ', "f": "put"}\n'], "not JSON: duplicate field in an object"),
         ([line(0, colour=1)], "history:1: unknown fields \\['colour'\\]"),
         ([line(0, process="a")], "history:1: process must be an integer, not 'a'"),
         ([line(0, f=None)], "history:1: f must be a string"),
-        ([line(0), line(2)], "history:2: index 2, but 1 comes here"),
+        ([line(0), line(2)], "history:2: index is 2, expected 1"),
     ],
 )
 def test_an_error_in_a_file_names_the_line(lines, words):
@@ -59,8 +59,8 @@ def event(index, process, kind, f="get", key="k", value=None):
 @pytest.mark.parametrize(
     ("events", "words"),
     [
-        ([event(0, 0, "ok")], "event 0: process 0 completes get k, which is not open"),
-        ([event(0, 0, "invoke"), event(1, 0, "invoke")], "while another call is open"),
+        ([event(0, 0, "ok")], "event 0: process 0 completes get k, but its open call is: nothing"),
+        ([event(0, 0, "invoke"), event(1, 0, "invoke")], "while its call from event 0 is open"),
         (
             [event(0, 0, "invoke"), event(1, 0, "info"), event(2, 0, "invoke")],
             "after an unknown outcome",

@@ -105,7 +105,7 @@ def test_the_first_working_library_is_used_and_a_missing_one_is_reported(monkeyp
     wall_clock.library.cache_clear()
     monkeypatch.setattr(wall_clock, "libfaketime", lambda: None)
     monkeypatch.setattr(wall_clock, "compiled", lambda: None)
-    assert wall_clock.lacking().startswith("a sound libfaketime")
+    assert wall_clock.lacking().startswith("a working libfaketime")
 
 
 def test_the_compiled_library_moves_only_the_wall_clock(tmp_path, monkeypatch):

@@ -9,7 +9,7 @@ def test_one_leader_a_term_is_valid():
     report = check_leaders(facts)
     assert report.verdict is Verdict.VALID
     assert report.leaders == {1: ("n1",), 3: ("n2",)}
-    assert report.sentence() == "valid: leaders by term 1: n1, 3: n2"
+    assert report.sentence() == "leaders by term 1: n1, 3: n2"
 
 
 def test_one_node_may_lead_in_two_terms():
@@ -28,7 +28,7 @@ def test_two_leaders_in_one_term_are_invalid_and_named():
 def test_a_history_without_leaders_is_unknown():
     report = check_leaders([])
     assert report.verdict is Verdict.UNKNOWN
-    assert report.sentence() == "unknown: nobody was seen leading"
+    assert report.sentence() == "no leader was observed"
 
 
 def test_an_invalid_verdict_outweighs_the_others():

@@ -269,12 +269,14 @@ def test_the_report_names_the_longest_legal_prefix_and_the_contradiction(s):
     assert [op.argument.get("value") for op in report.prefix] == ["a", "b"]
     assert (report.stuck.f, report.stuck.invoked) == ("get", 4)
     assert report.sentence() == (
-        'k: invalid (4 operations): after 2 of them at most (last: put {"value": "b"} -> '
-        "{\"mod_revision\": 3} (process 1, events 2 to 3)) it holds 'b' at revision 3; then "
-        'get -> {"value": "a", "mod_revision": 2} (process 2, events 4 to 5) fits nowhere'
+        "k: not linearizable (4 operations): the longest valid order has length 2 "
+        '(last: put {"value": "b"} -> '
+        "{\"mod_revision\": 3} (process 1, events 2 to 3)) and leaves 'b' at revision 3; "
+        'get -> {"value": "a", "mod_revision": 2} (process 2, events 4 to 5) '
+        "is impossible after that"
     )
     assert (
-        check(s.recorder.events).sentence().startswith("invalid: 4 operations on 1 keys\n  k: inv")
+        check(s.recorder.events).sentence().startswith("checked 4 operations on 1 keys\n  k: not")
     )
 
 
@@ -301,7 +303,7 @@ def test_a_write_of_the_same_value_is_not_treated_as_a_read():
 @pytest.mark.parametrize(
     ("f", "argument", "answer", "words"),
     [
-        ("get", None, None, 'say {"value": null} where nothing stood'),
+        ("get", None, None, 'use {"value": null} for an absent key'),
         ("get", None, {"vlaue": "a"}, "event 0: malformed get"),
         ("cas", {"value": "a", "expect": {"version": 1}}, {"succeeded": True}, "'version'"),
     ],

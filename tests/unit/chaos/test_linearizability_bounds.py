@@ -132,7 +132,7 @@ def test_exceeding_the_number_of_configurations_is_unknown():
     [
         (
             Operation(0, "incr", "k", None, None, 0, 1),
-            "event 0: a register knows no operation 'incr'",
+            "event 0: unknown register operation 'incr'",
         ),
         (Operation(0, "cas", "k", {"value": "a"}, {}, 0, 1), "event 0: malformed cas"),
         (Operation(0, "put", "k", None, {}, 0, 1), "event 0: malformed put"),

@@ -158,7 +158,7 @@ def test_healing_does_not_start_a_node_that_ended_by_itself():
     cluster = FakeTarget()
     cluster.up.remove("n2")
     fault = FAULTS["kill"]()
-    with pytest.raises(ClusterError, match="n2 ended by itself"):
+    with pytest.raises(ClusterError, match="n2 exited unexpectedly"):
         fault.inject(cluster, {"node": "n2"})
     fault.heal(cluster)
     assert "n2" not in cluster.up
@@ -245,7 +245,7 @@ def test_overlapping_faults_never_heal_each_other_and_leave_nothing(seed, nodes)
 def test_faults_of_disks_and_clocks_need_a_cluster_that_has_them(name):
     cluster = FakeTarget()
     fault = FAULTS[name]()
-    with pytest.raises(Unsupported, match="is out of reach"):
+    with pytest.raises(Unsupported, match="cannot be controlled"):
         fault.inject(cluster, FAULTS[name].draw(Random(1), NODES))
     fault.heal(cluster)
     assert cluster.state() == FakeTarget().state()

@@ -129,6 +129,7 @@ def test_an_unsupported_fault_is_skipped_with_a_reason():
         "skipped: this machine lacks a moon",
         "skipped: these are containers",
     ]
+    assert [mark.value for mark in marks[:2]] == ["skipped", "skipped"]
     assert [(mark.type, mark.stroke) for mark in marks[2:]] == [("heal", 1)]
 
 

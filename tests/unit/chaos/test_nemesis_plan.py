@@ -108,7 +108,7 @@ def test_seed_and_workload_determine_the_plan():
 @pytest.mark.parametrize(
     ("faults", "duration_ms", "message"),
     [
-        (["meteor"], 20_000, '--faults: unknown fault "meteor"; known are halves, '),
+        (["meteor"], 20_000, '--faults: unknown fault "meteor"; use one of halves, '),
         (["kill"], 4_999, "a run with faults takes at least 5 s"),
     ],
 )
@@ -132,11 +132,11 @@ def good():
     ("change", "message"),
     [
         ({"colour": 1}, "p: unknown field 'colour'"),
-        ({"workload": 7}, "p: workload: a text is needed, not 7"),
+        ({"workload": 7}, "p: workload: a string is needed, not 7"),
         ({"seed": "1"}, 'p: seed: an integer is needed, not "1"'),
         ({"seed": True}, "p: seed: an integer is needed, not true"),
         ({"duration_ms": 0}, "p: duration_ms: 1 to 86400000 is allowed, not 0"),
-        ({"negative": 1}, "p: negative: a text is needed, not 1"),
+        ({"negative": 1}, "p: negative: a string is needed, not 1"),
         ({"http": "no"}, 'p: http: true or false is needed, not "no"'),
         ({"nodes": ["n1", "n2"]}, "p: nodes: 3 or 5 names are needed"),
         ({"nodes": ["n1", "n1", "n2"]}, "p: nodes: 3 or 5 names are needed"),
@@ -154,15 +154,15 @@ def test_an_invalid_plan_is_refused_in_one_line(change, message):
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"fault": "meteor"}, 'unknown fault "meteor"; known are halves, '),
+        ({"fault": "meteor"}, 'unknown fault "meteor"; use one of halves, '),
         ({"fault": ["kill"]}, 'unknown fault ["kill"]'),
         ({"when": 1}, "unknown field 'when'"),
         ({"at_ms": -1}, "at_ms: 0 to 9000 is allowed, not -1"),
         ({"for_ms": 1.5}, "for_ms: an integer is needed, not 1.5"),
-        ({"for_ms": 7_500}, "it ends at 9500 ms, the run at 9000 ms"),
+        ({"for_ms": 7_500}, "ends at 9500 ms, after the run (9000 ms)"),
         ({"arguments": []}, "arguments: an object is needed, not []"),
         ({"arguments": {}}, "kill needs 'node'"),
-        ({"arguments": {"node": "n1", "how": "gently"}}, "kill takes no 'how'"),
+        ({"arguments": {"node": "n1", "how": "gently"}}, "kill has no argument 'how'"),
         ({"arguments": {"node": "n4"}}, "node: a node (n1, n2, n3) or a role"),
         ({"arguments": {"node": ["n1"]}}, "node: a node (n1, n2, n3) or a role"),
     ],
@@ -214,6 +214,6 @@ def test_unreadable_plans_and_plans_for_another_cluster_are_refused(tmp_path):
     with pytest.raises(PlanError, match="not JSON"):
         read_plan(path)
     path.write_text(json.dumps({**good(), "nodes": list(FIVE)}))
-    with pytest.raises(PlanError, match=r"a plan for 5 nodes \(n1, .*, and there are 3 \(n1, n2"):
+    with pytest.raises(PlanError, match=r"is for 5 nodes \(n1, .*, but the cluster has 3 \(n1"):
         read_plan(path, NODES)
     assert read_plan(path).nodes == FIVE

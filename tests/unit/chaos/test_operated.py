@@ -138,11 +138,11 @@ def test_values_never_become_words_or_options_of_the_format(told):
         (["kill="], "--on kill: the command is empty"),
         (["kill='x"], "--on kill: No closing quotation"),
         (["kill=x", "kill=y"], "--on kill is given twice"),
-        (["kill=x"], "--on kill and --on start go together: start is missing"),
-        (["join=x"], "--on cut and --on join go together: cut is missing"),
-        (["kill=x {nod}", "start=x"], "braces may hold {node}, {host}, {peer}, {peer_host}"),
-        (["kill=awk {", "start=x"], "braces may hold"),
-        (["kill=x {node.__class__}", "start=x"], "braces may hold"),
+        (["kill=x"], "--on kill and --on start must both be given: start is missing"),
+        (["join=x"], "--on cut and --on join must both be given: cut is missing"),
+        (["kill=x {nod}", "start=x"], "the placeholders are {node}, {host}, {peer}, {peer_host}"),
+        (["kill=awk {", "start=x"], "the placeholders are"),
+        (["kill=x {node.__class__}", "start=x"], "the placeholders are"),
     ],
 )
 def test_a_mistake_in_a_command_is_named_before_anything_runs(on, says):
@@ -169,13 +169,11 @@ def test_only_faults_that_are_possible_are_drawn_and_accepted(tmp_path):
         assert plan.nodes == ("a", "b", "c")
         assert {step.fault for step in plan.steps} <= {"kill", "delay", "resets"}
         assert {step.arguments.get("where", "clients") for step in plan.steps} == {"clients"}
-    with pytest.raises(
-        RunError, match="isolate-leader is not possible here; with these --on there"
-    ):
+    with pytest.raises(RunError, match="isolate-leader is not possible with these --on commands"):
         Request(**asked, faults=["isolate-leader"]).plan_asked()
     peers = {"node": "a", "where": "peers", "after_ms": 100}
     for step, says in (
-        (Step(0, 100, "pause", {"node": "a"}), "pause is not possible here"),
+        (Step(0, 100, "pause", {"node": "a"}), "pause is not possible with"),
         (Step(0, 100, "resets", peers), "step 0, resets: where: one of clients is needed here"),
     ):
         write_plan(Plan("mix", 1, 1_000, ("a", "b", "c"), (step,)), tmp_path / "plan.json")
@@ -215,7 +213,7 @@ def test_a_healthy_cluster_is_known_by_its_names():
     ("statuses", "says"),
     [
         (well("a", "b", "c", error="UNAVAILABLE"), "not healthy: h2:1: UNAVAILABLE"),
-        (well("a", "b", "c", role="rejoining"), "not healthy: c: it has not got its data back yet"),
+        (well("a", "b", "c", role="rejoining"), "not healthy: c: it is still rejoining"),
         (well("a", "b", "c", leader=None), "not healthy: c: it has no leader"),
         (well("a", "b", "c", quorum_reachable=False), "not healthy: c: it has no leader"),
         (
@@ -223,10 +221,10 @@ def test_a_healthy_cluster_is_known_by_its_names():
             "not healthy: c: not connected to a",
         ),
         (well("a", "b", "c", leader="b"), "do not follow the same leader"),
-        (well("a", "b", "c", cluster_id=7), "of different clusters"),
-        (well("a", "b", "c", name="b"), "two of them are one node: a, b"),
-        (well("a", "b", "c", name="c; rm"), "its name 'c; rm' cannot stand in commands"),
-        (well("a", "b", "c")[:2], "give all nodes: c is missing"),
+        (well("a", "b", "c", cluster_id=7), "belong to different clusters"),
+        (well("a", "b", "c", name="b"), "a node is listed twice; found a, b"),
+        (well("a", "b", "c", name="c; rm"), "its name 'c; rm' is not safe to use in commands"),
+        (well("a", "b", "c")[:2], "all nodes must be listed: c is missing"),
         (well("a"), "3 or 5 nodes is needed, and this one has 1"),
     ],
 )

@@ -135,7 +135,7 @@ async def test_an_unanswered_write_is_unknown_and_an_unanswered_read_has_failed(
     node.hold = True
     write = await asked(performer, "put", "k", {"value": "b"})
     assert write.type == "info"
-    assert "asked what became of it" in write.error
+    assert "resolving the outcome failed" in write.error
     assert (await asked(performer, "get")).type == "fail"
     assert (await asked(performer, "list", "")).type == "fail"
     assert (await asked(performer, "log", "")).type == "fail"
@@ -213,7 +213,7 @@ async def test_a_refusal_has_no_effect(node, client, impatient):
 
 
 async def test_an_unknown_operation_is_an_error(client):
-    with pytest.raises(ValueError, match="nobody performs 'fly'"):
+    with pytest.raises(ValueError, match="unknown operation 'fly'"):
         await asked(Performer(client), "fly")
     with pytest.raises(ValueError, match="a get needs a key"):
         await Performer(client).perform(Call("get"))

@@ -216,7 +216,7 @@ async def test_a_watch_without_events_returns_an_empty_answer(performer):
 async def test_a_watch_that_cannot_begin_has_failed(performer, node):
     node.hold = True
     argument = {"from": None, "events": 0, "ms": 100}
-    assert "did not begin in time" in await refused(performer, "watch", "w/", **argument)
+    assert "was not established in time" in await refused(performer, "watch", "w/", **argument)
     node.hold = False
     node.release()
     assert (await watched(performer, None, events=0))["from"] == 2

@@ -65,5 +65,5 @@ def test_ports_are_found_even_if_most_are_ephemeral(monkeypatch, tmp_path, low):
 
 @pytest.mark.parametrize("ask", [lambda: free_ports(BLOCK + 1), lambda: free_base_port(99, 10)])
 def test_asking_for_too_many_ports_is_an_error(ask):
-    with pytest.raises(OSError, match="needed"):
+    with pytest.raises(OSError, match=r"fewer than 257 of|cannot allocate 990 consecutive"):
         ask()

@@ -129,7 +129,7 @@ def test_a_wrong_read_of_an_older_revision_is_invalid():
         if events[invoke_of(events, index)].value
     ]
     entries = [[key, "v-1", revision] for key, _, revision in events[past[0]].value["entries"]]
-    expect_invalid(told(events, past[0], entries=entries), words="is right")
+    expect_invalid(told(events, past[0], entries=entries), words=", expected {")
 
 
 @pytest.mark.parametrize("f", ["put", "cas", "delete"])
@@ -182,7 +182,7 @@ def test_a_logged_write_that_failed_is_invalid():
     asked = events[invoke_of(events, failed.index)]
     late = log_of(events)[-1][0] + 1
     changed = logged(events, lambda rows: [*rows, [late, asked.key, asked.value["value"]]])
-    finding = expect_invalid(changed, words=f"event {failed.index} denies it")
+    finding = expect_invalid(changed, words=f"event {failed.index} reported no write")
     assert finding.contradiction == [asked.index, failed.index]
 
 
@@ -291,7 +291,7 @@ def test_a_transaction_of_deletes_writes_only_if_a_key_existed():
     finish(recorder, [[2, "mix/a", "1"], [3, "mix/a", None]])
     assert judged(recorder.events).verdict is Verdict.VALID
     expect_invalid(
-        told(recorder.events, 5, results=[{"deleted": False}]), words="event 5 denies it"
+        told(recorder.events, 5, results=[{"deleted": False}]), words="event 5 reported no write"
     )
 
 
@@ -307,7 +307,7 @@ def test_concurrent_writes_must_be_read_in_one_order():
     for process, (revision, key, _) in zip(writers, log, strict=True):
         recorder.record(process, "ok", "put", key=key, value={"mod_revision": revision})
     finish(recorder, log)
-    finding = expect_invalid(recorder.events, words="had shown 3 before it began")
+    finding = expect_invalid(recorder.events, words="had shown 3 before it started")
     assert finding.contradiction == [2, 3, 4, 5]
 
 
@@ -336,7 +336,7 @@ def test_a_wrongly_decided_transfer_is_invalid():
 def test_a_sum_read_from_an_older_revision_is_invalid():
     events = story(Bank)
     counts = answers(events, "txn", lambda value: len(value.get("results", ())) == 8)
-    expect_invalid(told(events, counts[-1], **events[counts[0]].value), Bank, "before it began")
+    expect_invalid(told(events, counts[-1], **events[counts[0]].value), Bank, "before it started")
 
 
 def test_a_partly_applied_transaction_is_invalid():
@@ -358,7 +358,7 @@ def test_the_value_that_an_append_answers_is_checked():
     events = story(Append)
     index = answers(events, "update")[20]
     wrong = events[index].value["value"].partition(";")[2]
-    expect_invalid(told(events, index, value=wrong), Append, "had to answer")
+    expect_invalid(told(events, index, value=wrong), Append, "its result was")
     part = {"mod_revision": events[index].value["mod_revision"]}  # a value may be left out
     changed = [*events[:index], replace(events[index], value=part), *events[index + 1 :]]
     assert judged(changed, Append).verdict is Verdict.VALID

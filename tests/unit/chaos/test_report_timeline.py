@@ -187,9 +187,9 @@ def test_a_large_run_shows_the_operations_around_the_contradiction(tmp_path, mon
     ("file", "text", "words"),
     [
         ("history", '{"index": 0', "truncated"),
-        ("faults", '{"time_ns": 1, "type": "storm", "name": "x"}\n', "unknown type of mark"),
+        ("faults", '{"time_ns": 1, "type": "storm", "name": "x"}\n', "unknown record type"),
         ("verdict", "{", "not JSON"),
-        ("verdict", "[]", "a verdict is an object"),
+        ("verdict", "[]", "the verdict must be a JSON object"),
     ],
 )
 def test_a_damaged_file_is_named(tmp_path, file, text, words):

@@ -37,7 +37,7 @@ def test_writes_of_different_keys_have_one_order_of_revisions():
     history.ok(history.call("cas", "b"), succeeded=False, current={"value": "x", "mod_revision": 3})
     report = history.report()
     assert report.verdict is Verdict.VALID
-    assert report.sentence() == "valid: 5 writes in one order of revisions"
+    assert report.sentence() == "checked the revision order of 5 writes"
 
 
 def test_a_revision_used_twice_is_invalid():
@@ -57,7 +57,7 @@ def test_a_write_below_a_revision_seen_earlier_is_invalid():
     history.put("b", 8)
     report = history.report()
     assert report.verdict is Verdict.INVALID
-    assert report.contradiction == "event 3 wrote 8, but event 1 had shown 9 before"
+    assert report.contradiction == "event 3 wrote revision 8 after event 1 showed 9"
     assert report.events == (1, 3)
 
 

@@ -120,7 +120,7 @@ def test_an_unexpected_error_fails_the_run(recorder, loop):
     asked = client(puts(1, []), recorder, Performer(at_the_end=KeyError("f")))
     asked.begin(loop)
 
-    with pytest.raises(RunError, match=r"client 1 broke: KeyError\('f'\)"):
+    with pytest.raises(RunError, match=r"client 1 failed: KeyError\('f'\)"):
         asked.join(PATIENCE_S)
     assert asked.failed
     assert [each.type for each in recorder.events] == ["invoke", "info"]

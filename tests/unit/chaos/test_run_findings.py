@@ -84,7 +84,7 @@ def test_an_incomplete_run_is_unknown(phases, verdict):
 
     assert found.verdict is verdict
     if verdict is Verdict.UNKNOWN:
-        assert found.sentence.endswith(phases[-1] if phases else "nothing")
+        assert found.sentence.endswith(phases[-1] if phases else "starting")
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,7 @@ def test_checking_a_run_writes_its_reports(directory):
 def test_a_missing_file_is_named(directory, name):
     (directory.path / name).unlink()
 
-    with pytest.raises(RunError, match=f"is no run: {name} is missing"):
+    with pytest.raises(RunError, match=f"is not a run directory: {name} is missing"):
         judge(directory)
 
 
@@ -147,7 +147,7 @@ def test_an_unknown_event_type_is_named(directory):
     ("field", "value", "what"),
     [
         ("workload", "poker", "unknown workload 'poker'"),
-        ("negative", "good-luck", "unknown negative 'good-luck'"),
+        ("negative", "good-luck", "unknown negative control 'good-luck'"),
         ("steps", [{"at_ms": 0, "for_ms": 1, "fault": "flood"}], 'unknown fault "flood"'),
         ("nodes", ["n1"], "3 or 5 names are needed"),
     ],
@@ -177,4 +177,4 @@ def test_the_summary_names_findings_that_are_not_valid(tmp_path):
     assert "leaders, states, recovery, crashes, complete, unknown-share" in "\n".join(lines)
     assert lines[-1] == f"  repeat  kvraft chaos run --plan {directory.plan}"
     verbose = [each.plain for each in summary(judge(directory), directory, verbose=True)]
-    assert any(line.startswith("  valid    states: 3 nodes hold the same") for line in verbose)
+    assert any(line.startswith("  valid    states: 3 nodes have the same") for line in verbose)

@@ -24,18 +24,27 @@ def test_marks_can_be_read_again_and_reach_the_listener(tmp_path):
     [
         ('{"time_ns":1,"type":"phase","name":"set', "truncated"),
         ("phase setup\n", "not JSON"),
-        ("[]\n", "no mark"),
-        ('{"time_ns":1,"type":"phase","name":"setup","colour":"red"}\n', "no mark"),
-        ('{"time_ns":1,"type":"blow","name":"kill"}\n', "unknown type of mark 'blow'"),
-        ('{"time_ns":"1","type":"phase","name":"setup"}\n', "a mark has a time_ns and a name"),
+        ("[]\n", "invalid record"),
+        ('{"time_ns":1,"type":"phase","name":"setup","colour":"red"}\n', "invalid record"),
+        ('{"time_ns":1,"type":"blow","name":"kill"}\n', "unknown record type 'blow'"),
+        ('{"time_ns":"1","type":"phase","name":"setup"}\n', "a record needs a time_ns and a name"),
         ("[" * 100_000 + "\n", "not JSON"),
         ('{"time_ns":1,"type":"heal","name":"kill","nodes":"n1"}\n', "nodes: names are needed"),
         ('{"time_ns":1,"type":"heal","name":"kill","nodes":[7]}\n', "nodes: names are needed"),
         ('{"time_ns":1,"type":"heal","name":"kill","stroke":"0"}\n', "stroke: a number is needed"),
-        ('{"time_ns":1,"type":"heal","name":"kill","detail":7}\n', "detail: a text is needed"),
-        ('{"time_ns":1,"type":"leader","name":"n1","value":"one"}\n', "a leader has a term"),
-        ('{"time_ns":1,"type":"recovered","name":"","value":7}\n', "recovered has leader_ms"),
-        ('{"time_ns":1,"type":"recovered","name":"","value":{}}\n', "recovered has leader_ms"),
+        ('{"time_ns":1,"type":"heal","name":"kill","detail":7}\n', "detail: a string is needed"),
+        (
+            '{"time_ns":1,"type":"leader","name":"n1","value":"one"}\n',
+            "a leader record needs a term",
+        ),
+        (
+            '{"time_ns":1,"type":"recovered","name":"","value":7}\n',
+            "a recovered record needs leader_ms",
+        ),
+        (
+            '{"time_ns":1,"type":"recovered","name":"","value":{}}\n',
+            "a recovered record needs leader_ms",
+        ),
     ],
 )
 def test_a_malformed_line_is_named(tmp_path, line, what):

@@ -62,7 +62,7 @@ def test_a_late_recovery_on_a_busy_machine_is_unknown(late):
     found = judged([], marks(**late, percent=5))
 
     assert found.verdict is Verdict.UNKNOWN
-    assert "the machine is too busy: nodes had 5 % of the processor time" in found.sentence
+    assert "the machine is too busy: nodes got 5 % of the CPU time" in found.sentence
     assert judged([], marks(**late, percent=60)).verdict is Verdict.INVALID
     assert judged([], marks(percent=5)).verdict is Verdict.VALID
 
@@ -71,7 +71,7 @@ def test_a_node_that_did_not_come_back_is_named():
     found = judged([], marks(silent=("n2",)))
 
     assert found.verdict is Verdict.INVALID
-    assert found.sentence.endswith("no answer from n2")
+    assert found.sentence.startswith("no response from n2")
 
 
 @pytest.mark.parametrize(

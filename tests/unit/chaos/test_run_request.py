@@ -84,38 +84,38 @@ def test_clients_use_http_if_asked(given):
     assert not Request(**given).plan_asked().http
     assert Request(**given, http=True).plan_asked().http
     there = {**given, "names": ("a", "b", "c")}
-    assert "--http is for a private cluster" in refused(**there, http=True)
+    assert "--http cannot be combined with" in refused(**there, http=True)
 
 
 def test_a_plan_for_five_nodes_needs_five_nodes(tmp_path):
     path = tmp_path / "plan.json"
     write_plan(Plan("bank", 3, 9_000, FIVE, (STEP,)), path)
 
-    assert "a plan for 5 nodes (n1, n2, n3, n4, n5), and there are 3" in refused(plan=path)
+    assert "for 5 nodes (n1, n2, n3, n4, n5), but the cluster has 3" in refused(plan=path)
     assert Request(plan=path, nodes=5).plan_asked().nodes == FIVE
 
 
 @pytest.mark.parametrize(
     ("given", "what"),
     [
-        ({}, "give --workload: one of register"),
+        ({}, "--workload is required: one of register"),
         ({"workload": "poker"}, "unknown workload 'poker': one of register"),
-        ({"workload": "bank", "faults": ["flood"]}, '--faults: unknown fault "flood"; known are'),
+        ({"workload": "bank", "faults": ["flood"]}, '--faults: unknown fault "flood"; use one of'),
         ({"workload": "bank", "seconds": 0.0}, "--duration: a positive number of seconds, got 0"),
         ({"workload": "bank", "seconds": -1.0}, "--duration: a positive number of seconds, got -1"),
         ({"workload": "bank", "seconds": float("nan")}, "--duration: a positive number of seconds"),
         ({"workload": "bank", "seconds": 1e18}, "--duration: at most 86400, got 1e+18"),
         ({"workload": "bank", "seconds": 1.0}, "a run with faults takes at least 5 s"),
         ({"workload": "bank", "nodes": 4}, "--nodes: 3 or 5, got 4"),
-        ({"negative": "good-luck"}, "unknown negative 'good-luck': one of local-reads"),
-        ({"negative": "local-reads", "faults": ["kill"]}, "--negative brings its own plan"),
-        ({"negative": "local-reads", "storm": True}, "--negative brings its own plan"),
+        ({"negative": "good-luck"}, "unknown negative control 'good-luck': one of local-reads"),
+        ({"negative": "local-reads", "faults": ["kill"]}, "--negative has its own plan"),
+        ({"negative": "local-reads", "storm": True}, "--negative has its own plan"),
         ({"negative": "local-reads", "workload": "bank"}, "local-reads is for --workload register"),
         ({"plan": Path("none.json")}, "none.json: cannot be read"),
-        ({"plan": Path("none.json"), "seed": 1}, "--plan says it all"),
-        ({"plan": Path("none.json"), "storm": True}, "--plan says it all"),
-        ({"plan": Path("none.json"), "http": True}, "--plan says it all"),
-        ({"plan": Path("none.json"), "negative": "local-reads"}, "--plan says it all"),
+        ({"plan": Path("none.json"), "seed": 1}, "--plan excludes options"),
+        ({"plan": Path("none.json"), "storm": True}, "--plan excludes options"),
+        ({"plan": Path("none.json"), "http": True}, "--plan excludes options"),
+        ({"plan": Path("none.json"), "negative": "local-reads"}, "--plan excludes options"),
     ],
 )
 def test_a_mistake_is_named(given, what):

@@ -52,7 +52,8 @@ def test_a_store_that_is_silent_during_a_harmless_fault_is_invalid():
 
     assert finding.verdict is Verdict.INVALID
     assert finding.sentence.startswith(
-        f"with a majority, clients waited at most 5200 ms for a success ({SILENT_MS} allowed)"
+        "with a quorum available, clients waited at most 5200 ms for a success "
+        f"({SILENT_MS} allowed)"
     )
     assert [given[1][index].time_ns // MS for index in finding.contradiction] == [6_000, 11_200]
 
@@ -164,5 +165,5 @@ def test_a_run_without_any_majority_says_so():
 
     assert (finding.verdict, finding.sentence) == (
         Verdict.VALID,
-        "there never was a majority during the faults",
+        "there was no quorum during the faults",
     )

@@ -197,7 +197,7 @@ def test_a_failed_client_ends_the_run_after_healing(run, monkeypatch):
         healed.append(True)
 
     made = run(nemesis, LONG_MS)
-    with pytest.raises(RunError, match=r"client [01] broke: .*nobody performs ask"):
+    with pytest.raises(RunError, match=r"client [01] failed: .*nobody performs ask"):
         made.run()
     assert healed
     assert "end" not in made.phases()
@@ -207,7 +207,7 @@ def test_a_failed_nemesis_ends_the_run(run):
     def nemesis(*_given):
         raise RuntimeError("the cluster could not be healed")
 
-    with pytest.raises(RunError, match="the nemesis broke: the cluster could not be healed"):
+    with pytest.raises(RunError, match="fault injection failed: the cluster could not be healed"):
         run(nemesis, LONG_MS).run()
 
 

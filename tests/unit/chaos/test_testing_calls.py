@@ -170,15 +170,16 @@ def test_the_assertion_explains_the_first_contradiction(history):
     with pytest.raises(AssertionError) as raised:
         assert_linearizable(history)
     assert str(raised.value).splitlines() == [
-        "no order of the operations explains this history of a register:",
+        "no order of the operations explains this register history:",
         (
-            "  linearizability: seat: invalid (3 operations): after 2 of them at most (last: put "
-            '{"value": "ann"} -> null (process 0, events 2 to 3)) it holds \'ann\'; then get -> '
-            '{"value": "free"} (process 0, events 4 to 5) fits nowhere'
+            "  linearizability: seat: not linearizable (3 operations): the longest valid order has "
+            "length 2 (last: put "
+            '{"value": "ann"} -> null (process 0, events 2 to 3)) and leaves \'ann\'; get -> '
+            '{"value": "free"} (process 0, events 4 to 5) is impossible after that'
         ),
         "    event 4: process 0 invoke get seat",
         '    event 5: process 0 ok get seat {"value": "free"}',
-        f"  all of it: {history.path}",
+        f"  full history: {history.path}",
     ]
 
 
@@ -198,7 +199,7 @@ def test_files_and_lists_of_events_are_checked_too(history):
         assert_linearizable(given)
     saw(history, "bob")
     for given in (history, history.path, str(history.path), history.events):
-        with pytest.raises(AssertionError, match="fits nowhere"):
+        with pytest.raises(AssertionError, match="is impossible after that"):
             assert_linearizable(given)
 
 
@@ -216,7 +217,7 @@ def test_a_bank_and_a_lock(history):
     assert_linearizable(history, model="bank")
 
     did("read", None, {"balances": {"ann": 3, "bob": 6}})
-    with pytest.raises(AssertionError, match="it holds ann: 3, bob: 7; then read"):
+    with pytest.raises(AssertionError, match="leaves ann: 3, bob: 7; read"):
         assert_linearizable(history, model="bank")
 
 
@@ -236,16 +237,18 @@ def test_users_can_give_their_own_model(history):
     assert_linearizable(history, model=counter)
     with history.call("next", "id") as call:
         call.result = 3
-    with pytest.raises(AssertionError, match="history of a counter"):
+    with pytest.raises(AssertionError, match="this counter history"):
         assert_linearizable(history, model=counter)
 
 
 def test_a_history_without_a_verdict_fails_the_assertion(history):
     with history.call("acquire", "job") as call:
         call.unknown()
-    with pytest.raises(AssertionError, match="it is not known whether this history of a lock is r"):
+    with pytest.raises(AssertionError, match="the verdict for this lock history is unknown"):
         assert_linearizable(history, model="lock")
-    with pytest.raises(HistoryError, match="there is no model 'queue': register, bank, lock"):
+    with pytest.raises(
+        HistoryError, match="unknown model 'queue': use one of register, bank, lock"
+    ):
         assert_linearizable(history, model="queue")
 
 
@@ -253,8 +256,13 @@ def test_a_history_without_a_verdict_fails_the_assertion(history):
     ("f", "argument", "answer", "words"),
     [
         ("read", None, {"ann": 10}, "malformed read: 'balances' is missing"),
-        ("read", None, {"balances": {"ann": 9.5}}, "9.5 is not whole: count in cents"),
-        ("transfer", {"from": "ann", "to": "bob", "amount": 0.5}, None, "0.5 is not whole"),
+        (
+            "read",
+            None,
+            {"balances": {"ann": 9.5}},
+            "9.5 is not an integer: record amounts in cents",
+        ),
+        ("transfer", {"from": "ann", "to": "bob", "amount": 0.5}, None, "0.5 is not an integer"),
     ],
 )
 def test_amounts_that_the_model_does_not_compare_are_refused(history, f, argument, answer, words):
@@ -271,7 +279,7 @@ def test_an_operation_unknown_to_the_model_is_named(history):
     assert_linearizable(history)
     with history.call("read", "seat") as call:
         call.result = {"value": "bob"}
-    with pytest.warns(UserWarning, match="not judged: 1 of 'read', which is no word of a register"):
+    with pytest.warns(UserWarning, match="not judged: 1 of 'read', which is not an operation of"):
         assert_linearizable(history)
 
 
@@ -290,4 +298,4 @@ def test_recording_in_a_forked_process_is_refused(history):
     process.join(30)
 
     assert heard.poll()
-    assert "a forked process cannot add to the history of another" in heard.recv()
+    assert "a forked process cannot add to its parent's history" in heard.recv()

@@ -70,12 +70,12 @@ def test_list_for_programs():
 @pytest.mark.parametrize(
     ("arguments", "what"),
     [
-        (("run",), "give --workload"),
+        (("run",), "--workload is required"),
         (("run", "--workload", "poker"), "unknown workload 'poker'"),
         (("run", "--workload", "bank", "--faults", "kill,flood"), 'unknown fault "flood"'),
         (("run", "--workload", "bank", "--duration", "0"), "--duration: a positive number"),
         (("run", "--workload", "bank", "--duration", "long"), "Invalid value for '--duration'"),
-        (("run", "--negative", "good-luck"), "unknown negative 'good-luck'"),
+        (("run", "--negative", "good-luck"), "unknown negative control 'good-luck'"),
         (("run", "--plan", "none.json"), "none.json: cannot be read"),
         (("run", "--nonsense"), "No such option"),
         (("nonsense",), "No such command"),
@@ -97,7 +97,7 @@ def test_a_plan_for_five_nodes_is_not_played_on_three(tmp_path):
     path = tmp_path / "plan.json"
     write_plan(Plan("bank", 3, 9_000, ("n1", "n2", "n3", "n4", "n5"), ()), path)
 
-    assert "a plan for 5 nodes" in only_line(kvraft("chaos", "run", "--plan", path))
+    assert "the plan is for 5 nodes" in only_line(kvraft("chaos", "run", "--plan", path))
 
 
 def test_an_unreachable_toxiproxy_is_reported_before_anything_is_created(tmp_path, monkeypatch):
@@ -105,7 +105,7 @@ def test_an_unreachable_toxiproxy_is_reported_before_anything_is_created(tmp_pat
     out = tmp_path / "run"
     told = only_line(kvraft("chaos", "run", "--workload", "bank", "--out", out))
 
-    assert told == f"Toxiproxy at {NOBODY}: GET /version: no server answers there"
+    assert told == f"Toxiproxy at {NOBODY}: GET /version: cannot connect to the server"
     assert not out.exists()
 
 
@@ -114,7 +114,7 @@ def test_a_directory_that_is_not_empty_is_left_alone(tmp_path, monkeypatch):
     (tmp_path / "mine").write_text("precious")
     told = only_line(kvraft("chaos", "run", "--workload", "bank", "--out", tmp_path))
 
-    assert told == f"{tmp_path} is there already, and not empty"
+    assert told == f"{tmp_path} already exists and is not empty: choose another --out"
     assert [each.name for each in tmp_path.iterdir()] == ["mine"]
 
 
@@ -164,7 +164,7 @@ def test_check_for_programs(tmp_path):
     [
         ("history.jsonl", lambda text: text[:-9], "history.jsonl:10: truncated"),
         ("history.jsonl", lambda text: text.replace('"ok"', '"oh"', 1), "unknown event type 'oh'"),
-        ("faults.jsonl", lambda text: text.replace('"phase"', '"haze"', 1), "unknown type of mark"),
+        ("faults.jsonl", lambda text: text.replace('"phase"', '"haze"', 1), "unknown record type"),
         ("plan.json", lambda _text: "{", "plan.json: not JSON"),
     ],
 )

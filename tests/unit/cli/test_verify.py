@@ -105,7 +105,7 @@ def test_a_number_is_not_treated_as_a_boolean(written, stored, read):
     told = verify(file, "--model", "register")
 
     assert (told.exit_code, told.stdout.splitlines()[0]) == (2, "unknown")
-    assert "not compared: true and false with numbers, of key 'k' (first: event 3)" in told.stdout
+    assert "not compared: booleans are mixed with numbers in the values of key 'k'" in told.stdout
     same = written(
         *did(0, "put", "k", {"value": read}, {}), *did(1, "get", "k", None, {"value": read})
     )
@@ -135,12 +135,12 @@ COUNTED = [*did(0, "put", "n", {"value": 5}, {}), *did(0, "incr", "n", None, {})
                 *did(0, "put", None, {"key": "b", "value": 2}, {}),
                 *did(0, "get", None, {"key": "a"}, {"value": 1}),
             ],
-            "arguments name a key",
+            "the key is recorded in the argument",
         ),
         (
             "bank",
             [*did(0, "open", "ann", {"balances": {"ann": 10}}, {}), *PAID],
-            "no account was opened under this key",
+            "the accounts were opened under another key",
         ),
         (
             "lock",
@@ -214,7 +214,10 @@ def test_a_compressed_history_is_recognised(written):
     file = written(*FRESH)
     file.write_bytes(gzip.compress(file.read_bytes()))
 
-    assert "history.jsonl: compressed: unpack it first" in verify(file, "--model=register").stderr
+    assert (
+        "history.jsonl: the file is compressed: unpack it first"
+        in verify(file, "--model=register").stderr
+    )
 
 
 def test_a_value_that_was_never_written_gets_a_hint(written):
@@ -223,8 +226,8 @@ def test_a_value_that_was_never_written_gets_a_hint(written):
 
     told = verify(written(*found), "--model", "register")
     assert told.exit_code == 1
-    assert "nobody wrote that value here: was it there before" in told.stdout
-    assert "nobody wrote" not in verify(written(*STALE), "--model", "register").stdout
+    assert "wrote that value: it may be the initial value" in told.stdout
+    assert "wrote that value" not in verify(written(*STALE), "--model", "register").stdout
 
 
 def test_a_write_whose_answer_has_another_value_is_invalid(written):
@@ -255,15 +258,15 @@ HELD_TWICE = [
 @pytest.mark.parametrize(
     ("model", "calls", "status", "words"),
     [
-        ("register", FRESH, 0, "valid: 3 operations on 1 keys"),
-        ("register", STALE, 1, 'then get -> {"value": "free"} (process 1, events 4 to 5) fits'),
-        ("bank", [*OPEN, *PAID, *count(3, 7)], 0, "valid: 3 operations"),
-        ("bank", [*OPEN, *PAID, *count(10, 0)], 1, "it holds ann: 3, bob: 7; then read -> "),
-        ("bank", [*OPEN, *PAID, *PAID], 1, "fits nowhere"),
-        ("lock", HELD, 0, "2 holds of 1 locks, never two of one at a time"),
+        ("register", FRESH, 0, "checked 3 operations on 1 keys"),
+        ("register", STALE, 1, 'get -> {"value": "free"} (process 1, events 4 to 5) is impossible'),
+        ("bank", [*OPEN, *PAID, *count(3, 7)], 0, "checked 3 operations"),
+        ("bank", [*OPEN, *PAID, *count(10, 0)], 1, "leaves ann: 3, bob: 7; read -> "),
+        ("bank", [*OPEN, *PAID, *PAID], 1, "is impossible after that"),
+        ("lock", HELD, 0, "2 grants of 1 locks, never two holders at once"),
         ("lock", HELD_TWICE, 1, ": token 1 (event 1) and token 2 (event 3)"),
-        ("lock", [*HELD[:4], *did(1, "acquire", "job", None, {"token": 1})], 1, "given twice"),
-        ("lock", NEVER_HELD, 2, "nobody held a lock"),
+        ("lock", [*HELD[:4], *did(1, "acquire", "job", None, {"token": 1})], 1, "granted twice"),
+        ("lock", NEVER_HELD, 2, "no client held a lock"),
     ],
 )
 def test_each_verdict_has_its_status_and_its_words(written, model, calls, status, words):
@@ -301,17 +304,37 @@ SPENT = {"from": "ann", "to": "bob", "amount": 70}
 @pytest.mark.parametrize(
     ("model", "calls", "words"),
     [
-        ("register", [*FRESH, *did(1, "get", "seat", None, "")], 'of get is an object, not ""'),
-        ("register", [*FRESH, *did(1, "get", "seat", None, False)], "of get is an object, not f"),
-        ("register", [*FRESH, *did(1, "delete", "seat", None, False)], "of delete is an object"),
-        ("register", did(0, "put", "seat", "ann", None), "event 0: the argument of put is an obj"),
+        (
+            "register",
+            [*FRESH, *did(1, "get", "seat", None, "")],
+            'of get must be an object, not ""',
+        ),
+        (
+            "register",
+            [*FRESH, *did(1, "get", "seat", None, False)],
+            "of get must be an object, not f",
+        ),
+        (
+            "register",
+            [*FRESH, *did(1, "delete", "seat", None, False)],
+            "of delete must be an object",
+        ),
+        (
+            "register",
+            did(0, "put", "seat", "ann", None),
+            "event 0: the argument of put must be an obj",
+        ),
         ("register", did(0, "put", "seat", {"value": ["ann"]}, None), 'as text), not ["ann"]'),
         ("register", did(0, "put", "seat", {"value": float("nan")}, None), "not nan: record it as"),
         ("register", did(0, "put", "seat", {"value": "ann"}, {"mod_revision": "5"}), "not '5'"),
         ("register", did(0, "delete", "seat", None, {"deleted": "false"}), "true or false, not 'f"),
-        ("bank", [*OPEN, *did(0, "transfer", None, SPENT, False)], "of transfer is an object"),
+        ("bank", [*OPEN, *did(0, "transfer", None, SPENT, False)], "of transfer must be an object"),
         ("bank", [*OPEN, *did(0, "transfer", None, SPENT, {"done": "no"})], "or false, not 'no'"),
-        ("lock", did(0, "acquire", "job", None, 7), "the answer of acquire is an object, not 7"),
+        (
+            "lock",
+            did(0, "acquire", "job", None, 7),
+            "the result of acquire must be an object, not 7",
+        ),
     ],
 )
 def test_an_answer_of_another_type_is_not_treated_as_missing(written, model, calls, words):
@@ -334,7 +357,7 @@ def test_decreasing_timestamps_allow_no_verdict(tmp_path, model):
     result = verify(file, "--model", model)
 
     assert result.exit_code == 3, result.output
-    assert "event 2: its time is 30 ns before that of the one before" in result.stderr
+    assert "event 2: its time is 30 ns earlier than the previous event's" in result.stderr
 
 
 def test_a_negative_transfer_overdraws_no_account(written):
@@ -368,11 +391,11 @@ GOOD = '{"index":0,"time_ns":1,"process":0,"type":"invoke","f":"get","key":"k"}\
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        (GOOD[:-9], "history.jsonl:1: truncated: the last line has no end"),
+        (GOOD[:-9], "history.jsonl:1: truncated: the last line is incomplete"),
         (GOOD.replace("invoke", "begin"), "history.jsonl:1: unknown event type 'begin'"),
         (GOOD.replace('"k"', "5"), "history.jsonl:1: key must be a string, not 5"),
-        ("7\n", "history.jsonl:1: an event is an object, not int"),
-        ("[7]", "history.jsonl: entry 0 of the list: an event is an object, not int"),
+        ("7\n", "history.jsonl:1: an event must be an object, not int"),
+        ("[7]", "history.jsonl: entry 0 of the list: an event must be an object, not int"),
         ("[]\n", "the history is empty"),
         ("", "the history is empty"),
         (
@@ -385,20 +408,23 @@ GOOD = '{"index":0,"time_ns":1,"process":0,"type":"invoke","f":"get","key":"k"}\
         ),
         (
             GOOD.replace('"index":0,', ""),
-            "index must be an integer, and is missing (0, 1, 2... in r",
+            "index must be an integer, but is missing (0, 1, 2... in r",
         ),
         (
             GOOD + GOOD,
-            "history.jsonl:2: index 0, but 1 comes here: an event is missing, repeated or",
+            "history.jsonl:2: index is 0, expected 1: an event is missing, repeated or",
         ),
         (
             GOOD + GOOD.replace('x":0', 'x":1'),
-            "two clients share this number, or an answer is missing",
+            "two clients share this process number, or a completion is missing",
         ),
-        (GOOD.replace("get", "pay"), "it says cas, delete, get, put, not pay"),
-        (GOOD.replace("get", "put"), "this is no history of a register"),
-        (GOOD.replace("invoke", "ok"), "event 0: process 0 completes get k, which is not open"),
-        ("\udcff\n", "history.jsonl: not UTF-8"),
+        (GOOD.replace("get", "pay"), "expected cas, delete, get, put; found pay"),
+        (GOOD.replace("get", "put"), "the history does not fit the register model"),
+        (
+            GOOD.replace("invoke", "ok"),
+            "event 0: process 0 completes get k, but its open call is: nothing",
+        ),
+        ("\udcff\n", "history.jsonl: the file is not UTF-8"),
         ("[" * 100_000 + "\n", "history.jsonl: not JSON"),
         (None, "No such file or directory"),
     ],

@@ -17,12 +17,12 @@ function figures() {
   const { operations = run.count, unknown = counts[INFO] } = run.count < run.total ? {} : run.run;
   const share = operations ? ` (${((100 * unknown) / operations).toFixed(1)} %)` : "";
   const list = [counted(operations, "operation", "operations"), `${unknown.toLocaleString("en")} unknown${share}`, clock(run.span, 1e5)];
-  if (run.count < run.total) list.unshift(`a stretch of ${run.total.toLocaleString("en")}:`);
+  if (run.count < run.total) list.unshift(`showing part of ${run.total.toLocaleString("en")} operations:`);
   if (run.faults.length) list.push(counted(run.faults.length, "fault", "faults"));
   if (run.leaders.length) list.push(counted(run.leaders.length - 1, "change of leader", "changes of leader"));
   const back = run.run.recovery;
   if (back && back.leader_ms != null) list.push(`leader back after ${duration(back.leader_ms * 1_000)}`);
-  if (back && back.operations_ms != null) list.push(`operations after ${duration(back.operations_ms * 1_000)}`);
+  if (back && back.operations_ms != null) list.push(`operations succeed after ${duration(back.operations_ms * 1_000)}`);
   return list;
 }
 
@@ -71,7 +71,7 @@ function fillLegend() {
   for (const [name] of run.families) {
     if (present.has(name)) entries.push(make("span", {}, make("i", { class: "swatch", style: `background:${family[name]}` }), `${name} fault`));
   }
-  if (focus.order.length) entries.push(make("span", {}, make("i", { class: "sign dot" }), "longest legal order"));
+  if (focus.order.length) entries.push(make("span", {}, make("i", { class: "sign dot" }), "longest valid order"));
   if (focus.contradicting.length) entries.push(make("span", {}, make("i", { class: "sign bad" }), "first contradiction"));
   if (run.leaders.length) entries.push(make("span", {}, "┊ change of leader"));
   legend.replaceChildren(...entries);

@@ -17,12 +17,12 @@ function steps(rows, first, key, kind = "") {
 }
 
 function orderOf(rows, key, open) {
-  const heading = make("summary", {}, `Longest legal order before it (${rows.length.toLocaleString("en")})`);
+  const heading = make("summary", {}, `Longest valid order (${rows.length.toLocaleString("en")})`);
   const whole = make("details", open ? { open: "" } : {}, heading);
   const hidden = Math.max(0, rows.length - LISTED);
   whole.append(steps(rows.slice(hidden), hidden + 1, key));
   if (!hidden) return whole;
-  const more = make("button", { type: "button", class: "more" }, `Show the ${hidden.toLocaleString("en")} before`);
+  const more = make("button", { type: "button", class: "more" }, `Show the ${hidden.toLocaleString("en")} earlier operations`);
   more.addEventListener("click", () => more.replaceWith(steps(rows.slice(0, hidden), 1, key)));
   heading.after(more);
   return whole;
@@ -70,7 +70,7 @@ function fillAbout() {
   const fact = (name, value) => value && facts.append(make("dt", {}, name), make("dd", {}, value));
   fact("kvraft", given.kvraft);
   fact("Faults", [...new Set((run.faults ?? []).map((fault) => fault.name))].join(", "));
-  fact("Longest", longest());
+  fact("Slowest", longest());
   place.append(facts);
 }
 
@@ -92,7 +92,7 @@ function fillSelected(row) {
     each.classList.toggle("chosen", Number(each.dataset.row) === row);
   }
   if (row < 0) return;
-  const drop = make("button", { type: "button", "aria-label": "Let go of this operation", onclick: () => choose(-1) }, "✕");
+  const drop = make("button", { type: "button", "aria-label": "Clear the selection", onclick: () => choose(-1) }, "✕");
   const facts = make("dl", { class: "facts-list" });
   const fact = (name, value, kind = "") => {
     if (value !== null && value !== "") facts.append(make("dt", {}, name), make("dd", { class: kind }, value));
@@ -100,15 +100,15 @@ function fillSelected(row) {
   fact("Outcome", outcome(row));
   fact("Key", keyOf(row), "code");
   fact("By", where(row));
-  fact("Asked", `${clock(run.start[row], 1)}, event ${run.invoked[row]}`);
+  fact("Sent", `${clock(run.start[row], 1)}, event ${run.invoked[row]}`);
   const answered = run.completed[row] >= 0;
-  fact("Answered", answered ? `${clock(run.end[row], 1)}, event ${run.completed[row]}` : "never");
+  fact("Completed", answered ? `${clock(run.end[row], 1)}, event ${run.completed[row]}` : "never");
   fact("Took", answered ? took(row) : null);
   fact("Argument", pretty(run.argument[row]), "code");
-  fact("Answer", pretty(run.result[row]), "code");
+  fact("Result", pretty(run.result[row]), "code");
   fact("Error", errorOf(row));
-  if (focus.place.has(row)) fact("Place", `${focus.place.get(row)} of the legal order`);
-  if (focus.isContradicting.has(row)) fact("Place", "none: the first contradiction");
+  if (focus.place.has(row)) fact("Position", `${focus.place.get(row)} in the valid order`);
+  if (focus.isContradicting.has(row)) fact("Position", "none: the first contradiction");
   place.append(
     make("div", { class: "selected-head" }, make("i", { class: `sign ${OUTCOMES[run.type[row]]}` }), make("strong", {}, nameOf(row)), drop),
     facts,

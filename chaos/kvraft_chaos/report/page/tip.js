@@ -8,14 +8,14 @@ function operationTip(row) {
     `${clock(run.start[row], 100)}, ${took(row)}`,
   ];
   if (error) lines.push(error);
-  if (focus.isContradicting.has(row)) lines.push("The first contradiction: no legal order explains it.");
-  else if (focus.place.has(row)) lines.push(`Place ${focus.place.get(row)} of the longest legal order.`);
+  if (focus.isContradicting.has(row)) lines.push("The first contradiction: no valid order explains this operation.");
+  else if (focus.place.has(row)) lines.push(`Position ${focus.place.get(row)} in the longest valid order.`);
   return [summary(row), lines, OUTCOMES[run.type[row]]];
 }
 
 function faultTip(fault) {
-  const healed = fault.end === null ? "never seen healed" : `healed after ${duration(fault.end - fault.start)}`;
-  const struck = [fault.detail, fault.nodes.length ? `struck ${fault.nodes.join(", ")}` : ""].filter(Boolean);
+  const healed = fault.end === null ? "no heal recorded" : `healed after ${duration(fault.end - fault.start)}`;
+  const struck = [fault.detail, fault.nodes.length ? `affected ${fault.nodes.join(", ")}` : ""].filter(Boolean);
   return [fault.name, [...struck, `${clock(fault.start, 1_000)}, ${healed}`], null];
 }
 

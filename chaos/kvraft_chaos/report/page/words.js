@@ -49,7 +49,7 @@ const counted = (number, one, many) => `${number.toLocaleString("en")} ${number 
 const said = { valid: "✓", invalid: "✕", unknown: "?" };
 
 function took(row) {
-  return run.completed[row] < 0 ? "never answered" : duration(run.end[row] - run.start[row]);
+  return run.completed[row] < 0 ? "no response" : duration(run.end[row] - run.start[row]);
 }
 
 function where(row) {
