@@ -134,7 +134,7 @@ LAST_WORDS_BYTES = 16 << 10
 applies to them too.
 """
 FILLER = "filler"
-"""The file that fills a node's file system."""
+"""The name of the file that a full-disk fault creates to fill a node's file system."""
 
 
 class LocalDisk:

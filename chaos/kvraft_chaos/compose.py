@@ -23,7 +23,7 @@ CLIENT_LINK_OFFSET = 10_000
 4379, its proxy on 14379.
 """
 PEER_LINK_PORT = 20_000
-"""The link from n<i> to n<j> listens on 20_000 + 10 i + j."""
+"""Base port of the peer proxies. The link from n<i> to n<j> listens on 20_000 + 10 * i + j."""
 
 
 def client_port(node: str) -> int:

@@ -113,7 +113,8 @@ def _from_lines(text: str) -> Iterator[_Event]:
         found = _LINE.search(line)
         if found is None or line.lstrip().startswith(";"):
             continue
-        # In history.txt an event starts its line; an error of several lines may quote another one.
+        # In history.txt, an event starts at the beginning of its line. Text that looks like an
+        # event later in a line can be part of a multi-line error message.
         starts_line = not line[: found.start()].strip()
         if in_error and not starts_line:
             continue

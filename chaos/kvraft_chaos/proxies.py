@@ -181,7 +181,7 @@ STOP_SECONDS = 5.0
 
 
 def find_binary(environment: Mapping[str, str], *directories: Path) -> str | None:
-    """Look for $TOXIPROXY_BIN, then for `toxiproxy-server` on PATH, then in some directories."""
+    """Find the Toxiproxy server binary in $TOXIPROXY_BIN, on PATH, or in `directories`."""
     named = environment.get("TOXIPROXY_BIN")
     if named:
         if not os.access(named, os.X_OK):
@@ -193,7 +193,7 @@ def find_binary(environment: Mapping[str, str], *directories: Path) -> str | Non
 
 @contextlib.contextmanager
 def real_server(binary: str, seed: int = 1) -> Iterator[Proxies]:
-    """Run the real server on a free port, and stop it afterwards."""
+    """Run a Toxiproxy server binary on a free port until the block exits."""
     (port,) = free_ports(1)
     command = [binary, "-host", "127.0.0.1", "-port", str(port), "-seed", str(seed)]
     environment = {**os.environ, "LOG_LEVEL": "error"}

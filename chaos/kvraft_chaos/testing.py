@@ -326,7 +326,7 @@ def assert_linearizable(
         HistoryError: The history is malformed or does not fit the model, or the model name is
             unknown.
     """
-    __tracebackhide__ = True  # pytest then shows the line of the user's test
+    __tracebackhide__ = True  # hides this frame, so that pytest shows the line in the user's test
     events = _events(history)
     name = model if isinstance(model, str) else model.name
     findings = judge(events, model)

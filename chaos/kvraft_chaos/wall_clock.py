@@ -57,7 +57,7 @@ def environment(preload: Path, clock: Path) -> Mapping[str, str]:
 
 @cache
 def library() -> Path | None:
-    """Return the first library that is installed and works."""
+    """Return the path of a working library for clock jumps, or None if there is none."""
     candidates = (each() for each in (libfaketime, compiled))
     return next((each for each in candidates if each is not None and sound(each)), None)
 

@@ -254,7 +254,7 @@ def _counted(
 def _broken_chain(
     log: Sequence[Change], by_value: dict[tuple[str, str], TimedCall]
 ) -> Finding | None:
-    """Each write of a counter must add one to the previous write, and occur once in the log."""
+    """Check that each write of a counter adds 1 to the previous value, and is logged once."""
     last: dict[str, Change] = {}
     seen: dict[str, Change] = {}
     for change in log:
@@ -406,7 +406,7 @@ def check_bank(events: Iterable[Event]) -> Finding:
         return Finding(BANK_CHECKER, Verdict.UNKNOWN, "no accounts were opened")
     try:
         return _bank_judged(calls, opening)
-    except ValueError as error:  # from int(): a stored or returned value is not a number
+    except ValueError as error:  # int() failed, so a stored or returned balance is not a number
         return Finding(BANK_CHECKER, Verdict.INVALID, f"a balance is not a number: {error}")
 
 

@@ -154,7 +154,7 @@ class Search:
 
     @property
     def bytes(self) -> int:
-        """Approximate memory of the visited configurations, beyond one for each operation."""
+        """Estimated memory of the visited configurations in excess of one per operation."""
         return self.spare * CONFIGURATION_BYTES + self._unknown_bytes
 
     @property

@@ -131,7 +131,7 @@ def check_tokens(events: Iterable[Event]) -> Finding:
     newest: TimedCall | None = None
     answers = iter(sorted(grants, key=lambda call: call.ended_index))
     answered = next(answers, None)
-    for grant in grants:  # in order of invocation
+    for grant in grants:  # calls are sorted by invocation
         while answered is not None and answered.ended_index < grant.invoke.index:
             if newest is None or _token(answered) > _token(newest):
                 newest = answered
@@ -263,7 +263,7 @@ def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
     answers = iter(ends)
     answered = next(answers, None)
     logged = revisions_of_values(calls)
-    for call in calls:  # in order of invocation
+    for call in calls:  # calls are sorted by invocation
         while answered is not None and answered.ended_index < call.invoke.index:
             _learn(answered, newest, over)
             answered = next(answers, None)

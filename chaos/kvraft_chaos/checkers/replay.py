@@ -52,7 +52,7 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 WRITING_STEPS = {"put", "append", "add"}
-"""Steps of a transaction that always write; a delete writes only if the key exists."""
+"""The transaction steps that always write. A delete writes only if its key exists."""
 
 
 class Refused(Exception):  # noqa: N818  (named like the client's result type)
@@ -60,7 +60,7 @@ class Refused(Exception):  # noqa: N818  (named like the client's result type)
 
 
 class _Overlay:
-    """The store at one revision, with the call's own writes so far."""
+    """A view of the store at one revision, overlaid with the current call's writes."""
 
     def __init__(self, view: View, revision: int) -> None:
         self._view, self._revision = view, revision

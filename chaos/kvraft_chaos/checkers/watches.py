@@ -117,7 +117,7 @@ def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
     rest = iter(acknowledged)
     write = next(rest, None)
     newest: Write | None = None
-    for watch in calls:  # in order of invocation
+    for watch in calls:  # calls are sorted by invocation
         while write is not None and watch.follows(write.call):
             if newest is None or (write.revision or 0) > (newest.revision or 0):
                 newest = write

@@ -50,7 +50,7 @@ WHO_WIDTH = 12
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """An expectation: the naive program failed as predicted, or the store kept a guarantee."""
+    """The result of one check: that the naive program failed, or that a guarantee held."""
 
     side: str
     what: str

@@ -112,7 +112,7 @@ class State:
 
     # The following fields describe the most recently applied log entry.
     revisions: list[int] = field(default_factory=list)
-    """The revision after each command."""
+    """The store's revision after each command of the log entry."""
     changes: list[Revision] = field(default_factory=list)
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)

@@ -30,7 +30,7 @@ class Refusal(Exception):  # noqa: N818 - a result, not an error
 
 
 class Mismatch(Exception):  # noqa: N818 - a result, not an error
-    """The value cannot be compared."""
+    """A clause cannot compare the stored value, for example because it has another type."""
 
 
 # -- Numbers and JSON, by Python's own parser

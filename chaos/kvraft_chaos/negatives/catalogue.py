@@ -14,7 +14,7 @@ from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import AsyncClient
 
 Connect = Callable[[Access, Sequence[str], int], AsyncClient]
-"""Creates the client of a process, given the endpoints and the process's number."""
+"""A client factory, called with the access settings, the endpoints and the client's number."""
 
 
 def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:

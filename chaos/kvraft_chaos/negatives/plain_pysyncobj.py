@@ -244,7 +244,7 @@ class PlainEngine:
 
     @property
     def role(self) -> Role:
-        """A candidate is reported as a follower without a leader."""
+        """The node's Raft role. A candidate is reported as a follower."""
         leads = self._machine._isLeader()  # noqa: SLF001 (public by use)
         return Role.LEADER if leads else Role.FOLLOWER
 

@@ -33,7 +33,7 @@ class Argument(ABC):
 
 @dataclass(frozen=True, slots=True)
 class NodeOrRole(Argument):
-    """A node, by name or role."""
+    """An argument that identifies a node by its name or its role."""
 
     roles: tuple[str, ...] = ROLES
 
@@ -236,7 +236,7 @@ class ReversibleFault(Fault):
                 self.toxic(cluster, link, "timeout", stream, {"timeout": 0}, label=label)
 
     def clear(self, cluster: Target, links: Iterable[str], *, label: str = "") -> None:
-        """Remove this fault's toxics before the fault ends."""
+        """Remove this fault's toxics from these links while the fault is still active."""
         for link in links:
             for stream in STREAMS:
                 _take_off(cluster.proxies, cluster.link(link), self._toxic(label, stream))

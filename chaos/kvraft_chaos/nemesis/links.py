@@ -149,7 +149,7 @@ class _BadLinks(ReversibleFault):
 
 
 class _Toxics(_BadLinks):
-    """Adds one kind of toxic to both directions."""
+    """A fault that adds one type of toxic to both directions of the affected links."""
 
     def add_toxics(
         self, cluster: Target, arguments: Mapping[str, Any], kind: str, **attributes: int

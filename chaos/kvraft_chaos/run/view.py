@@ -18,7 +18,7 @@ from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.run.directory import Mark
 
 RATE_SECONDS = 2.0
-"""Period for the average rate: long enough not to flicker, short enough to show a fault."""
+"""Window of the displayed throughput: long enough to be steady, short enough to show a fault."""
 LAST_EVENTS = 8
 
 
@@ -122,11 +122,11 @@ def words(mark: Mark) -> str:
 
 
 DRAWN_A_SECOND = 5
-"""Redraws per second; each takes a millisecond or two of processor time from the cluster."""
+"""Redraws of the panel per second. Each redraw takes 1 to 2 ms of CPU time."""
 
 
 class Watching:
-    """The view for `session.run`: `with watching(scoreboard) as on_mark`."""
+    """The terminal progress display that is passed to `session.run` as its view."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
         """With `lines`, print one line per record even on a terminal, instead of a live panel."""

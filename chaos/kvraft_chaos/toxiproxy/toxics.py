@@ -31,7 +31,7 @@ INT64_MAX = (1 << 63) - 1
 
 
 class ApiError(Exception):
-    """An error response, with the real server's text and status."""
+    """An API error, with the same message and HTTP status as in Toxiproxy."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)
@@ -182,7 +182,7 @@ class Stage:
 
 
 class Paced(Stage, ABC):
-    """A stage that queues chunks in order, and releases each at the time that `due` returns."""
+    """An API error, with the same message and HTTP status as in Toxiproxy."""
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         super().__init__(toxic, flow, output)

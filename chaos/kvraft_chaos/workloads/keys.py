@@ -103,7 +103,7 @@ MIX_CHOICES = {"get": 5, "put": 4, "delete": 2, "cas": 2, "list": 3, "past": 1}
 
 
 class Mix(Workload):
-    """Every value is written once, so a read shows which write it saw."""
+    """A mix of all key operations. Values are unique, so each read identifies the write it saw."""
 
     name = "mix"
     sentence = "put, get, delete, cas and list; one order of revisions explains every result"
@@ -207,7 +207,7 @@ SET_READS = 0.15
 
 
 class UniqueSet(Workload):
-    """An element is a key, created by a compare-and-set that expects it to be absent."""
+    """Clients add unique elements to a set. Each element is a key that a `cas` creates."""
 
     name = "set"
     sentence = "unique elements added; every read has all acknowledged ones, and no phantoms"
@@ -250,7 +250,7 @@ them at a previously seen revision.
 
 
 class Bank(Workload):
-    """The transaction's own condition refuses a transfer that the payer cannot afford."""
+    """Clients transfer money in transactions, whose condition rejects an overdraft."""
 
     name = "bank"
     sentence = "transfers in transactions; the sum never changes, no overdrafts, no duplicates"
@@ -324,7 +324,7 @@ WATCHERS = 2
 TAKE = 20
 """Maximum number of events that a watcher waits for in one call."""
 TAKE_MS = 500
-"""How long a watcher waits for events."""
+"""Maximum time for which a watcher waits for events in one call."""
 ANEW_SHARE = 0.1
 """Probability that a watcher opens a new watch to continue from its current revision."""
 CAUGHT_UP_MS = 10_000

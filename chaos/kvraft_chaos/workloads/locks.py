@@ -1,4 +1,4 @@
-"""Workloads on leases, locks, and counters that are only correct if fences work."""
+"""Workloads for leases, locks, and counters that depend on fencing tokens."""
 
 from collections.abc import Generator, Sequence
 from itertools import count

@@ -57,7 +57,7 @@ quorum, and is short enough that many calls run during a fault.
 
 @dataclass(frozen=True, slots=True)
 class CallHandler:
-    """How a call is made with the client, and how its result is recorded in the history."""
+    """The functions that execute one kind of call and format its result for the history."""
 
     ask: Callable[[Call], Awaitable[Any]]
     tell: Callable[[Any], Any]

@@ -17,7 +17,7 @@ GUESTS = 10
 REGIONS = ("eu", "us", "ap")
 TOTAL = 2_000
 MOST = 7
-"""Largest amount of one spend."""
+"""Maximum amount of quota that one call spends."""
 SPENDS = 2
 """Number of quota spends that a client makes after each guest."""
 ERRANDS_SHARE = 0.3
