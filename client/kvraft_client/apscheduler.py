@@ -216,7 +216,7 @@ class OnceExecutor(BaseExecutor):
         self._thread.start()
 
     def poll(self, key: tuple[str, str]) -> bool:
-        """Send a job's current state to the dispatcher. For internal use.
+        """Internal: send a job's current state to the dispatcher.
 
         Args:
             key: The alias of the job store, and the job's ID.
@@ -236,7 +236,7 @@ class OnceExecutor(BaseExecutor):
         return True
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """Return whether a thread is free for a job. For internal use.
+        """Internal: return whether a thread is free for a job.
 
         Args:
             job: The job that is due.
@@ -250,7 +250,7 @@ class OnceExecutor(BaseExecutor):
         return is_free or iscoroutinefunction_partial(job.func)
 
     def launch(self, batch: Batch) -> bool:
-        """Start claimed runs. Return False if the executor has shut down. For internal use.
+        """Internal: start claimed runs. Return False if the executor has shut down.
 
         Args:
             batch: The claimed runs of one job.
@@ -326,7 +326,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         name_of(job)
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """Return whether the event loop responds and the job can start. For internal use.
+        """Internal: return whether the event loop responds and the job can start.
 
         Args:
             job: The job that is due.

@@ -187,7 +187,7 @@ class Batcher:
         self.commands = 0
 
     def start_term(self, nonce: int) -> None:
-        """Put a random number into the next entry, which is the first one that this leader proposes.
+        """Put a random number into the next entry, the first that this leader proposes.
 
         Nodes detect diverged logs by the checksum of that entry, so the entry must differ between
         two histories even if its other commands and its timestamp are equal. The number travels as

@@ -68,7 +68,7 @@ class MemoryStore:
         """
         self.is_cut = False
         self.lines: set[Line] = set()
-        """The calls in progress. For internal use."""
+        """Internal: the calls in progress."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="kvraft store", daemon=True
@@ -105,7 +105,7 @@ class MemoryStore:
         self._loop.close()
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Schedule a function on the store's thread. For internal use.
+        """Internal: schedule a function on the store's thread.
 
         Args:
             function: The function, which takes no arguments.
@@ -114,7 +114,7 @@ class MemoryStore:
             self._loop.call_soon_threadsafe(function)
 
     def run(self, function: Callable[[], Result]) -> Result:
-        """Run a function on the store's thread, and return its result. For internal use.
+        """Internal: run a function on the store's thread, and return its result.
 
         Args:
             function: The function, which takes no arguments.
@@ -128,7 +128,7 @@ class MemoryStore:
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> Served:
-        """Create the server side of a call, on the store's thread. For internal use.
+        """Internal: create the server side of a call, on the store's thread.
 
         Args:
             path: The gRPC method path.

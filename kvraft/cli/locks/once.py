@@ -109,6 +109,7 @@ def once(
     The exit status is also 0 if another machine ran or is running the command. 1: an earlier run
     failed or crashed; see `kvraft runs list`. 75: the command did not run, because a run for
     another period or key held the job's lock beyond --wait. 76: the lock was lost or not renewed.
+    3: a write of the run record was not confirmed. 126, 127: the command could not be started.
 
     As with `kvraft lock`, the command receives KVRAFT_LOCK and KVRAFT_FENCE, and is stopped before
     the lock can pass to another machine.

@@ -79,7 +79,7 @@ expiry check interval), plus one commit and one loop iteration.
 """
 
 
-class WatchRequest:
+class Submission:
     """Submits a command to a node, and collects the response."""
 
     def __init__(self, world: World, name: str, command: Command) -> None:
@@ -109,7 +109,7 @@ def machine(world: World, name: str) -> StateMachine:
 
 def answered(world: World, name: str, command: Command) -> Result:
     """Send a command, and wait for the state machine's result."""
-    request = WatchRequest(world, name, command)
+    request = Submission(world, name, command)
     world.until(lambda: request.told)
     assert request.result is not None, request.told
     return request.result
@@ -163,7 +163,7 @@ def a_keepalive_counts_once_it_is_committed(world: World) -> Findings:
     lease = answered(world, "A", LeaseGrant(TTL_MS))
     assert isinstance(lease, LeaseResult)
     world.cut_off("A")
-    alone = WatchRequest(world, "A", LeaseKeepAlive(lease.lease_id))
+    alone = Submission(world, "A", LeaseKeepAlive(lease.lease_id))
     world.run(4.0)
     world.heal()
     world.until(lambda: alone.told)
@@ -228,7 +228,7 @@ def digests(world: World) -> list[str]:
 def two_compare_and_sets_have_one_winner(world: World) -> Findings:
     world.boot("A")
     wishes = [CompareAndSet(b"seat", str(i).encode(), Expect(absent=True)) for i in (1, 2)]
-    asked = [WatchRequest(world, name, wish) for name, wish in zip("BC", wishes, strict=True)]
+    asked = [Submission(world, name, wish) for name, wish in zip("BC", wishes, strict=True)]
     world.until(lambda: all(each.told for each in asked))
     results = [each.result for each in asked]
     won = [each for each in results if isinstance(each, CasResult) and each.succeeded]
@@ -240,7 +240,7 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
     """The leader commits a forwarded command, but its response to the follower is lost."""
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
-    asked = WatchRequest(world, "B", put("k", 7))
+    asked = Submission(world, "B", put("k", 7))
     world.until(lambda: machine(world, "A").get(b"k"))
     world.reset("A", "B")
     world.until(lambda: asked.told)
@@ -259,7 +259,7 @@ def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
     world.boot("A")
     world.network.reset("A", "B")
     world.run(0.01)
-    asked = WatchRequest(world, "B", put("k", 7))
+    asked = Submission(world, "B", put("k", 7))
     world.until(lambda: asked.told)
     took = world.now - asked.sent_at
     world.run(0.5)
@@ -273,9 +273,9 @@ def many_large_answers_break_no_link(world: World) -> Findings:
     world.boot("A")
     large = int("1" * 4_000)
     answered(world, "A", put("large", large))
-    asked = [WatchRequest(world, "B", Txn(None, (Get(b"large"),))) for _ in range(200)]
+    asked = [Submission(world, "B", Txn(None, (Get(b"large"),))) for _ in range(200)]
     world.until(lambda: all(each.told for each in asked))
-    written = [WatchRequest(world, "B", put(f"k{number}", large)) for number in range(200)]
+    written = [Submission(world, "B", put(f"k{number}", large)) for number in range(200)]
     world.until(lambda: all(each.told for each in written))
     told = [each.told[0] for each in written]
     return findings(
@@ -291,7 +291,7 @@ def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Find
     """
     world.boot("A")
     world["A"].pause()
-    asked = WatchRequest(world, "B", put("k", 7))
+    asked = Submission(world, "B", put("k", 7))
     world.until(lambda: asked.told)
     took = world.now - asked.sent_at
     told = asked.told[0]
@@ -367,7 +367,7 @@ def an_identity_is_of_one_request(world: World) -> Findings:
 @schedule(settings=REPLICA)
 def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
     world.boot("A")
-    copies = [WatchRequest(world, "A", said(add(b"c", 1))) for _ in range(2)]
+    copies = [Submission(world, "A", said(add(b"c", 1))) for _ in range(2)]
     world.until(lambda: all(each.told for each in copies))
     told = [each.told[0] for each in copies]
     entries = {each.index for each in told if isinstance(each, Answer)}
@@ -427,7 +427,7 @@ def a_key_speaks_for_itself_after_failover(world: World) -> Findings:
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
     request = said(Put(b"k", b"7"))
-    asked = WatchRequest(world, "B", request)
+    asked = Submission(world, "B", request)
     world.until(lambda: machine(world, "A").get(b"k"))
     world.crash("A")
     world.until(lambda: asked.told and world.leader() in ("B", "C") and machine(world, "C"))
@@ -482,7 +482,7 @@ def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
     world.boot("A")
     answered(world, "A", Put(b"seats", b"1"))
     free = Clause(b"seats", Target.NUMBER, Operator.GE, (1,))
-    asked = [WatchRequest(world, "A", Request(_add(b"seats", -1), free)) for _ in range(2)]
+    asked = [Submission(world, "A", Request(_add(b"seats", -1), free)) for _ in range(2)]
     world.until(lambda: all(each.told for each in asked))
     entries = {each.told[0].index for each in asked if isinstance(each.told[0], Answer)}
     sold = [each for each in asked if isinstance(each.result, UpdateResult)]
