@@ -110,15 +110,13 @@ class Reason(StrEnum):
 
 
 # -- The actions of an `Update`, applied atomically and in order
-# Each action is a pure function from a value (None if absent) to a value. An overflow, a wrong type
-# or an oversized result is returned as `Refused`, never raised.
+# Each action is a pure function from a key's old value (None if absent) to its new value. An
+# overflow, a wrong type or an oversized result is returned as a `Refused` error, never raised.
 
 
 class ActionKind(IntEnum):
-    """The kinds of update action."""
-
     SET = 1
-    """The operand is a byte string."""
+    """Replaces the value with the operand, which is a byte string."""
     DELETE = 2
     """Takes no operand."""
     ADD = 3
@@ -128,9 +126,9 @@ class ActionKind(IntEnum):
     MAX = 5
     """Keeps the larger of the value and an int64 operand."""
     APPEND = 6
-    """The operand is a byte string."""
+    """Appends the operand, which is a byte string, to the value."""
     SET_IF_ABSENT = 7
-    """The operand is a byte string."""
+    """Writes the operand, which is a byte string, only if the key is absent."""
     JSON_SET = 8
     """Sets `pointer` to the operand, which is JSON text. The parent element must exist; an absent
     key counts as an empty object.
@@ -138,7 +136,7 @@ class ActionKind(IntEnum):
     JSON_ADD = 9
     """Adds an int or float to the number at `pointer`; a missing member counts as 0."""
     JSON_REMOVE = 10
-    """Removes the element at `pointer`, if it exists. Takes no operand."""
+    """Removes the JSON element at `pointer`, if it exists. This action takes no operand."""
 
 
 @value
@@ -152,7 +150,7 @@ class Action:
 
 
 EMPTY_SLOT = 0
-"""Placeholder disk ID of a member whose real disk ID is not known yet."""
+"""Placeholder for the ID of a member's data directory (its disk ID) while that ID is unknown."""
 
 
 @value
@@ -185,7 +183,7 @@ class DeleteRange:
 
 @value
 class Expect:
-    """What a compare-and-set expects of the current entry; every field that is set must match."""
+    """The expected state of a key in a compare-and-set. Every field that is set must match."""
 
     absent: bool = False
     value: bytes | None = None
@@ -301,11 +299,11 @@ class SetInvariant:
 
 
 class LockMode(IntEnum):
-    """How a lock is shared. Counted mode cannot be mixed with the other modes on one lock."""
+    """How a lock is shared. A lock in use as a semaphore (COUNTED) accepts no other mode."""
 
     EXCLUSIVE = 1
     SHARED = 2
-    """Held together with other shared requests, but never ahead of an earlier exclusive request."""
+    """A read lock: it can have several holders, but never overtakes a waiting exclusive request."""
     COUNTED = 3
     """A semaphore with up to `capacity` holders; all requests must specify the same capacity."""
 
@@ -314,8 +312,7 @@ class LockMode(IntEnum):
 class Acquire:
     """Request one or more locks, which are granted atomically, each with a fencing token.
 
-    `key` identifies the lock request: a retry with the same key returns the request's current
-    state.
+    The client chooses `key` as a unique ID. A retry with that key returns the request's state.
     """
 
     key: bytes
@@ -325,13 +322,13 @@ class Acquire:
     capacity: int = 1
     lease_id: int | None = None
     ttl_ms: int | None = None
-    """TTL of a dedicated lease, used instead of `lease_id`. It is revoked if the wait fails."""
+    """If set, the request gets a new lease with this TTL, which is revoked if the wait fails."""
     owner: bytes = b""
     """ID of the task that takes the lock, used for deadlock detection; empty if unknown."""
     wait_ms: int | None = None
-    """Maximum wait in cluster time. 0 fails instead of queueing, and None waits indefinitely."""
+    """Maximum wait for the lock. With 0 a busy lock fails at once; None waits indefinitely."""
     max_hold_ms: int | None = None
-    """Hold time after which the lock is reported as held too long; the lock is not released."""
+    """A lock that is held longer than this is reported to operators, but is not released."""
 
 
 @value
@@ -350,7 +347,7 @@ class Confirm:
 
 @value
 class Fence:
-    """A claim that a current holder of `lock` has this fencing token."""
+    """A lock name and a fencing token, which is valid only while its holder has the lock."""
 
     lock: bytes
     token: int
@@ -360,9 +357,8 @@ class Fence:
 class Release:
     """Release a lock or cancel a queued request, identified by its key or by a fencing token.
 
-    `end_lease` also revokes the request's lease in the same revision. A node sets
-    `unless_confirmed` when a client's stream breaks, so that a grant which the client has confirmed
-    stays in force.
+    With `end_lease`, the request's lease is revoked too. With `unless_confirmed`, the lock is kept
+    if the client has confirmed receiving it. A node sets that flag when a client disconnects.
     """
 
     key: bytes | None = None
@@ -375,7 +371,7 @@ class Release:
 class GuardPrefix:
     """Allow only the exclusive holder of a lock to modify keys under a prefix.
 
-    The required lock is `lock` or, with `per_key`, the lock with the same name as the key.
+    `lock` names that lock. With `per_key`, each key instead needs the lock of the same name.
     """
 
     prefix: bytes
@@ -384,7 +380,7 @@ class GuardPrefix:
 
     @property
     def is_removal(self) -> bool:
-        """Whether the command names no lock and therefore removes the guard."""
+        """Whether the command names no lock, which makes the prefix writable without a lock."""
         return self.lock is None and not self.per_key
 
 
@@ -421,14 +417,14 @@ RequestId = SessionRequestId | KeyRequestId
 
 @value
 class Resolve:
-    """Look up the result of a request ID. If there is none, ensure the request is never applied."""
+    """Look up the result of an earlier request. If it has not been applied, block it forever."""
 
     identity: RequestId
 
 
 @value
 class Member:
-    """A cluster member, and the ID of the disk that may vote under the member's name."""
+    """A cluster member, with the ID of the only data directory that may vote under its name."""
 
     name: str
     disk_id: int
@@ -446,7 +442,7 @@ class Bootstrap:
 
 @value
 class MemberDisk:
-    """Bind a member's name to a new disk ID, for example after its disk was replaced."""
+    """Record a new data directory ID for a member, for example after its disk was replaced."""
 
     member: Member
 
@@ -460,12 +456,12 @@ class Peer:
     """The member's peer address; empty if unknown."""
     is_learner: bool = False
     since: int = 0
-    """Applied index when the member was added; any earlier member of this name was gone by then."""
+    """Applied log index when this member was added; distinguishes members that reuse a name."""
 
 
 @value
 class Configure:
-    """Replace the member list. The change takes effect on append, so `apply` never rejects it."""
+    """Replace the member list. Raft uses the list once it is appended, so it cannot be rejected."""
 
     generation: int
     """The previous configuration's generation plus one; the initial configuration has 0."""
@@ -475,7 +471,7 @@ class Configure:
 
 @value
 class HashMarker:
-    """Make every node hash its state at this entry's index; `nonce` identifies the request."""
+    """Make every node hash its state at this log index, so that the replicas can be compared."""
 
     nonce: int
 
@@ -534,9 +530,9 @@ class Request:
     condition: Condition | None = None
     identity: RequestId | None = None
     fences: tuple[Fence, ...] = ()
-    """Every token must be valid when the command is applied."""
+    """The mutation is rejected unless all these fencing tokens are valid when it is applied."""
     digest: bytes | None = field(default=None, compare=False, repr=False)
-    """Cached result of `request_hash`, if encoding or decoding has computed it."""
+    """Cached hash of the request's content; None until encoding or decoding computes it."""
 
 
 BareCommand = (
@@ -604,7 +600,7 @@ CONFIGURATION = layout(
     peers=many(U8, layout(Peer, is_learner=FLAG, since=INT64, name=TEXT_8, address=TEXT_8)),
 )
 LIMITS = layout(ApplyLimits, **dict.fromkeys(OF_ALL_VERSIONS, INT64))
-"""Encodes the original limits only. A snapshot stores newer limits after these."""
+"""Codec for the limits of the first release. A snapshot stores newer limits after these."""
 INVARIANT = layout(
     SetInvariant, "is_prefix minimum maximum immutable", minimum=INT64, maximum=INT64, key=REST
 )
@@ -672,7 +668,7 @@ _LAYOUTS: dict[int, Form[Any]] = {  # types 12 (Txn) and 17 (Request) are define
     29: CONFIGURATION,
 }
 _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
-"""The cluster version that introduced each newer command type. Older nodes stop on such a type."""
+"""The cluster version that introduced each newer command type. Older nodes exit on such types."""
 
 
 # -- Transaction encoding: the condition, then two lists of operations {type u8, length u32, body}
@@ -680,7 +676,6 @@ _SINCE = {25: 3, 26: 3, 27: 4, 28: 4, 29: 4}
 
 
 def _txn(operations: dict[int, Form[Any]]) -> Form[Txn]:
-    """Return the codec of a transaction that may contain these operation types."""
     bodies = {kind: framed(U32, form) for kind, form in operations.items()}
     branch = many(U16, tagged("is not allowed at this position in a transaction", bodies))
     condition = Form(encode_condition, read_condition)
@@ -701,8 +696,8 @@ ones.
 """
 _REQUEST = 17
 _hash = partial(blake2b, digest_size=REQUEST_HASH_BYTES)
-_PLAIN = b"\0\0"  # no condition, no fences
-_USUAL = Struct("<B3q2sB")  # _BY_SESSION, the session request ID, _PLAIN, mutation type
+_PLAIN = b"\0\0"  # the encoding of a request without a condition or fencing tokens
+_USUAL = Struct("<B3q2sB")  # header of the most common request: a plain session mutation
 _BY_SESSION, _SESSION_BYTES = 1, 25
 _MUTATIONS = {kind: form for kind, form in _LAYOUTS.items() if form.kind in get_args(Mutation)}
 _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
@@ -711,14 +706,14 @@ _MUTATION: Form[Mutation] = tagged("is not a mutation", _MUTATIONS)
 def request_hash(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
-    """Hash a request's content without its request ID, to detect the reuse of an ID."""
+    """Hash a request's content, to detect a request ID that is reused for different content."""
     return _hash(_encode_asked(mutation, condition, fences)).digest()
 
 
 def _encode_asked(
     mutation: Mutation, condition: Condition | None, fences: tuple[Fence, ...]
 ) -> bytes:
-    # The hash input has no version, so a newer node recognises a retry of an older node's request.
+    # The format version is not hashed, so a retry is still recognised after an upgrade.
     plain = condition is None and not fences  # the common case
     head = _PLAIN if plain else encode_condition(condition) + FENCES.encode(fences)
     return head + _MUTATION.encode(mutation)
@@ -726,7 +721,7 @@ def _encode_asked(
 
 def _read_request(reader: Reader) -> Request:
     data, start, end = reader.data, reader.offset, reader.end
-    if start + _USUAL.size <= end:  # fast path: a session request without condition or fences
+    if start + _USUAL.size <= end:  # fast path: a session request without condition or tokens
         by, session_id, sequence, first_unacked, plain, kind = _USUAL.unpack_from(data, start)
         if by == _BY_SESSION and plain == _PLAIN and kind in _MUTATIONS:
             reader.offset = start + _USUAL.size
@@ -740,10 +735,10 @@ def _read_request(reader: Reader) -> Request:
 
 
 # -- Command encoding: {type u8, version u8, flags u8, body length u32}, then the body
-# The encoding is canonical: decoding and re-encoding gives the same bytes, so a retry can be
-# recognised by its hash. A released layout never changes. A new layout gets a new version, and an
-# older node stops instead of misreading it. The flags are reserved for future per-command data,
-# such as the caller; an unknown flag is treated like an unknown version.
+# Each command has exactly one encoding, so a retry can be recognised by its hash. A released layout
+# never changes. A new layout gets a new version number, and an older node exits instead of
+# misreading it. The flags are reserved for future per-command data, such as the caller's identity.
+# A node also exits on an unknown flag.
 
 
 _FRAME = Struct("<BBBI")
@@ -778,7 +773,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def encode_known(command: Command) -> tuple[bytes, Command]:
-    """Return a command's encoding and its decoded form, so that the leader can skip decoding."""
+    """Return a command's bytes and the equivalent object, so the leader need not decode them."""
     try:
         if isinstance(command, Request):
             mutation, condition, fences = command.mutation, command.condition, command.fences
@@ -828,7 +823,7 @@ def read_command(reader: Reader) -> Command:
 
 
 ENTRY_VERSION = 2
-"""Version of the entry format. It covers how `apply` interprets an entry as well as its bytes."""
+"""Version of the log entry format. It must also change if the meaning of an entry changes."""
 _HEADER = Struct("<BBqI")
 _STAMPED, _REBINDS = 1, 2  # the other flag bits are reserved for future versions
 
@@ -847,13 +842,12 @@ def rebinds(commands: Iterable[Command]) -> bool:
 def assemble_entry(
     stamp_ms: int | None, commands: Sequence[bytes], *, rebinds: bool = False
 ) -> bytes:
-    """Build an entry from commands that are already encoded."""
     flags = (0 if stamp_ms is None else _STAMPED) | (_REBINDS if rebinds else 0)
     return b"".join((_HEADER.pack(ENTRY_VERSION, flags, stamp_ms or 0, len(commands)), *commands))
 
 
 def members_in(payload: memoryview) -> tuple[dict[str, int], tuple[Peer, ...]] | None:
-    """Return the disk IDs and the member list that an entry sets, or None if it sets neither."""
+    """Return the membership changes in an entry (disk IDs and member list), or None."""
     if len(payload) < _HEADER.size or not payload[1] & _REBINDS:
         return None
     commands = decode_entry(bytes(payload)).commands

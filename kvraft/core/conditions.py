@@ -33,12 +33,12 @@ from kvraft.core.layouts import (
 from kvraft.core.limits import ENCODED_DEPTH
 
 # -- Conditions: trees of clauses
-# Stored values never cause an exception. If a value cannot be compared with the operand, the clause
-# is false and the response reports a type mismatch.
+# Evaluating a condition never raises an exception. If a stored value cannot be compared with the
+# operand, the clause is false and the response reports a type mismatch.
 
 
 Literal = bytes | int | float | str | bool | None
-"""A clause's operand: bytes for a value, an int for a number, or any scalar for JSON."""
+"""The constant that a clause compares with: bytes, an integer, or a JSON scalar."""
 
 
 class Target(IntEnum):
@@ -80,7 +80,9 @@ class Operator(IntEnum):
 
 @value
 class Clause:
-    """One comparison. On an absent key or JSON element, only NE is true, except for EXISTS."""
+    """One comparison. If the key or JSON element is absent, "not equal" is true and all other
+    operators are false. A test of existence is evaluated normally.
+    """
 
     key: bytes
     target: Target
@@ -108,7 +110,7 @@ Condition = Clause | All | AnyOf | Not
 
 
 def clauses_of(condition: Condition | None) -> list[Clause]:
-    """Return the clauses of a condition from left to right. Validation bounds the recursion."""
+    """Return the clauses of a condition from left to right. Validation limits the nesting depth."""
     if isinstance(condition, Clause):
         return [condition]
     if condition is None:
@@ -155,7 +157,7 @@ _LITERAL = tagged(
 
 
 def _encode_literal(literal: Literal) -> bytes:
-    # `tagged` maps each class to a single tag, and for bool that is the tag of True.
+    # True and False have separate type tags, but the generic encoder knows only one per class.
     return U8.pack(_FALSE) if literal is False else _LITERAL.encode(literal)
 
 
@@ -213,7 +215,7 @@ def _read_part(reader: Reader, depth: int) -> Condition:
 
 
 GetRecord = Callable[[bytes], tuple[bytes, int, int, int, int] | None]
-"""Returns a key's record (`keyspace.Record`), or None."""
+"""A function that returns a key's value and metadata, or None if the key is absent."""
 Count = Callable[[bytes], int]
 Holds = Callable[[bytes, int], bool]
 
@@ -262,7 +264,6 @@ def keys_of(condition: Condition) -> tuple[bytes, ...]:
 
 
 def _combine(condition: Condition, truths: Iterator[tuple[int, bool | None]]) -> tuple[bool, int]:
-    """Combine the clause results into the overall result and the index of the deciding clause."""
     match condition:
         case Clause():
             index, truth = next(truths)
@@ -286,10 +287,10 @@ _FIELD = {
     Target.VERSION: 3,
     Target.LEASE_ID: 4,
 }
-"""The position in a `keyspace.Record` of the field that each target compares."""
+"""For each comparable property of a key, its position in the key's record tuple."""
 
 _NO_KEY = frozenset({Target.COUNT, Target.FENCE})
-"""Targets for which `Clause.key` is a prefix or a lock name."""
+"""The kinds of clause whose `key` field holds a prefix or a lock name instead of a key."""
 
 
 def _decide(clause: Clause, lookups: _Lookups, budget: JsonBudget) -> bool | None:
@@ -350,7 +351,7 @@ _KIND: dict[type, str] = {
     float: "number",
     str: "string",
 }
-"""JSON scalars can be compared only within one kind. Arrays and objects cannot be compared."""
+"""The JSON type of each Python scalar. Only scalars of the same JSON type can be compared."""
 
 _COMPARE: dict[Operator, Callable[[Any, tuple[Any, ...]], bool]] = {
     Operator.EQ: lambda value, operands: value == operands[0],

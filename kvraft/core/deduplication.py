@@ -25,8 +25,8 @@ from kvraft.core.results import (
 from kvraft.core.validation import shown
 
 # -- Sessions, in which a client numbers its mutations
-# `_due` holds exactly one item per session, so sessions expire in the same order on every node,
-# whether the node built its state from the log or from a snapshot.
+# The expiry queue holds exactly one item per session, so sessions expire in the same order on every
+# node, whether the node built its state from the log or from a snapshot.
 
 
 SessionRecord = tuple[int, int]
@@ -61,7 +61,9 @@ class Sessions:
         return session_id
 
     def begin_cluster(self, cluster_id: int) -> None:
-        """Offset session IDs by the cluster ID, as clients of an earlier cluster may still run."""
+        """Start session IDs at a cluster-specific offset, so that a client of an earlier cluster
+        cannot use a new session by accident.
+        """
         self.next_id += cluster_id >> (_ID_BITS - _CLUSTER_BITS) << _COUNT_BITS
 
     def add(self, session_id: int, first_unacked: int, used_ms: int) -> None:
@@ -97,33 +99,32 @@ class Sessions:
 
 
 # -- Stored results
-# An outcome is the stored result of a mutation. One table holds outcomes by session and sequence
-# number, the other by idempotency key in order of completion. An outcome becomes obsolete when the
-# client acknowledges it or its session closes. `prune` removes obsolete outcomes gradually, because
-# one command can make a whole window obsolete. Pruning depends only on the replicated state.
+# An outcome is a mutation's result, stored to answer retries. One table holds outcomes by session
+# and sequence number, the other by idempotency key. An outcome becomes obsolete when the client
+# acknowledges it or its session closes. Obsolete outcomes are removed gradually, because one
+# command can make very many obsolete. All replicas remove the same outcomes.
 
 
 OUTCOME_BYTES = 300
-"""Accounted memory overhead per stored result (measured: 280 in a session, 380 with a key)."""
+"""Estimated memory overhead per stored result (measured: 280 to 380 bytes)."""
 
 KEY_BYTES_MAX = 255
 """The longest idempotency key that the encoding supports, with its one-byte length."""
 _LARGEST_BARE = OUTCOME_BYTES + KEY_BYTES_MAX + REQUEST_HASH_BYTES + 1
 ABANDONED = b"\2"
-"""Stored in place of a result for a request ID that `Resolve` has invalidated."""
+"""Stored in place of a result, to mark a request that must never be applied."""
 
 _DONE, _OMITTED = b"\0", b"\1"
 _SEQUENCE_BITS = 63
 _SEQUENCES_END = 1 << _SEQUENCE_BITS
 
 SequenceRecord = tuple[int, bytes]
-"""The revision and the packed result of a session's mutation."""
 KeyRecord = tuple[bytes, int, int, bytes]
-"""An idempotency key, its completion time, the revision, and the packed result."""
+"""An idempotency key, with its mutation's completion time, revision and encoded result."""
 
 
 class StoredOutcome(NamedTuple):
-    """The stored result of a request. `request_hash` is empty if the request ID was invalidated."""
+    """The stored result of a request. The hash is empty if the request was cancelled instead."""
 
     request_hash: bytes
     revision: int
@@ -133,7 +134,7 @@ class StoredOutcome(NamedTuple):
 
     @property
     def abandoned(self) -> bool:
-        """Whether the request ID was invalidated, so that the request must never be applied."""
+        """Whether the request was cancelled before it arrived, and must never be applied."""
         return not self.request_hash
 
 
@@ -172,17 +173,17 @@ class Outcomes:
 
     def __init__(self) -> None:
         self.sequences: Table[int, SequenceRecord] = Table()
-        """Stored results of session requests, keyed by `sequence_number`."""
+        """Stored results of session requests, keyed by session ID and sequence number."""
         self.keyed: Table[int, KeyRecord] = Table()
-        """Stored results of requests with an idempotency key, in order of completion. The table's
-        keys are local to this node; only their order is replicated state.
+        """Stored results of requests with an idempotency key, numbered in order of completion. The
+        numbers may differ between nodes, but the order is the same on all nodes.
         """
         self.size_bytes = 0
         self._numbers: dict[bytes, int] = {}
         self._next_number = 1
-        self._oldest_ms = 0  # lower bound on the completion time of all stored keys
-        self._obsolete: dict[int, int] = {}  # session ID -> sequences below this are obsolete
-        self._to_prune: list[int] = []  # the keys of `_obsolete`, as a heap
+        self._oldest_ms = 0  # no stored idempotency key is older than this time
+        self._obsolete: dict[int, int] = {}  # session ID -> first sequence number still needed
+        self._to_prune: list[int] = []  # heap of the sessions that have obsolete results
 
     def __len__(self) -> int:
         return len(self.sequences) + len(self.keyed)
@@ -192,7 +193,7 @@ class Outcomes:
         size_bytes = self.size_bytes
         if size_bytes + _LARGEST_BARE + limits.outcome_reply_bytes > limits.outcome_bytes:
             return True
-        # Each result takes at least OUTCOME_BYTES, so the cheap size check usually avoids counting.
+        # Every result has a minimum size, so the total size often shows that the count is low.
         records = limits.outcome_records
         return size_bytes // OUTCOME_BYTES >= records and len(self) >= records
 
@@ -209,7 +210,7 @@ class Outcomes:
     def drop_below(self, session_id: int, end: int = _SEQUENCES_END) -> None:
         """Mark a session's stored results with sequence numbers below `end` as obsolete."""
         if session_id not in self._obsolete:
-            last = session_id << _SEQUENCE_BITS | (end - 1)  # usually present, which saves a scan
+            last = session_id << _SEQUENCE_BITS | (end - 1)  # usually stored, so no scan is needed
             is_stored = self.sequences.get(last) is not None
             if not is_stored and next(self._below(session_id, end), None) is None:
                 return
@@ -286,9 +287,9 @@ def split_sequence(number: int) -> tuple[int, int]:
 
 
 # -- Detecting retries by request ID
-# A request sees the effects of earlier requests in the same entry, so a duplicate within one entry
-# gets the first copy's result. Errors from the request ID checks themselves are not stored, because
-# they say nothing about the mutation.
+# A request sees the effects of earlier requests in the same log entry, so a duplicate within one
+# entry gets the first copy's result. Errors about the request ID itself, such as an expired
+# session, are not stored, because they say nothing about the mutation.
 
 
 class Deduplication:
@@ -316,8 +317,7 @@ class Deduplication:
     ) -> Replayed | Refused | None:
         """Return the stored result or an error, or None if the request must be executed.
 
-        None guarantees room for `record`, so no request is executed without its result being
-        stored.
+        If None is returned, there is guaranteed to be room to store the request's result.
         """
         found = self._look_up(identity, now_ms, limits)
         if found is None or isinstance(found, Refused):
@@ -338,12 +338,12 @@ class Deduplication:
         now_ms: int,
         limits: ApplyLimits,
     ) -> None:
-        """Store the result of a request for which `find` returned None."""
+        """Store the result of a newly executed request, so that retries get the same result."""
         packed = pack_outcome(request_hash, result, limits.outcome_reply_bytes)
         self._keep(identity, revision, packed, now_ms)
 
     def resolve(self, identity: RequestId, now_ms: int, limits: ApplyLimits) -> Resolved | Refused:
-        """Return a request's stored result. If there is none, ensure it is never applied."""
+        """Return a request's stored result. If there is none, block the request permanently."""
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
@@ -374,7 +374,7 @@ class Deduplication:
     def _look_up(
         self, identity: RequestId, now_ms: int, limits: ApplyLimits
     ) -> StoredOutcome | Refused | None:
-        """Look up a stored result; for a session, also process its ack and check its window."""
+        """Look up a stored result, after processing the session's acknowledgement, if any."""
         if isinstance(identity, KeyRequestId):
             found = self.outcomes.of_key(identity.key)
         else:
@@ -412,7 +412,7 @@ def _no_session(session_id: int) -> Refused:
 
 
 def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLimits) -> Refused:
-    """Return the error for a sequence number outside the session's window."""
+    """Return the error for a sequence number that is already acknowledged or too far ahead."""
     if sequence < first_unacked:
         message = f"sequence {sequence} of session {session_id} was acknowledged"
         return Refused(Reason.SESSION_EXPIRED, f"{message}, as all below {first_unacked}")
@@ -423,7 +423,6 @@ def _outside(session_id: int, sequence: int, first_unacked: int, limits: ApplyLi
 
 
 def named(identity: RequestId) -> str:
-    """Describe a request ID for an error message."""
     if isinstance(identity, KeyRequestId):
         return f"idempotency key {shown(identity.key)}"
     return f"sequence {identity.sequence} of session {identity.session_id}"

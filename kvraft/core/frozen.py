@@ -29,8 +29,8 @@ from kvraft.core.locks import EndedRecord, LockRequest, encode_ended, encode_loc
 from kvraft.core.versions import FIRST_VERSION
 
 # -- The layout of an encoded state
-# An encoded state is MAGIC followed by every `Section` in order. A section is a header {id u8,
-# version u8, head size u32}, a head, and the number of items that the head specifies.
+# An encoded state is a magic string followed by all sections in order. A section has a fixed header
+# {id u8, version u8, head size u32}, then a head with its metadata and item count, then the items.
 
 
 MAGIC = b"kvraft state\n"
@@ -55,8 +55,8 @@ class Section(IntEnum):
     INVARIANTS = 10
     """Invariants sorted by key; an exact-key invariant precedes a prefix invariant."""
     HISTORY = 11
-    """Events, each with the key's previous record. The record that an event wrote is not repeated:
-    it is in the key's next event or in the KEYS section.
+    """Change events, each with the key's previous value. The new value is not stored twice: it is
+    found in the key's next event or in the section of current keys.
     """
     PLACES = 12
     """Lock requests sorted by ID, which is also their order in every lock queue."""
@@ -70,11 +70,11 @@ class Section(IntEnum):
 VERSIONS = dict.fromkeys(Section, 1) | {Section.COUNTERS: 3, Section.LIMITS: 3}
 """The default format version of each section."""
 CLUSTER_WITH_VERSION = 2
-"""Version of the CLUSTER section after the first upgrade. Until then, kvraft 0.1 must read it."""
+"""Format version of the CLUSTER section after the first upgrade, which kvraft 0.1 cannot read."""
 CLUSTER_WITH_NAME = 3
 """Version of the CLUSTER section once the cluster has a name."""
 MEMBERS_WITH_CONFIGURATION = 2
-"""Version of the MEMBERS section once addresses were recorded or the membership has changed."""
+"""Format version of the MEMBERS section when it includes peer addresses and learners."""
 LIMITS_WITH_STATE = 4
 """Version of the LIMITS section once the `state_bytes` limit has been set."""
 
@@ -89,7 +89,7 @@ KEY_OUTCOME = Struct("<2qBI")  # completed_ms, revision, key size, outcome size
 EVENT = Struct("<2qBHi")  # revision, time_ms, cause, key size, size of the previous value
 BEFORE = Struct("<4q")  # create_revision, mod_revision, version, lease_id
 ABSENT = -1
-"""Replaces the size of an event's previous value if the key was absent; no BEFORE follows."""
+"""Stored as the size of an event's previous value if the key did not exist before."""
 
 
 class Counters(NamedTuple):
@@ -108,7 +108,6 @@ class Counters(NamedTuple):
 
 
 def section(kind: Section, head: bytes, version: int | None = None) -> bytes:
-    """Encode a section's header and head."""
     return SECTION_HEADER.pack(kind, version or VERSIONS[kind], len(head)) + head
 
 
@@ -196,10 +195,10 @@ class FrozenState:
         return view
 
     def blocks(self) -> Iterator[bytes]:
-        """Yield the encoding in blocks of at most SNAPSHOT_BLOCK_BYTES, about 1 ms of work each.
+        """Yield the encoded state in small blocks that take about 1 ms of work each.
 
-        Entries may be applied between blocks. An empty block does not mark the end: it means that
-        only keys created after the freeze were visited.
+        Log entries may be applied between blocks. An empty block does not mark the end: it means
+        that the step visited only keys that are newer than this view.
         """
         for piece in chain(
             self._heads(),
@@ -319,9 +318,9 @@ def state_hash(state: FrozenState) -> Iterator[str | None]:
 
 
 def _joined(items: Iterable[bytes]) -> Iterator[bytes]:
-    """Concatenate items into pieces of about one block; the last piece may be empty.
+    """Concatenate encoded items into pieces of about one block; the last piece may be empty.
 
-    Items are encoded lazily, because a chunk of 512 requests for 64 locks each would take 16 MB.
+    Items are encoded one at a time, because a batch of large lock requests could take 16 MB.
     """
     parts: list[bytes] = []
     size = 0

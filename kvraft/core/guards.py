@@ -28,7 +28,7 @@ def refuse_fences(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> Ref
 
 
 def exclusive_locks(lock_requests: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
-    """Return the locks for which `fences` contains the exclusive holder's token."""
+    """Return the locks that the caller holds exclusively, as proven by its fencing tokens."""
     return frozenset(
         fence.lock
         for fence in fences
@@ -49,8 +49,8 @@ def _stale(lock_requests: LockRequests, fence: Fence) -> Refused:
 
 
 # -- Invariants: constraints on the future values of a key, or of all keys under a prefix
-# A write is checked against the key's own invariant and those of all its prefixes. Finding them
-# takes one lookup for each distinct prefix length.
+# An invariant constrains the values of one key or of all keys under a prefix. Finding the
+# invariants for a write takes one lookup for each distinct prefix length.
 
 
 class Invariants:
@@ -60,7 +60,7 @@ class Invariants:
         self._exact: dict[bytes, SetInvariant] = {}
         self._prefixes: dict[bytes, SetInvariant] = {}
         self._lengths: dict[int, int] = {}  # length -> number of prefixes
-        self._immutable: list[tuple[bytes, bool]] = []  # sorted (key, is_prefix) pairs
+        self._immutable: list[tuple[bytes, bool]] = []  # immutable keys and prefixes, sorted
         self.count = 0
         self._rows: tuple[SetInvariant, ...] | None = None
         for row in rows:
@@ -200,13 +200,13 @@ def _refuse_change(row: SetInvariant, why: str) -> Refused:
 
 
 # -- Guarded prefixes: only the exclusive holder of a lock may write under them
-# The guard with the longest matching prefix applies; finding it takes one lookup for each distinct
-# prefix length. Checking a range visits one key per guard, plus the keys whose per-key locks the
-# request holds, and never scans the whole range.
+# A guard ties a key prefix to a lock. For each key, the guard with the longest matching prefix
+# applies. Finding it takes one lookup per distinct prefix length. To check a range delete, the code
+# visits one key per guard, plus the keys whose own locks the caller holds, never the whole range.
 
 
 LOCK_NAME_BYTES = RequestLimits().lock_name_bytes
-"""The default limit, used only in error messages, which must be identical on every node."""
+"""Lock name limit quoted in errors. It is the default, as all nodes must produce the same text."""
 
 NextKey = Callable[[bytes, bytes | None], bytes | None]
 """A function that returns the first key with start <= key < end, or None."""
@@ -224,11 +224,11 @@ class Guards:
             self._add(row)
 
     def rows(self) -> tuple[GuardPrefix, ...]:
-        """Return all guards, sorted by prefix."""
+        """Return all lock-guarded prefixes, in sorted order."""
         return tuple(self._by_prefix[prefix] for prefix in self._prefixes)
 
     def replace(self, command: GuardPrefix, limits: ApplyLimits) -> bool | Refused:
-        """Set, change or remove a guard; return whether it changed."""
+        """Set, change or remove the lock that guards a prefix; return whether anything changed."""
         old = self._by_prefix.get(command.prefix)
         wanted = None if command.is_removal else command
         if old == wanted:
@@ -272,17 +272,17 @@ class Guards:
     # -- checking
 
     def refuse(self, key: bytes, held: frozenset[bytes]) -> Refused | None:
-        """Return an error if modifying `key` needs an exclusive lock that is not in `held`."""
+        """Return an error if modifying `key` requires a lock that the caller does not hold."""
         row = self._deciding(key)
         return None if row is None or _lock(row, key) in held else _refused(row, key)
 
     def refuse_range(
         self, start: bytes, end: bytes | None, held: frozenset[bytes], next_key: NextKey
     ) -> Refused | None:
-        """Return an error if modifying a range needs an exclusive lock that is not in `held`.
+        """Return an error if modifying a range requires a lock that the caller does not hold.
 
-        Checks one key for each subrange with the same guard. Under a per-key guard, checks at most
-        one key more than the number of held locks.
+        One key is checked for all adjacent keys that need the same lock. Where each key needs its
+        own lock, the check stops at the first key whose lock is not held.
         """
         at: bytes | None = start
         while at is not None and (end is None or at < end):
@@ -296,7 +296,7 @@ class Guards:
         return None
 
     def _behind(self, key: bytes, row: GuardPrefix | None) -> bytes | None:
-        """Return the first key after `key` to which a different guard may apply, or None."""
+        """Return the first key after `key` that may require a different lock, or None."""
         number = bisect_right(self._prefixes, key)
         begins = self._prefixes[number] if number < len(self._prefixes) else None
         ends = None if row is None else prefix_end(row.prefix)

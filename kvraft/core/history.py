@@ -19,12 +19,12 @@ from kvraft.core.limits import (
 from kvraft.core.results import KeyValue, Page
 
 # -- Columnar storage of events, in chunks that are freed whole
-# Each column takes 8 bytes per event, whereas a tuple per event would take 100. Chunks are
-# append-only, so a list of chunks and an end position form a frozen view.
+# Events are stored in parallel arrays, at 8 bytes per field, whereas a tuple per event would take
+# 100. Chunks are append-only, so a list of chunks and an end position form a consistent snapshot.
 
 
 EVENT_BYTES = 200
-"""Accounted memory overhead per event, excluding its key and values."""
+"""Estimated memory overhead per event, excluding its key and values."""
 
 
 class Cause(IntEnum):
@@ -34,7 +34,7 @@ class Cause(IntEnum):
     EXPIRED = 2
     REVOKED = 3
     FENCED = 4
-    """A request that carried fencing tokens, so its caller held a lock."""
+    """The key was changed by a request that carried a lock's fencing token."""
 
 
 class Event(NamedTuple):
@@ -47,13 +47,13 @@ class Event(NamedTuple):
 
 
 def event_bytes(key: bytes, record: Record | None, before: Record | None) -> int:
-    """Return the accounted size of an event, which is identical on every node."""
+    """Return an event's estimated memory use. The estimate is identical on every node."""
     values = (0 if record is None else len(record[0])) + (0 if before is None else len(before[0]))
     return EVENT_BYTES + len(key) + values
 
 
 class Chunk:
-    """A run of events starting at position `first`, with a lazily built index by key."""
+    """A block of consecutive history events, with an index by key that is built on demand."""
 
     __slots__ = (
         "_firsts",
@@ -86,7 +86,7 @@ class Chunk:
         return len(self.keys)
 
     def append(self, revision: int, time_ms: int, event: Event) -> int:
-        """Append an event and return its accounted size."""
+        """Append an event and return its estimated memory use."""
         key, record, before, cause = event
         self.revisions.append(revision)
         self.times.append(time_ms)
@@ -103,7 +103,7 @@ class Chunk:
         return size
 
     def extend(self, revision: int, time_ms: int, events: Sequence[Event]) -> int:
-        """Append events of one revision and return their accounted size."""
+        """Append events of one revision and return their estimated memory use."""
         keys, records, befores, causes = zip(*events, strict=True)
         assert all(map(is_not, records, befores)), "no event: absent before and after"
         self.revisions.extend(array("q", (revision,)) * len(keys))
@@ -131,7 +131,7 @@ class Chunk:
         return zip(*[column[part] for column in columns], strict=True)
 
     def size_of(self, start: int, end: int) -> int:
-        """Return the accounted size of the events with start <= offset < end."""
+        """Return the estimated memory use of the events with start <= offset < end."""
         if end - start == 1:
             return event_bytes(self.keys[start], self.records[start], self.befores[start])
         return _bytes_of(self.keys[start:end], self.records[start:end], self.befores[start:end])
@@ -140,7 +140,6 @@ class Chunk:
 
     @property
     def unindexed(self) -> int:
-        """The number of events not yet indexed."""
         return len(self.keys) - self._indexed
 
     def index(self) -> None:
@@ -177,7 +176,7 @@ def _bytes_of(
 
 
 class HistoryView:
-    """A frozen view of the events with first <= position < end."""
+    """A read-only snapshot of the history, unaffected by later writes and compaction."""
 
     __slots__ = ("_end", "_first", "chunks")
 
@@ -190,7 +189,6 @@ class HistoryView:
         return self._end - self._first
 
     def pieces(self) -> Iterator[tuple[Chunk, range]]:
-        """Yield each chunk, with the range of its offsets that belong to the view."""
         for chunk in self.chunks:
             start = max(0, self._first - chunk.first)
             yield chunk, range(start, min(len(chunk), self._end - chunk.first))
@@ -253,7 +251,7 @@ class History:
             return
         self.count += 1
         if count == 1:
-            # This check is not in `Chunk.append`, because `load` fills in records later.
+            # Checked here rather than in the chunk, which accepts incomplete events from snapshots.
             assert events[0].record is not events[0].before, "no event: absent before and after"
             chunks = self._chunks
             has_room = chunks and chunks[-1].size_bytes < HISTORY_CHUNK_BYTES
@@ -272,11 +270,12 @@ class History:
     ) -> tuple[Chunk, int]:
         """Append an event from a snapshot, and return its chunk and offset.
 
-        `latest` locates the key's previous event, whose `record` is set to this event's `before`.
+        `latest` locates the key's previous event. That event's new value is filled in from this
+        event's old value, because a snapshot stores each value only once.
         """
         if latest is not None:
             chunk, offset = latest
-            event = event._replace(key=chunk.keys[offset])  # share one key object
+            event = event._replace(key=chunk.keys[offset])  # reuse the key object to save memory
             size = _value_bytes(event.before) - _value_bytes(chunk.records[offset])
             chunk.records[offset] = event.before
             chunk.size_bytes += size
@@ -296,10 +295,10 @@ class History:
     # -- compaction
 
     def trim(self, now_ms: int, limits: ApplyLimits) -> None:
-        """Compact a bounded number of the oldest revisions that exceed the limits.
+        """Compact some of the oldest revisions if the history exceeds its retention limits.
 
-        Called once per log entry. The bound grows with the events that the entry added, so the
-        history never stays above its limits for long.
+        Called once per log entry. The work per call is limited, but grows with the number of events
+        that the entry added, so the history never stays above its limits for long.
         """
         appended, removals = self._appended, limits.history_removals
         budget = removals + appended + min(appended, removals)
@@ -351,7 +350,7 @@ class History:
     def after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
         """Return up to `limit` revisions after `revision`, which must not be compacted.
 
-        Revisions are never split. No further revision is added once `events` events are collected.
+        The result also ends once it holds `events` events, but always contains whole revisions.
         """
         found: list[Revision] = []
         seen = 0
@@ -370,7 +369,6 @@ class History:
                 yield chunk.revisions[offset], chunk.times[offset], chunk.event(offset)
 
     def _position_behind(self, revision: int) -> int:
-        """Return the position of the first event after `revision`."""
         index = bisect_right(self._chunks, revision, key=_first_revision) - 1
         if index < 0:
             return self._first
@@ -387,12 +385,12 @@ class History:
         return HistoryView(self._chunks.copy(), self._first, self._end)
 
     def release(self, view: HistoryView) -> None:
-        """Release a view. `discard` later frees the view's compacted chunks incrementally."""
+        """Release a snapshot of the history. Its memory is freed later, in small steps."""
         self.discarded += view.chunks
         view.chunks = []
 
     def discard(self, budget: int) -> None:
-        """Free about `budget` events that were retained for released views."""
+        """Free about `budget` events that only released snapshots of the history still used."""
         while self.discarded and budget > 0:
             budget -= len(self.discarded.pop())
 
@@ -438,10 +436,10 @@ class PastPage:
         self._size = 0
 
     def read(self, history: History, live: Keyspace, steps: int | None) -> bool:
-        """Read for about `steps` lookups (None: no limit); return whether the page is complete.
+        """Continue the read for about `steps` lookups; return whether the page is complete.
 
-        The revision must not be compacted. Once the chunks are indexed, each call reads at least
-        one key.
+        With `steps=None`, the whole page is read. The revision must not be compacted. The first
+        calls may only build indexes; after that, each call reads at least one key.
         """
         chunks, offset = history.behind(self.revision)
         for chunk in chunks:
@@ -498,7 +496,7 @@ def _keys(live: Keyspace, chunks: list[Chunk], start: bytes, end: bytes | None) 
 
 
 def _record(key: bytes, indexes: _Indexes, live: Keyspace) -> Record | None:
-    """Return the record before the key's first event, or the current record if it has no event."""
+    """Return a key's past record: the old value in its next event, or else the current record."""
     for firsts, befores in indexes:
         offset = firsts.get(key)
         if offset is not None:

@@ -34,13 +34,13 @@ class JsonBudget:
     __slots__ = ("_keeps_numbers", "_left", "_read")
 
     def __init__(self, json_bytes: int, *, keeps_numbers: bool = False) -> None:
-        """With `keeps_numbers`, documents from `take` preserve the original text of numbers."""
+        """With `keeps_numbers`, documents parsed for modification keep their numbers' text."""
         self._left = json_bytes
         self._keeps_numbers = keeps_numbers
         self._read: dict[bytes, JsonValue | Unreadable] = {}
 
     def spend(self, size: int) -> bool:
-        """Consume `size` bytes of the budget; return False if too few remain."""
+        """Deduct `size` bytes from the command's JSON budget; return False if too few remain."""
         if size > self._left:
             return False
         self._left -= size
@@ -66,7 +66,7 @@ class JsonBudget:
 def parse(data: bytes, *, keeps_numbers: bool = False) -> JsonValue | Unreadable:
     """Parse UTF-8 JSON; return `Unreadable.NOT_JSON` if it is invalid or nested too deeply.
 
-    With `keeps_numbers`, numbers that Python would reformat are returned as `Written` objects.
+    With `keeps_numbers`, a number that Python would reformat, such as 0.10, keeps its text.
     """
     if nested_deeper(data, JSON_DEPTH):
         return Unreadable.NOT_JSON
@@ -102,12 +102,11 @@ def encode(value: JsonValue, *, ascii_only: bool = False) -> bytes:
 def nested_deeper(data: bytes, levels: int) -> bool:
     """Return whether arrays and objects are nested deeper than `levels`.
 
-    For invalid JSON, the measured depth is at least the depth that Python's scanner reaches before
-    it fails.
+    For invalid JSON, the depth is never underestimated, so the parser cannot overflow the stack.
     """
     if data.count(b"[") + data.count(b"{") <= levels:
         return False
-    # After removing escapes and splitting at quotes, the even parts lie outside JSON strings.
+    # With escapes removed and the text split at quotes, every second part is outside a string.
     parts = data.replace(rb"\\", b"").replace(rb"\"", b"").split(b'"')
     steps = b"".join(parts[::2]).translate(_STEPS, _NO_BRACKETS)
     return max(accumulate(memoryview(steps).cast("b")), default=0) > levels
@@ -117,7 +116,7 @@ _NO_BRACKETS = bytes(set(range(256)) - set(b"[]{}"))
 _STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 """Change of depth for each bracket: 1 for opening, -1 (as a signed byte) for closing."""
 
-_INTEGER_DIGITS = 19  # enough for int64, and below any digit limit that int() can have
+_INTEGER_DIGITS = 19  # enough for int64, and always below Python's digit limit for int()
 _DIGITS_AS_ZERO = bytes.maketrans(b"123456789E", b"000000000e")
 _LONG = (b"0" * (_INTEGER_DIGITS + 1), b"e000", b"e+000")
 
@@ -164,7 +163,7 @@ class Written:
 
 _is_integer = re.compile("-?[0-9]+").fullmatch
 _TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|NaN')
-"""Matches JSON strings, and the NaN placeholders that stand for preserved numbers."""
+"""Matches a JSON string, or a NaN written as a placeholder for a number's original text."""
 
 
 def _kept_integer(text: str) -> int | Written:
@@ -206,7 +205,7 @@ class Missing(Enum):
     MISSING = 0
 
 
-_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # longer array indexes are out of range
+_INDEX = re.compile("0|[1-9][0-9]{0,8}").fullmatch  # a longer array index is always out of range
 _BEHIND_LAST = "-"
 _BAD_ESCAPE = re.compile("~(?![01])").search
 

@@ -1,4 +1,4 @@
-"""The sorted table of keys and records, and its frozen views."""
+"""The sorted table of keys and records, with read-only point-in-time views of it."""
 
 from collections.abc import Callable, Iterator
 from heapq import merge
@@ -11,10 +11,10 @@ from kvraft.core.limits import TABLE_CHUNK_RECORDS
 from kvraft.core.results import KeyValue, Page
 
 # -- A sorted table with frozen views
-# Creating a view is O(1). When a key changes afterwards, the view saves the old record, like an
-# undo record in an MVCC database; unchanged records are read from the table. A view's content never
-# changes, its memory is proportional to the changes since its creation, and releasing it needs no
-# merge. A stack of overlays would instead slow down every read.
+# A view is a point-in-time snapshot of a table, created in O(1). When a key changes afterwards, the
+# view saves the old record, like an undo record in an MVCC database. Unchanged records are read
+# from the table. A view's memory is proportional to the changes since its creation, and releasing
+# it needs no merge. The alternative, a stack of overlays, would slow down every read.
 
 
 K = TypeVar("K", bytes, int)
@@ -22,11 +22,11 @@ V = TypeVar("V")
 
 
 class _Records(dict[K, V]):
-    """A dict that the garbage collector never untracks.
+    """A dict subclass that avoids long garbage collection pauses.
 
-    A full collection untracks a plain dict whose values are all untracked, and the next write puts
-    the dict back in the youngest generation. The next three collections then walk the whole table
-    (60 to 100 ms each at 2,000,000 keys). A subclass stays tracked, so `gc.freeze` can exempt it.
+    CPython stops tracking a plain dict that holds only simple values. The next write makes the dict
+    young again, and three collections then walk all of it (60 to 100 ms each at 2,000,000 keys). A
+    subclass always stays tracked, so `gc.freeze` can exempt it from collections.
     """
 
     __slots__ = ()
@@ -38,7 +38,7 @@ class Table(Generic[K, V]):
     __slots__ = ("_keys", "_records", "_views", "discarded", "get")
 
     def __init__(self) -> None:
-        # Records are plain tuples, which the garbage collector untracks on its first pass.
+        # Records are plain tuples, which Python's garbage collector soon stops scanning.
         self._records: dict[K, V] = _Records()
         self.get: Callable[[K], V | None] = self._records.get
         """The dict's own `get` method, bound directly because this is the most frequent call."""
@@ -78,13 +78,13 @@ class Table(Generic[K, V]):
         return max(0, high - low)
 
     def freeze(self) -> "TableView[K, V]":
-        """Return a frozen view of the table, which the caller must release."""
+        """Return a read-only point-in-time view of the table, which the caller must release."""
         view = TableView(self._records, self._keys)
         self._views.append(view)
         return view
 
     def release(self, view: "TableView[K, V]") -> None:
-        """Release a view. `discard` later frees the view's saved records incrementally."""
+        """Release a view. The old records that it saved are freed later, in small steps."""
         self._views.remove(view)
         remembered = view.forget()
         if remembered:
@@ -102,7 +102,7 @@ class Table(Generic[K, V]):
 
 
 class TableView(Generic[K, V]):
-    """The content of a table at the time of `freeze`."""
+    """A read-only view of a table as it was when the view was created."""
 
     __slots__ = ("_before", "_count", "_gone", "_keys", "_records")
 
@@ -110,14 +110,14 @@ class TableView(Generic[K, V]):
         self._records: dict[K, V] = records
         self._keys = keys
         self._before: dict[K, V | None] = {}
-        self._gone: SortedSet | None = None  # keys of this view that were deleted after the freeze
+        self._gone: SortedSet | None = None  # keys that were deleted after this view was created
         self._count = len(records)
 
     def __len__(self) -> int:
         return self._count
 
     def remember(self, key: K, old: V | None) -> None:
-        """Save a key's old record (None if absent) on its first change after the freeze."""
+        """Save a key's old record (None if absent) the first time that the key changes."""
         if key not in self._before:
             self._before[key] = old
 
@@ -129,7 +129,7 @@ class TableView(Generic[K, V]):
             self._gone.add(key)
 
     def forget(self) -> dict[K, V | None]:
-        """Hand over the saved records. The view must not be read afterwards."""
+        """Return the saved old records for deferred freeing. The view must not be read again."""
         before, self._before = self._before, {}
         self._gone = None
         return before
@@ -137,18 +137,18 @@ class TableView(Generic[K, V]):
     def chunks(self) -> Iterator[list[tuple[K, V]]]:
         """Yield the records in key order, in chunks. The table may change between chunks.
 
-        Each chunk visits a bounded number of keys, so it is empty if all were created after the
-        freeze.
+        A chunk visits a bounded number of keys, and is empty if all are newer than this view.
         """
         records, before = self._records, self._before
         keys: list[K] = []
         left = self._count
-        while left or before:  # if nothing has changed, stop after the last record
+        while left or before:
             keys = list(self._following(keys[-1] if keys else None))
             if not keys:
                 return
             if before:
-                # A key that was deleted and recreated is in both `_keys` and `_gone`.
+                # A key that was deleted and recreated is among both the current and the deleted
+                # keys.
                 distinct = dict.fromkeys(keys)
                 found = [(key, before[key] if key in before else records[key]) for key in distinct]
                 chunk = [(key, record) for key, record in found if record is not None]
@@ -185,8 +185,6 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 
 class Keyspace(Table[bytes, Record]):
-    """The table of the store's keys and values."""
-
     __slots__ = ("size_bytes",)
 
     def __init__(self) -> None:

@@ -24,8 +24,8 @@ from struct import Struct
 from typing import Any, Generic, NamedTuple, NoReturn, TypeVar, dataclass_transform
 
 # -- Immutable values that are cheap to create
-# Every command and result consists of several such objects. A frozen dataclass sets each field
-# through `object.__setattr__`, which is three times slower, so only the type checker enforces
+# Every command and result creates several small immutable objects. A frozen dataclass sets each
+# field through `object.__setattr__`, which is three times slower, so only the type checker enforces
 # immutability.
 
 
@@ -48,7 +48,7 @@ class CodecError(ValueError):
 
 
 class UnknownCommandError(CodecError):
-    """The data needs a newer kvraft. The node must stop and report the required version."""
+    """The data was written by a newer kvraft. The node must exit and report the needed version."""
 
 
 INT64_MAX = (1 << 63) - 1
@@ -162,19 +162,19 @@ class Form(NamedTuple, Generic[T]):
     encode: Callable[[T], bytes]
     read: Callable[[Reader], T]
     kind: Any = None
-    """The value's class, which `tagged` uses to select the codec."""
+    """The class of the encoded values, by which a union's encoder selects this codec."""
     inner: Any = None
-    """An object that the generated code can refer to as inner_{0}."""
+    """A helper object, such as a nested codec, that the generated code can refer to."""
     letter: str = ""
-    """The `struct` format of the encoding's leading number, if any. Adjacent numbers are packed in
-    one call.
+    """The `struct` format character of the number, such as a length, that starts the encoding, if
+    any. The numbers of adjacent fields are packed in one call.
     """
     number: str = "{0}"
-    """Expression that computes the leading number."""
+    """Source code template for the number that starts the encoding, such as a length."""
     behind: str = "encode_{0}({0})"
-    """Expression for the bytes after the leading number; empty if there are none."""
+    """Source code template for the bytes after the initial number; empty if there are none."""
     taken: str = "read_{0}(reader)"
-    """Expression for the decoded value; {0} holds the leading number, which was already read."""
+    """Source code template for the decoded value. The variable {0} holds the number read first."""
 
 
 # -- Decoding errors
@@ -185,7 +185,7 @@ def refused(reader: Reader, *words: object) -> NoReturn:
 
 
 def optional_number(reader: Reader, present: int, number: int) -> int | None:
-    """Return the number, or None if it is absent. The canonical encoding of absence is 0."""
+    """Decode an optional number. An absent number must be encoded as 0, and becomes None."""
     if number and not present:
         refused(reader, number, "is given for an absent number, which must be 0")
     return number if present else None
@@ -202,7 +202,7 @@ _UNPACK = """_start = reader.offset
 
 
 def _runs(forms: Mapping[str, Form[Any]]) -> Iterator[dict[str, Form[Any]]]:
-    """Group fields into runs whose leading numbers can be packed in one `struct` call."""
+    """Group adjacent fields whose numbers can be packed in one `struct` call."""
     run = {}
     for name, form in forms.items():
         run[name] = form
@@ -218,8 +218,8 @@ def _functions(
 ) -> tuple[Callable[[Any], bytes], Callable[[Reader], Any]]:
     """Generate the encoder and the decoder for a sequence of fields.
 
-    `before` holds the encoder's first lines. `result` is the expression that the decoder returns,
-    which may refer to `made`.
+    `before` holds the first lines of the encoder's source. `result` is the source of the decoder's
+    return value, and `made` is the constructor that this source may call.
     """
     known: dict[str, Any] = {"made": made, "repeat": repeat}
     known |= {"refused": refused, "optional_number": optional_number}
@@ -248,7 +248,7 @@ def _functions(
 def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
     """Return the codec for a class, which encodes the given fields in order.
 
-    `options` names the flags and optional fields that get a bit in the first byte, lowest bit
+    Each boolean or optional field named in `options` gets a bit in the first byte, lowest bit
     first. A number that is None is encoded as 0; any other field that is None is omitted.
     """
     names: tuple[str, ...] = kind.__match_args__  # type: ignore[attr-defined]  # of dataclasses
@@ -271,7 +271,6 @@ def layout(kind: type[T], options: str = "", /, **fields: Form[Any]) -> Form[T]:
 
 
 def _optional(form: Form[Any], bit: int | None) -> Form[Any]:
-    """Make a field's codec accept None, if the field has a presence bit."""
     if bit is None:
         return form
     if form.behind:
@@ -294,7 +293,6 @@ def _field(
     kind: Any = None,
     inner: Any = None,
 ) -> Form[Any]:
-    """Build a codec from source code templates; see `Form`."""
     form = Form(bytes, Reader.rest, kind, inner, letter, number, behind, taken)
     encode, read = _functions({"it": form}, [], "it")
     return form._replace(encode=encode, read=read)
@@ -315,7 +313,7 @@ TEXT_8, TEXT_16, TEXT_32 = [
     for letter in "BHI"
 ]
 REST: Form[bytes] = _field("", behind="{0}", taken="reader.rest()")
-"""All remaining bytes, without a length prefix."""
+"""Codec for a byte string that takes up the rest of the input, without a length prefix."""
 
 
 def one_of(kind: type[E]) -> Form[E]:
@@ -359,14 +357,14 @@ def framed(length: Struct, form: Form[T]) -> Form[T]:
 
 
 def constant(value: T) -> Form[T]:
-    """Return the zero-length codec for a constant, which its tag alone identifies."""
+    """Return a codec that writes no bytes, for a constant that its type tag alone identifies."""
     return Form(lambda _: b"", lambda _: value, type(value))
 
 
 def tagged(words: str, forms: Mapping[int, Form[Any]]) -> Form[Any]:
     """Return the codec for a union of types, selected by a leading tag byte.
 
-    `words` completes the error message for any other type.
+    `words` is the end of the error message for a type that is not in the union.
     """
     encoders = {form.kind: (U8.pack(tag), form.encode) for tag, form in forms.items()}
     readers = {tag: form.read for tag, form in forms.items()}

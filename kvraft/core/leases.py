@@ -1,10 +1,10 @@
 """Leases, their attached keys, and their deadlines in cluster time.
 
-A granted lease can have many keys. An implicit lease is created by a write with `ttl_ms`; it has
-only that key and is removed with it. `machine` deletes the keys when a lease expires.
+A lease that a client requests can have many keys. A write with a TTL creates an implicit lease,
+which has only that key and is removed with it. The state machine deletes an expired lease's keys.
 
-`_due` holds exactly one item per live lease, so leases expire in the same order on every node,
-whether the node built its state from the log or from a snapshot.
+The expiry queue holds exactly one item per live lease, so leases expire in the same order on every
+node, whether the node built its state from the log or from a snapshot.
 """
 
 from collections.abc import Iterator
@@ -17,12 +17,12 @@ from kvraft.core.limits import ApplyLimits
 from kvraft.core.results import Refused
 
 LeaseRecord = tuple[int, int, bytes | None]
-"""A lease's ttl_ms, deadline_ms and, for an implicit lease, its key (otherwise None)."""
+"""A lease's TTL, its deadline and, if a write with a TTL created the lease, that write's key."""
 
 _ID_BITS = 63
 _ID_MASK = (1 << _ID_BITS) - 1
 _OWN_IDS_END = 1 << 48
-"""Generated lease IDs stay below this bound, so larger client-chosen IDs need no reservation."""
+"""Generated lease IDs stay below this bound, so they never collide with larger client IDs."""
 
 
 class Leases:
@@ -45,7 +45,6 @@ class Leases:
         return self.table.get(lease_id)
 
     def live(self, lease_id: int) -> LeaseRecord:
-        """Return a lease that must exist."""
         lease = self.table.get(lease_id)
         assert lease is not None, lease_id
         return lease
@@ -72,7 +71,7 @@ class Leases:
         return chosen
 
     def reserve_id(self, lease_id: int) -> None:
-        """Never generate a client-chosen ID, as the client may reuse it after the lease expires."""
+        """Exclude a client-chosen ID from generated IDs, as the client may use it again later."""
         if self.next_id <= lease_id < _OWN_IDS_END:
             self.next_id = lease_id + 1
 
@@ -83,7 +82,7 @@ class Leases:
         return first
 
     def add(self, lease_id: int, ttl_ms: int, deadline_ms: int, key: bytes | None = None) -> None:
-        """Add a lease with an unused ID. Passing `key` makes the lease implicit."""
+        """Add a lease with an unused ID. `key` is given if the lease is the TTL of that one key."""
         assert self.table.get(lease_id) is None, lease_id
         self.table.put(lease_id, (ttl_ms, deadline_ms, key))
         self._due.add(deadline_ms << _ID_BITS | lease_id)
@@ -117,7 +116,7 @@ class Leases:
         self._attached.setdefault(lease_id, set()).add(key)
 
     def detach(self, lease_id: int, key: bytes) -> None:
-        """Detach a key from its lease, and remove the lease if it is implicit."""
+        """Detach a key from its lease, and remove the lease if it was only that key's TTL."""
         if self.is_implicit(lease_id):
             self.end(lease_id)
             return
@@ -161,7 +160,7 @@ def lease_not_found(lease_id: int) -> Refused:
 
 
 def lease_is_implicit(lease_id: int) -> Refused:
-    """Return the error for attaching a key or lock to an implicit lease."""
+    """Return the error for attaching a key or lock to a lease that is another key's own TTL."""
     message = f"lease {lease_id} was made by ttl_ms and carries its own key only"
     return Refused(Reason.LEASE_FULL, message)
 
@@ -174,11 +173,11 @@ def refuse_ttl(ttl_ms: int, limits: ApplyLimits) -> Refused | None:
 
 
 # -- Planned lease changes, checked together against the limits
-# This class only records changes; the leases themselves are untouched until the plan is committed.
+# The class below only collects lease changes. They take effect when the whole mutation succeeds.
 
 
 class Attachments:
-    """The lease changes that one planned mutation would make."""
+    """The lease changes that a mutation will make if it succeeds."""
 
     __slots__ = ("_ended", "_leases", "_limits", "_moved", "begun", "next_id")
 
@@ -186,11 +185,11 @@ class Attachments:
         self._leases = leases
         self._limits = limits
         self._moved: dict[int, int] = {}  # granted lease ID -> change in its key count
-        self._ended: set[int] = set()  # implicit leases that the plan removes
+        self._ended: set[int] = set()  # single-key TTL leases that the mutation removes
         self.begun: dict[int, int] = {}
-        """The TTL of each implicit lease that the plan creates, by lease ID."""
+        """The TTL of each single-key lease that the mutation creates, by lease ID."""
         self.next_id = leases.next_id
-        """The next lease ID after the plan is committed."""
+        """The next lease ID to generate, once the mutation has been applied."""
 
     def attach(self, lease_id: int | None, ttl_ms: int | None, attached: int) -> int | Refused:
         """Return the key's new lease ID, or an error. `attached` is its current lease ID, or 0."""
@@ -207,7 +206,7 @@ class Attachments:
         return lease_id
 
     def detach(self, attached: int) -> None:
-        """Plan to detach a key from the lease `attached` (0: no lease)."""
+        """Record that a key will be detached from its current lease (0 if it has none)."""
         if not attached:
             return
         if self._leases.is_implicit(attached):

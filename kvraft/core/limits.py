@@ -24,13 +24,13 @@ class ApplyLimits:
     """
     expiries_per_entry: int = 1_000
     """Maximum number of leases that expire in one log entry; the leader proposes further entries
-    for the rest. The same number, plus two per command in the entry, bounds the removal of expired
-    sessions, idempotency keys and stored results.
+    for the rest. This limit also caps the expired sessions, idempotency keys and stored results
+    that one entry removes, with two extra removals allowed per command in the entry.
     """
     leases: int = 20_000
-    """Maximum number of granted leases. Each lease costs about three renewals per TTL."""
+    """Maximum number of leases that clients have created. Each is renewed about 3 times per TTL."""
     ttl_leases: int = 200_000
-    """Maximum number of keys that were written with `ttl_ms`. Each has an implicit lease."""
+    """Maximum number of keys that were written with `ttl_ms`. Each such key has its own lease."""
     keys_per_lease: int = 10_000
     """Maximum number of keys attached to one lease. This bounds the work of revoking a lease."""
     ttl_min_ms: int = 1_000
@@ -53,18 +53,18 @@ class ApplyLimits:
     a small request could append to many large values and stall the node.
     """
     invariants: int = 1_000
-    """Maximum number of invariants. This bounds their memory and the work of a range delete."""
+    """Maximum number of invariants (constraints on values). A range delete may check them all."""
     prefix_lengths: int = 32
     """Maximum number of distinct prefix lengths among invariants, and separately among guarded
     prefixes. Every write performs one lookup per length.
     """
     guards: int = 1_000
-    """Maximum number of guarded prefixes."""
+    """Maximum number of key prefixes that only the holder of a lock may write to."""
     waiters_per_lock: int = 10_000
     """Maximum number of requests queued for one lock."""
     holders_per_lock: int = 1_000
-    """Maximum number of holders of a shared or counted lock. One release can trigger this many
-    grants.
+    """Maximum number of holders of a shared lock or semaphore. This bounds the number of waiters
+    that are granted the lock after a single release.
     """
     locks_per_lease: int = 1_000
     """Maximum number of locks that one lease holds or waits for. This bounds the work of revoking a
@@ -89,15 +89,15 @@ class ApplyLimits:
     acquire the lock again.
     """
     released_ms: int = 60_000
-    """Replaces `ended_ms` for a lock request that its holder released, or that failed without
-    waiting. There can be thousands of these per second, so they are kept only until no retry can
-    still be in flight.
+    """How long the cluster remembers a lock request that was released normally or failed without
+    waiting. There can be thousands of these per second, so this time is shorter than `ended_ms`:
+    just long enough to outlast any retry.
     """
     sessions: int = 10_000
     """Maximum number of open sessions. Each client process needs one session."""
     session_window: int = 1_024
-    """Maximum number of unacknowledged mutations in one session. The default is enough for 256
-    concurrent callers and their retries.
+    """Maximum number of mutations in one session whose responses the client has not yet
+    acknowledged. The default is enough for 256 concurrent callers and their retries.
     """
     session_idle_ms: int = 3_600_000
     """Idle time after which a session expires. The default is longer than any client's retries."""
@@ -113,8 +113,8 @@ class ApplyLimits:
     evicted early: at the limit, new mutations are rejected.
     """
     outcome_reply_bytes: int = 4_096
-    """Maximum size of one stored mutation result. A larger result is stored truncated, with the
-    revision at which to read the rest. The value must be at least `key_bytes` plus 400.
+    """Maximum size of a mutation result that is stored for retries. A larger result is truncated,
+    and a retry must read the omitted values itself. Must be at least `key_bytes` plus 400.
     """
     history_revisions: int = 100_000
     """Minimum number of revisions kept in the history, unless `history_bytes` is reached first."""
@@ -127,8 +127,8 @@ class ApplyLimits:
     how far back the history reaches.
     """
     history_removals: int = 1_000
-    """Base number of history events that one log entry may compact. The budget grows with the
-    events that the entry adds, so compaction keeps up with writes without stalling the node.
+    """Number of old history events that one log entry may compact. The number is raised for an
+    entry that adds events, so compaction keeps up with writes without stalling the node.
     """
 
     state_bytes: int = field(default=0, kw_only=True)
@@ -171,13 +171,12 @@ CHANGEABLE = {
     "history_bytes": (16 << 20, 256 << 20),
     "state_bytes": (1 << 20, 1 << 40),
 }
-"""The allowed range of each limit that can be changed in a running cluster.
-
-The other limits are fixed, because clients rely on them or because they bound the cost of one
-command. `apply` enforces these ranges, so changing this table requires a new cluster version.
+"""The allowed range of each limit that can be changed in a running cluster. The other limits are
+fixed, because clients rely on them or because they bound the cost of one command. Every replica
+enforces these ranges, so changing this table requires a new cluster version.
 """
 LIMITS_SINCE = {"state_bytes": 4}
-"""The cluster version needed to change a limit, for limits that are newer than `SetLimits`."""
+"""For limits added in later releases, the cluster version that is needed to change them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,24 +232,24 @@ class RequestLimits:
 
 
 MEMBERS_MAX = 8
-"""Seven members, plus one while a member is being replaced."""
+"""Maximum cluster size: seven members, plus one while a member is being replaced."""
 PLACE_ENTRIES = 4
-"""Cost of finishing a lock request, in units of `touched_entries`; each of its locks adds one.
-Finishing a request takes 12 us, and deleting a key 3 us.
+"""Removing a lock request counts as this many keys toward a command's work limit, plus one per
+lock. Removing a request takes 12 us, and deleting a key 3 us.
 """
 
 JSON_DEPTH = 64
 """Maximum nesting depth of a JSON value. Conditions and actions treat a deeper value as invalid."""
 
 TABLE_CHUNK_RECORDS = 512
-"""Number of records that a frozen view reads per chunk; this takes well under a millisecond."""
+"""Number of records that a snapshot reads from a table per step (well under a millisecond)."""
 
 SNAPSHOT_BLOCK_BYTES = 1 << 16
 """Maximum size of one block of an encoded state. A block is sent to a peer as one piece."""
 
 DISCARDED_PER_APPLY = 1_024
-"""Base number of old records that each `apply` frees after a frozen view was released. Freeing them
-all at once would stall the node.
+"""Minimum number of old records freed per applied log entry after a snapshot has finished with
+them. Freeing them all at once would stall the node.
 """
 
 ENCODED_VALUE_BYTES = 1 << 26
@@ -260,18 +259,20 @@ ENCODED_DEPTH = 64
 """Maximum nesting depth of an encoded condition: 8 times the default `condition_depth`."""
 
 HISTORY_CHUNK_BYTES = 1 << 19
-"""Accounted size of a history chunk (about 2,600 events, freed in 0.4 ms). A historical read looks
-up its key in every chunk after its revision, by default at most 128 chunks.
+"""Size of one block of the history (about 2,600 events, freed in 0.4 ms). A read at a past revision
+looks up its key in every later block, by default at most 128 blocks.
 """
 
 HISTORY_EXTEND_EVENTS = 512
 """Number of events of a large revision that are appended to a history chunk at a time."""
 
 PAST_KEY_STEPS = 20
-"""Base cost of one key in a historical read, in steps of about 0.1 us; each chunk adds one step."""
+"""Estimated cost of reading one key at a past revision, in steps of about 0.1 us. Each history
+block that is searched adds one step.
+"""
 
 PAST_READ_STEPS = 10_000
-"""Number of steps that a historical read takes before it yields to the event loop (1 to 2 ms)."""
+"""Work that a read at a past revision does before it yields to the event loop (1 to 2 ms)."""
 
 
 class Amounts(NamedTuple):
@@ -281,11 +282,11 @@ class Amounts(NamedTuple):
     state_bytes: int
     """Total size of keys and values."""
     leases: int
-    """Number of granted and implicit leases."""
+    """Number of leases, including those created by writes with a TTL."""
     outcome_bytes: int
-    """Accounted memory of the stored mutation results."""
+    """Estimated memory of the mutation results that are stored to deduplicate retries."""
     places: int
     endings: int
     events: int
     history_bytes: int
-    """Accounted memory of the history. A value that was written and then replaced counts twice."""
+    """Estimated memory of the history. A value that was written and then replaced counts twice."""

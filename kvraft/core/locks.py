@@ -26,8 +26,8 @@ from kvraft.core.validation import shown
 
 # -- Lock requests
 # Only the table of lock requests is replicated. All other structures here are derived from it, so
-# an unused lock leaves no state. `machine` decides when to grant a lock and when to revoke a
-# request's lease.
+# an unused lock leaves no state. The state machine decides when to grant a lock and when to revoke
+# a request's lease.
 #
 # The requests for one lock are granted in ID order, so holders are also ordered by fencing token.
 
@@ -77,11 +77,11 @@ class LockRequest(NamedTuple):
 
 
 EndedRecord = tuple[int, int, bytes, int]
-"""A finished lock request: its retention deadline, ID, key and `Ending`."""
+"""A finished lock request: when to forget it, its ID, its key and the reason why it finished."""
 
 
 class LockChange(NamedTuple):
-    """A state change of one lock request, reported to streams, statistics and checkers."""
+    """A state change of one lock request, used to notify waiting clients and for statistics."""
 
     revision: int
     kind: LockRequestState
@@ -90,12 +90,12 @@ class LockChange(NamedTuple):
     place_id: int
     names: tuple[bytes, ...]
     tokens: tuple[int, ...]
-    """The fencing tokens, which are also set when a granted request finishes."""
+    """The request's fencing tokens. They are also reported when the lock is released."""
     ending: Ending | None
     lease_id: int
     owner: bytes
     since_ms: int
-    """Cluster time at which the request entered its previous state; `now_ms` for a new request."""
+    """Time at which the request entered its previous state, or the current time if it is new."""
     now_ms: int
     max_hold_ms: int | None = None
     """Hold time after which the lock should be reported as held too long, if any."""
@@ -108,11 +108,11 @@ class Lock:
 
     def __init__(self, mode: int, capacity: int) -> None:
         self.mode = mode
-        """The mode of the first request. Exclusive and shared requests can share one queue."""
+        """The mode of the lock's first request. Exclusive and shared requests use one queue."""
         self.capacity = capacity
         self.held = mode
-        """The mode of the current holders. An immediate grant need not update this field, because
-        it either creates the lock or joins holders of the same mode.
+        """The mode of the current holders. It changes only when a queued request is granted, as a
+        request that did not wait is the first holder or has the same mode as the other holders.
         """
         self.holders: dict[int, int] = {}
         """Maps fencing tokens to lock request IDs; both are in ascending order."""
@@ -159,7 +159,7 @@ class LockRequests:
         self._lease_locks: dict[int, int] = {}  # lease ID -> number of locks held or awaited
         self._of_owner: dict[bytes, set[int]] = {}
         self._by_owner_lock: dict[tuple[bytes, bytes], int] = {}  # (owner, lock) -> request ID
-        self._own_request: dict[int, int] = {}  # dedicated lease's ID -> lock request ID
+        self._own_request: dict[int, int] = {}  # ID of a lease created for a request -> request ID
         # Each item packs (deadline, id) into one sortable int.
         self._due = SortedList()
 
@@ -169,7 +169,6 @@ class LockRequests:
     # -- reading
 
     def live(self, request_id: int) -> LockRequest:
-        """Return a lock request that must exist."""
         record = self.table.get(request_id)
         assert record is not None, request_id
         return record
@@ -202,12 +201,12 @@ class LockRequests:
         return self._lease_locks.get(lease_id, 0)
 
     def work_of(self, lease_id: int) -> int:
-        """Return the cost of finishing a lease's lock requests, in units of `touched_entries`."""
+        """Return the cost of removing a lease's lock requests, as an equivalent number of keys."""
         requests = self._of_lease.get(lease_id, ())
         return self.lock_count(lease_id) + PLACE_ENTRIES * len(requests)
 
     def of_owner(self, owner: bytes) -> list[int]:
-        """Return the sorted IDs of an owner's lock requests. The empty owner has none."""
+        """Return the sorted IDs of an owner's lock requests; none if the owner ID is empty."""
         return sorted(self._of_owner.get(owner, ()))
 
     def owner_count(self, owner: bytes) -> int:
@@ -238,7 +237,7 @@ class LockRequests:
         return chosen
 
     def add(self, request_id: int, record: LockRequest) -> None:
-        """Add a queued or granted request, whose ID must be higher than all others."""
+        """Add a queued or granted request, whose ID must be higher than all existing IDs."""
         assert record.key not in self._by_key, record.key
         self.table.put(request_id, record)
         self._by_key[record.key] = request_id
@@ -326,7 +325,7 @@ def _discard(index: dict[K, set[int]], key: K, request_id: int) -> None:
 def heads_all(
     requests: LockRequests, request_id: int, record: LockRequest, limits: ApplyLimits
 ) -> bool:
-    """Return whether a queued request is first in all its queues and no holder blocks it."""
+    """Return whether a request is first in the queue of each of its locks, and can be granted."""
     for name in record.names:
         lock = requests.locks[name]
         if lock.queue[0] != request_id or not admits(lock, record, limits):
@@ -348,9 +347,9 @@ def admits(lock: Lock, record: LockRequest, limits: ApplyLimits) -> bool:
 def pending_locks(
     requests: LockRequests, names: Iterable[bytes], limits: ApplyLimits, now_ms: int
 ) -> set[bytes]:
-    """Return one lock name for each grantable request at the head of a queue in `names`.
+    """Find the queued requests that can be granted now, and return one lock name for each.
 
-    Passing only the locks that have changed gives the same result as passing all locks.
+    Only the locks in `names` are examined. It is enough to pass the locks that have changed.
     """
     pending: set[bytes] = set()
     for name in names:
@@ -363,8 +362,8 @@ def pending_locks(
 
 
 # -- Finished lock requests, remembered so that a delayed retry does not acquire the lock again
-# Records are removed in order of (forget_ms, ID); the retention time depends on how the request
-# finished. A request that was never queued also gets an ID for this purpose.
+# Records are removed in order of expiry time and then ID. The retention time depends on how the
+# request finished. A request that was never queued also gets an ID, for this ordering.
 
 
 class EndedLockRequests:
@@ -413,11 +412,10 @@ def ended_number(forget_ms: int, request_id: int) -> int:
 
 _HOLDERS_SHOWN = 16  # maximum number of holders' tokens reported to a waiter
 _REQUESTS_LISTED = 4  # maximum number of holders, and of waiters, per lock in a listing
-_BLOCKERS_SHOWN = 16  # maximum number of owners in a chain of blockers
+_BLOCKERS_SHOWN = 16  # maximum length of a reported chain of owners that wait for each other
 
 
 def request_state(requests: LockRequests, request_id: int) -> AcquireResult:
-    """Return the current state of an active lock request."""
     record = requests.live(request_id)
     if record.tokens:
         fences = tuple(map(Fence, record.names, record.tokens))
@@ -478,7 +476,7 @@ def _request_description(
 
 
 def blockers(requests: LockRequests, name: bytes) -> list[str]:
-    """Return the wait-for chain of owners, starting with a lock's first waiter."""
+    """Return a lock's first waiter, the owner that blocks it, that owner's blocker, and so on."""
     lock = requests.locks.get(name)
     if lock is None or not lock.queue:
         return []
@@ -501,7 +499,6 @@ def _owner_name(requests: LockRequests, request_id: int) -> str:
 
 
 def _obstacle(requests: LockRequests, request_id: int) -> int | None:
-    """Return the request that blocks a waiter: the first holder, or else the first in the queue."""
     for name in requests.live(request_id).names:
         lock = requests.locks[name]
         first = next(iter(lock.holders.values()), lock.queue[0])
@@ -511,7 +508,6 @@ def _obstacle(requests: LockRequests, request_id: int) -> int | None:
 
 
 def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
-    """Return this request if it is queued, or else another queued request of its owner, or None."""
     record = requests.live(request_id)
     if not record.tokens:
         return request_id
@@ -520,21 +516,21 @@ def _waiting_of(requests: LockRequests, request_id: int) -> int | None:
 
 
 # -- Deadlock detection
-# The nodes of the wait-for graph are owners; a request without an owner is its own node. A queued
-# request waits for every conflicting holder and every conflicting request ahead of it (a reader
-# behind a writer waits for the writer). Counted locks have no edges, because any holder can release
-# a permit. The search is breadth-first in ID order, so all replicas find the same shortest cycle.
+# The vertices of the wait-for graph are lock owners; a request without an owner is its own vertex.
+# A queued request waits for every conflicting holder and every conflicting request ahead of it (a
+# reader behind a writer waits for the writer). Semaphores have no edges, because any holder can
+# release a permit. The search is breadth-first in ID order, so all replicas find the same cycle.
 #
-# The work is bounded, because no part of a queue is visited twice. In the common case, no request
-# waits for the owner, so there can be no cycle and the search is skipped.
+# The work is bounded, because no part of a queue is visited twice. Usually no request is waiting
+# for the new request's owner, so there can be no cycle and the search is skipped.
 
 
 _SHOWN_STEPS = 16  # maximum cycle length shown in an error; gRPC limits metadata to 8 KiB
-_FEW_REQUESTS = 16  # the shortcut that skips the search applies up to this many requests per owner
+_FEW_REQUESTS = 16  # the deadlock search is never skipped for an owner with more requests
 
 
 class Step(NamedTuple):
-    """A wait-for edge: `waiting` needs `lock`, which `other` holds or will be granted first."""
+    """An edge of the wait-for graph: one request waits for a lock behind another request."""
 
     waiting: LockRequest
     lock: bytes
@@ -552,11 +548,12 @@ class Search:
         self._lock_requests = requests
         self._steps_left = steps
         self._record = record
-        # blocking request ID -> (ID of the waiting request, or 0 for the new request; lock name)
+        # Maps each blocking request to the request that waits for it (0: the new request) and the
+        # lock.
         self._edges: dict[int, tuple[int, bytes]] = {}
-        self._through: dict[int, int] = {}  # waiting request -> request that led to its owner
+        self._through: dict[int, int] = {}  # waiter -> the blocking request of the same owner
         self._owners: set[bytes] = set()
-        # (lock name, whether the waiter is a reader) -> ID up to which the queue was visited
+        # Records how far each lock's queue has been searched, separately for readers and writers.
         self._walked: dict[tuple[bytes, bool], int] = {}
         self._open: deque[tuple[int, LockRequest]] = deque([(0, record)])
 
@@ -578,7 +575,6 @@ class Search:
     def _obstacles(
         self, request_id: int, record: LockRequest, name: bytes
     ) -> list[tuple[int, LockRequest]]:
-        """Return the unvisited requests that block `record` on one lock."""
         lock = self._lock_requests.locks.get(name)
         if lock is None or (lock.mode == LockMode.COUNTED and lock.capacity > 1):
             return []
@@ -597,7 +593,7 @@ class Search:
         return [each for each in found if each[1].mode != LockMode.SHARED]
 
     def _follow(self, request_id: int, record: LockRequest) -> None:
-        """Extend the search to the queued requests of a blocking request's owner."""
+        """Continue the deadlock search with the locks that a blocking request's owner waits for."""
         if not record.owner:
             if not record.tokens:
                 self._through[request_id] = request_id
@@ -643,10 +639,10 @@ def refuse_deadlock(
 
 
 def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
-    """Return whether the table is so small that no deadlock search can exceed its step limit.
+    """Return whether there are so few lock requests that no deadlock search can hit its limit.
 
-    Skipping a search that would exceed the limit would change the result. A search visits each
-    queue once for readers and once for writers, and each owner once.
+    A search that hits the limit rejects the request, so skipping it would change the result. A
+    search visits each queue once for readers and once for writers, and each owner once.
     """
     return 2 * requests.entry_count + len(requests) <= limits.deadlock_steps
 
@@ -698,11 +694,10 @@ def _whose(record: LockRequest) -> str:
 
 # The wait deadline is unsigned, because the sum of two int64 values can exceed int64.
 _LOCK_REQUEST = Struct("<qBB2qQ3q")
-"""The fixed fields of an encoded lock request, in the order used by `encode_lock_request`."""
 _GRANTED, _OWN_LEASE, _WAIT, _ATTACH, _MAX_HOLD = 1, 2, 4, 8, 16
 _MODES = frozenset(LockMode)
-_ENDED = Struct("<2qB")  # forget_ms, lock request ID, ending
-_SIZED_ENDED = Struct("<I2qB")  # _ENDED with a length prefix
+_ENDED = Struct("<2qB")  # retention deadline, lock request ID, reason for finishing
+_SIZED_ENDED = Struct("<I2qB")  # a finished lock request with a length prefix
 
 
 def encode_lock_request(request_id: int, record: LockRequest) -> bytes:

@@ -82,7 +82,7 @@ from kvraft.core.writes import PLANNERS, KeyMutation, Plan, unmet
 
 
 class StateMachine(State):
-    """The replicated state, which only `apply` modifies."""
+    """The replicated key-value store. Only applying a committed log entry modifies it."""
 
     __slots__ = ()
 
@@ -173,7 +173,7 @@ class StateMachine(State):
             return known
         result = self._decide(command)
         if isinstance(result, Refused) and result.reason is Reason.OVERLOAD:
-            return result  # not stored, so that a retry can succeed
+            return result  # this error is not stored, so that a retry can succeed
         self._deduplication.record(
             identity,
             digest,
@@ -221,7 +221,6 @@ class StateMachine(State):
     def _mutate_others(
         self, mutation: LeaseGrant | LeaseRevoke | SetInvariant | GuardPrefix | Release
     ) -> Result:
-        """Execute a mutation of leases, locks, invariants or guards."""
         match mutation:
             case LeaseGrant():
                 return self._grant_lease(mutation)
@@ -253,7 +252,7 @@ class StateMachine(State):
     # -- Committing a plan, which has passed all checks and cannot fail
 
     def _commit(self, plan: Plan) -> None:
-        """Apply a plan's steps in order, as one revision."""
+        """Apply the prepared changes of a mutation in order, as one revision."""
         keyspace, attachments = self._keyspace, plan.attachments
         for key, record, before, _ in plan.steps:
             if attachments is not None:
@@ -307,7 +306,7 @@ class StateMachine(State):
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def _configure(self, command: Configure) -> MemberResult:
-        """Install a new member list. New members have no disk ID yet."""
+        """Install a new member list. The data directory IDs of new members are recorded later."""
         self._configuration = command
         self._members = {
             peer.name: self._members.get(peer.name) or Member(peer.name, EMPTY_SLOT)
@@ -336,7 +335,7 @@ class StateMachine(State):
         if isinstance(changed, str):
             return invalid(changed)
         if changed.holders_per_lock != self.limits.holders_per_lock:
-            self._unsettled |= self._lock_requests.locks.keys()  # a higher limit admits waiters
+            self._unsettled |= self._lock_requests.locks.keys()  # waiters may now be granted
         self.limits = changed
         return LimitsResult(changed)
 
@@ -359,14 +358,14 @@ class StateMachine(State):
     # A request is granted when it is first in the queues of all its locks and no holder conflicts
     # with it. Until then it blocks those queues, so grants are FIFO and writers do not starve. One
     # pass over the changed locks suffices: a multi-lock request is exclusive, so granting it
-    # unblocks nothing.
+    # unblocks no other request.
     #
-    # One entry grants at most `grants_per_entry` locks, and the next entry continues. Between
-    # entries, `_unsettled` names exactly one queue per grantable request. The set can therefore be
-    # derived from the lock requests, and snapshots need not contain it.
+    # One log entry grants a limited number of locks, and the next entry grants the rest. The set of
+    # locks with postponed grants (`_unsettled`) can be recomputed from the lock requests, because
+    # it holds exactly one lock per grantable request. Snapshots therefore omit that set.
 
     def _resume_grants(self) -> None:
-        """Make the grants that exceeded the previous entry's budget, in a separate revision."""
+        """Grant the locks that the previous log entry had to postpone, in a separate revision."""
         if not self._unsettled:
             return
         before = self.next_token
@@ -383,7 +382,7 @@ class StateMachine(State):
             self._admit(name)
 
     def _park_grants(self) -> None:
-        """At the end of an entry, keep only the queues whose first request is still grantable."""
+        """After a log entry, remember the locks whose grants are postponed to the next entry."""
         self._unsettled = pending_locks(
             self._lock_requests, self._unsettled, self.limits, self.cluster_time_ms
         )
@@ -412,7 +411,6 @@ class StateMachine(State):
             self._note(LockRequestState.GRANTED, request_id, held, record.since_ms)
 
     def _with_tokens(self, record: LockRequest) -> LockRequest:
-        """Return the granted form of a request, with newly allocated fencing tokens."""
         first = self.next_token
         self.next_token = first + len(record.names)
         now_ms = self.cluster_time_ms
@@ -434,7 +432,7 @@ class StateMachine(State):
         return True
 
     def _confirm_request(self, request_id: int) -> None:
-        """Confirm a granted request, or extend the keepalive deadline of a queued request."""
+        """Record that the client received its lock or, if it is still queued, is still waiting."""
         record = self._lock_requests.live(request_id)
         if record.tokens:
             self._lock_requests.replace(request_id, record._replace(attach_deadline_ms=None))
@@ -442,7 +440,7 @@ class StateMachine(State):
             self._attach_request(request_id)
 
     def _leave(self, request_id: int, ending: Ending) -> None:
-        """Remove a lock request, record how it finished, and mark its locks for granting."""
+        """Remove a lock request, record how it finished, and let the next waiters be granted."""
         record = self._lock_requests.remove(request_id)
         self._unsettled.update(record.names)
         released = bool(record.tokens) and ending is Ending.RELEASED
@@ -452,7 +450,7 @@ class StateMachine(State):
     def _remember(
         self, request_id: int, key: bytes, ending: Ending, *, short: bool = False
     ) -> None:
-        """Record how a request finished. `short` selects `released_ms` as the retention time."""
+        """Remember how a lock request finished. `short` selects the shorter retention time."""
         kept_ms = self.limits.released_ms if short else self.limits.ended_ms
         self._ended.add(self.cluster_time_ms + kept_ms, request_id, key, ending)
 
@@ -485,10 +483,10 @@ class StateMachine(State):
     # and grants the freed locks to the next waiters. The events record the cause.
 
     def _expire(self) -> None:
-        """Expire due leases and lock requests in (deadline, id) order, one revision each.
+        """Expire due leases and lock requests in deadline order, each in its own revision.
 
-        `expiries_per_entry` and `touched_entries` bound the work per entry, but at least one item
-        always expires. The items are collected first, so that no lock is granted to them.
+        The work per log entry is limited, but at least one lease or request always expires. All are
+        collected before any is removed, so that a freed lock is not granted to an expiring request.
         """
         deadline_ms = self.next_deadline_ms()
         if deadline_ms is None or deadline_ms > self.cluster_time_ms:
@@ -506,7 +504,7 @@ class StateMachine(State):
             self._end_lease(lease_id, Cause.EXPIRED)
         for request_id in lock_requests:
             record = self._lock_requests.table.get(request_id)
-            if record is not None:  # it was not already removed together with its lease
+            if record is not None:  # the request may have been removed with its lease above
                 waited = record.deadline_ms == record.wait_deadline_ms
                 ending = Ending.TIMED_OUT if waited else Ending.UNATTENDED
                 self._end_request(request_id, ending, Cause.EXPIRED)
@@ -553,7 +551,7 @@ class StateMachine(State):
     def _end_request(
         self, request_id: int, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """Remove a lock request in one revision, and its dedicated lease if that was never used."""
+        """Remove a lock request. A lease created for it is removed too if it was never used."""
         record = self._lock_requests.live(request_id)
         unused = record.own_lease and (not record.tokens or ending is Ending.UNATTENDED)
         self._leave(request_id, ending)
@@ -590,9 +588,9 @@ class StateMachine(State):
         return RevokeResult(command.lease_id, self._end_lease(command.lease_id, Cause.REVOKED))
 
     # -- Locks
-    # A lock request is identified by its key. A retry returns the request's current state, because
-    # an earlier grant may no longer be valid. A finished request is remembered for longer than a
-    # retry can stay in flight.
+    # A lock request is identified by a client-chosen key. A retry returns the request's current
+    # state, because an earlier grant may no longer be valid. A finished request is remembered for
+    # longer than a retry can stay in flight.
 
     # -- acquiring
 
@@ -635,7 +633,6 @@ class StateMachine(State):
         return request_state(self._lock_requests, request_id)
 
     def _wanted(self, command: Acquire) -> LockRequest:
-        """Build the queued form of a lock request, before any dedicated lease is created."""
         now_ms = self.cluster_time_ms
         return LockRequest(
             command.key,
@@ -667,7 +664,7 @@ class StateMachine(State):
         )
 
     def _grant_at_once(self, command: Acquire, record: LockRequest) -> AcquireResult:
-        """Grant without queueing. `grants_per_entry` does not count this one grant per command."""
+        """Grant a free lock without queueing. The limit on grants per log entry does not apply."""
         record = self._with_tokens(self._with_lease(command, record))
         return self._enter(record, LockRequestState.GRANTED)
 
@@ -795,14 +792,13 @@ class StateMachine(State):
 
 
 def _described(command: Command) -> str:
-    """Describe a command's type and request ID for an error message."""
     kind = type(command.mutation if isinstance(command, Request) else command).__name__
     identity = command.identity if isinstance(command, Request | Resolve) else None
     return kind if identity is None else f"{kind} with {named(identity)}"
 
 
 def members_behind(members: Mapping[str, Member], version: int) -> list[str]:
-    """Return the members that do not support `version` or on which upgrades are held."""
+    """Return the members that do not support `version`, or whose upgrade an operator paused."""
     return sorted(
         name
         for name, member in members.items()

@@ -9,7 +9,6 @@ from kvraft.core.validation import invalid, shown
 
 
 def successor(present: Configure, peers: Iterable[Peer]) -> Configure:
-    """Return the next configuration, with the given members."""
     return Configure(present.generation + 1, tuple(sorted(peers, key=lambda peer: peer.name)))
 
 
@@ -18,7 +17,7 @@ def voters(configuration: Configure) -> set[str]:
 
 
 def with_learners(present: Configure, addresses: Mapping[str, str]) -> Configure | Refused:
-    """Return the configuration with these learners added, or `present` if all are members."""
+    """Return the configuration with these learners added; unchanged if all are already members."""
     peers = {peer.name: peer for peer in present.peers}
     for name, address in sorted(addresses.items()):
         known = peers.get(name)

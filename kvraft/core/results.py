@@ -1,6 +1,7 @@
 """The results of the state machine, their binary encoding and their size limits.
 
-To add a result, add a class and a row in `_KEPT`, or in `_LAYOUTS` if it is never stored.
+A new result type needs a class and a codec: in `_KEPT` if it is stored for retries, otherwise in
+`_LAYOUTS`.
 """
 
 from dataclasses import replace
@@ -127,9 +128,9 @@ class SessionResult:
 
 @value
 class Resolved:
-    """The final result for a request ID; None if the mutation was not and never will be applied.
+    """The final result of an earlier request; None if it was not and never will be applied.
 
-    `omitted` means that the stored result was truncated; the rest can be read at `revision`.
+    If `omitted` is set, the result was truncated, and the missing values can be read at `revision`.
     """
 
     result: "Result | None"
@@ -144,7 +145,7 @@ class Replayed:
     result: "Result"
     revision: int
     omitted: bool = False
-    """Whether the stored result was truncated; the rest can be read at `revision`."""
+    """Whether the stored result was truncated. The missing values can be read at `revision`."""
 
 
 @value
@@ -185,7 +186,7 @@ class Ending(IntEnum):
 
 @value
 class AcquireResult:
-    """The current state of a lock request. Only the state ENDED is final."""
+    """The current state of a lock request, which can still change unless the request has ended."""
 
     place: int
     """The lock request's ID. IDs are assigned in arrival order."""
@@ -209,7 +210,7 @@ class ReleaseResult:
 
 @value
 class AttachResult:
-    """The number of the listed lock requests that still exist."""
+    """The result of a keepalive for lock requests: the number of them that still exist."""
 
     attached: int
 
@@ -221,9 +222,9 @@ class GuardResult:
 
 @value
 class MemberResult:
-    """The result of a membership command: the cluster ID, and the affected member's disk ID.
+    """The result of a membership command: the cluster ID, and the member's data directory ID.
 
-    For `Bootstrap` and `Configure`, `name` is empty and `disk_id` is 0.
+    For commands that set the whole member list, `name` is empty and `disk_id` is 0.
     """
 
     cluster_id: int
@@ -233,7 +234,7 @@ class MemberResult:
 
 @value
 class MarkerResult:
-    """The index at which every node hashes its state for this nonce."""
+    """The result of a request to hash the state: the log index at which every node hashes it."""
 
     index: int
     nonce: int
@@ -349,12 +350,12 @@ class LockDescription:
 
 
 # -- Limiting the size of a response
-# Values are counted in response order. A value that does not fit into `reply_bytes` is omitted and
-# flagged; a later, smaller value may still fit. Keys and metadata are never omitted.
+# The values in a response share one size limit and are counted in order. A value that does not fit
+# is omitted and flagged; a later, smaller value may still fit. Keys and metadata are always sent.
 
 
 def bounded_unmet(unmet: Unmet, reply_bytes: int) -> Unmet:
-    """Return `unmet` with at most `reply_bytes` of values."""
+    """Return a failed condition's result, omitting the values that exceed the size limit."""
     return _Room(reply_bytes).unmet(unmet)
 
 
@@ -378,7 +379,7 @@ R = TypeVar("R", bound=OperationResult)
 
 
 def bounded(result: R, reply_bytes: int) -> R:
-    """Return `result` with at most `reply_bytes` of values."""
+    """Return a result without the values that exceed the response size limit."""
     if value_bytes(result) <= reply_bytes:  # the hot path
         return result
     fitting = _Room(reply_bytes).operation(result)
@@ -425,8 +426,8 @@ class _Room:
 
 
 # -- Encoding of results that are stored or forwarded between nodes
-# The encoding is {type u8, version u8, body}. It is canonical and has bounded depth: stored results
-# cannot be nested, and transactions nest only one level.
+# A result is encoded as {type u8, version u8, body}, and has exactly one encoding. The depth is
+# bounded, because a stored result cannot contain another, and transactions nest only one level.
 
 
 def _read_reason(reader: Reader) -> Reason:
@@ -475,7 +476,6 @@ _READS: dict[int, Form[Any]] = {
 
 
 def _txn(results: dict[int, Form[Any]]) -> Form[TxnResult]:
-    """Return the codec of a transaction result that may contain these result types."""
     each = tagged("is not allowed at this position in a transaction", results)
     return layout(TxnResult, unmet=maybe(_UNMET), results=many(U16, each))
 
@@ -518,7 +518,7 @@ _FRAME = Struct("<BB")
 _ENCODERS = {
     form.kind: (_FRAME.pack(kind, _RESULT_VERSION), form.encode) for kind, form in _LAYOUTS.items()
 }
-_ENCODERS[Malformed] = _ENCODERS[Refused]  # `limit` and `actual` are not sent between nodes
+_ENCODERS[Malformed] = _ENCODERS[Refused]  # sent between nodes as an ordinary rejection
 _READERS = {kind: form.read for kind, form in _LAYOUTS.items()}
 
 
@@ -545,8 +545,8 @@ def decode_result(data: bytes) -> Result:
 
 
 # -- Truncation of results that are too large to store for a retry
-# Status, counts and revisions are always kept, so a failed condition is never replayed as a
-# success. Values are dropped first, then entries, operation results and lists.
+# Truncation always keeps the status, counts and revisions, so a retry never sees a failed condition
+# as a success. Values are dropped first, then keys, operation results and lists.
 
 
 _MISMATCH_BYTES = 4  # encoded size of one clause index
@@ -555,8 +555,8 @@ _MISMATCH_BYTES = 4  # encoded size of one clause index
 def truncate(result: Result, limit: int) -> Result:
     """Shrink a result, if necessary, until its encoding has at most `limit` bytes.
 
-    Values are kept in order while they fit. If even the keys do not fit, an `Unmet` loses its
-    entries and a transaction its results. Any result can be shrunk to one key plus 400 bytes.
+    Values are kept in order while they fit. If even the keys do not fit, a failed condition loses
+    its keys and a transaction its operation results. Any result fits into one key plus 400 bytes.
     """
     if value_bytes(result) <= limit and len(encode_result(result)) <= limit:
         return result
@@ -566,7 +566,7 @@ def truncate(result: Result, limit: int) -> Result:
 
 
 def restored(result: Result) -> Result:
-    """Restore the key of `previous`, which truncation drops because it duplicates `entry.key`."""
+    """Fill in the key of a result's previous entry, which truncation dropped as a duplicate."""
     match result:
         case PutResult(KeyValue() as entry, KeyValue(key=b"") as previous) | UpdateResult(
             KeyValue() as entry, KeyValue(key=b"") as previous
@@ -606,7 +606,7 @@ def _shortest(bare: Result, limit: int) -> Result:
 
 
 def _missed(missed: Unmet, limit: int) -> Unmet:
-    """Truncate a transaction's `Unmet` so that the whole result fits into `limit` bytes."""
+    """Truncate the details of a transaction's failed condition until the result fits the limit."""
     others = len(encode_result(TxnResult(missed, ()))) - len(encode_result(missed))
     kept = truncate(missed, limit - others)
     assert isinstance(kept, Unmet)

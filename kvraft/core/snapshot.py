@@ -75,7 +75,7 @@ _CAUSES = frozenset(Cause)
 
 
 class LoadedLeases:
-    """Loads leases. An implicit lease is completed later, when its key is loaded."""
+    """Loads leases. A lease that is one key's TTL is added later, when that key is loaded."""
 
     def __init__(self, counters: Counters) -> None:
         self.leases = Leases(counters.next_lease_id)
@@ -103,7 +103,6 @@ class LoadedLeases:
         self.leases.attach(lease_id, key)
 
     def finish(self) -> None:
-        """Raise a CodecError if an implicit lease has no key."""
         if self._waiting:
             raise CodecError(f"state: implicit lease {min(self._waiting)} has no key")
 
@@ -159,12 +158,12 @@ class LoadedDeduplication:
 class LoadedHistory:
     """Loads the history, after the keys have been loaded.
 
-    The record that an event wrote comes from the key's next event or, for the last event, from the
-    current record. Two running counts track consistency, so `finish` takes constant time.
+    An event's new value is taken from the key's next event, or else from the key's current value.
+    Mismatches between events and keys are counted while loading, so the final check is O(1).
     """
 
     def __init__(self, counters: Counters, keyspace: Keyspace, recent: int) -> None:
-        """`recent` is the number of keys that were modified after the compacted revision."""
+        """`recent` is the number of keys modified within the period that the history covers."""
         self.history = History(counters.compacted_revision)
         self._counters = counters
         self._keyspace = keyspace
@@ -300,7 +299,7 @@ def _is_asked_well(record: LockRequest) -> bool:
 
 
 def _follows(lock: Lock, record: LockRequest, number: int) -> bool:
-    """Return whether a request can be appended to `lock`, which is `record.names[number]`."""
+    """Return whether a loaded request is consistent with a lock's earlier holders and waiters."""
     counted = record.mode == LockMode.COUNTED
     if counted != (lock.mode == LockMode.COUNTED) or lock.capacity != record.capacity:
         return False
@@ -325,7 +324,7 @@ _OTHER_VERSIONS = {
     Section.LIMITS: (LIMITS_WITH_STATE,),
 }
 _HEAD_BYTES = 1 << 17
-"""Maximum size of a section's head; enough for 255 members with 255-byte names."""
+"""Maximum size of a snapshot section's metadata; enough for 255 members with 255-byte names."""
 
 
 class StateLoader:
@@ -571,7 +570,6 @@ def _counters(head: Reader) -> Counters:
 
 
 def _cluster(head: Reader) -> tuple[int, int, str]:
-    """Decode the cluster's ID, version and name."""
     if head.end < CLUSTER.size:
         cluster_id = head.number(I64)
         head.finish()

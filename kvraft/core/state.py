@@ -1,4 +1,4 @@
-"""The replicated state and its read methods. Only `machine` modifies the state."""
+"""The replicated state and its read methods. Only the state machine modifies the state."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
@@ -104,11 +104,11 @@ class State:
         self.cluster_id, self.cluster_name = cluster_id, cluster_name
         self.limits = limits or ApplyLimits()
         self.version = self._next_version = version
-        """The cluster version for the current entry, and for the next entry (see `versions`)."""
+        """The cluster version in effect for the current log entry, and for the next entry."""
         self.revisions: list[int] = []
         """The store's revision after each command of the last entry."""
         self.changes: list[Revision] = []
-        """The revisions of the last applied entry that changed keys."""
+        """The key changes made by the last applied log entry, grouped by revision."""
         self.lock_changes: list[LockChange] = []
         """The state changes of lock requests in the last applied entry, in order."""
         self._members, self._configuration = dict(members or {}), configuration
@@ -123,17 +123,17 @@ class State:
         self._ended = EndedLockRequests() if ended is None else ended
         self._guards = Guards(guards)
         self._unsettled = pending_locks(lock_requests, lock_requests.locks, self.limits, now_ms)
-        """Locks whose queues must be checked for grants (see "Granting locks" in `machine`)."""
+        """Names of the locks whose first waiter may have become grantable."""
         self._grants_left = 0
         self._ending_leases: set[int] = set()
-        """Leases that are expiring in the current entry; empty outside the expiry phase."""
+        """Leases that the current log entry is expiring; empty at all other times."""
         self._ending_requests: frozenset[int] = frozenset()
 
     # -- reading
 
     @property
     def members(self) -> Mapping[str, Member]:
-        """The members with their disk IDs, by name. A change replaces the whole mapping."""
+        """The members with their data directory IDs, by name. The mapping is never mutated."""
         return self._members
 
     @property
@@ -227,7 +227,7 @@ class State:
         return page.page()
 
     def history_after(self, revision: int, limit: int, events: int | None = None) -> list[Revision]:
-        """Return the revisions with events after `revision`; see `History.after`."""
+        """Return the changes after `revision`, grouped by revision."""
         return self._history.after(revision, limit, events)
 
     # -- leases
@@ -307,7 +307,7 @@ class State:
         return list_locks(self._lock_requests, after, prefix, limit)
 
     def blockers(self, name: bytes) -> list[str]:
-        """Return the wait-for chain of owners, starting with a lock's first waiter."""
+        """Return a lock's first waiter, the owner that blocks it, and each further blocker."""
         return blockers(self._lock_requests, name)
 
     def has_places(self, owner: bytes) -> bool:
@@ -332,15 +332,13 @@ class State:
         return self._leases.key_count(lease_id) + self._lock_requests.lock_count(lease_id)
 
     def guards(self) -> Sequence[GuardPrefix]:
-        """Return all guards, sorted by prefix."""
+        """Return all lock-guarded prefixes, in sorted order."""
         return self._guards.rows()
 
     # -- freezing
 
     def freeze(self) -> FrozenState:
-        """Return a frozen view of the state without copying it. The caller must release the
-        view.
-        """
+        """Return a point-in-time view of the state without copying. The caller must release it."""
         return FrozenState(
             self._counters(),
             cluster_id=self.cluster_id,
@@ -363,7 +361,7 @@ class State:
         """Return the initial state of a restored cluster. This state must not be used afterwards.
 
         The new state has no cluster ID, name or members, and all ID counters advance by `leap`.
-        Sessions, lock requests and the history are dropped, so watchers learn of the gap.
+        Sessions and lock requests are dropped. So is the history, so old watches cannot resume.
         Idempotency keys and finished lock requests are kept, because their clients may still retry.
         """
         old = self._counters()

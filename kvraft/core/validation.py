@@ -1,7 +1,7 @@
 """Validates requests before they are proposed, without reading the state.
 
-Error messages use the field names of the API. `apply` also calls `invalid`, `shown` and
-`attachment_conflict`; the texts that it returns are stored and hashed, so they must not change.
+Error messages use the field names of the API. The state machine also calls `invalid`, `shown` and
+`attachment_conflict`. Their texts become part of the replicated state, so they must not change.
 """
 
 from dataclasses import replace
@@ -62,7 +62,7 @@ from kvraft.core.versions import NEWEST_VERSION
 # Read requests use these checks too, although they are not commands.
 
 
-_SHOWN_BYTES = 64  # longest key prefix shown in an error, because gRPC limits metadata to 8 KiB
+_SHOWN_BYTES = 64  # keys in errors are cut to this length, as gRPC limits metadata to 8 KiB
 
 
 def invalid(message: str) -> Refused:
@@ -155,7 +155,7 @@ class ConditionCheck:
         self._limits = limits
         self.clauses = 0
         self.request_bytes = 0
-        """Total size of the keys, pointers and operands so far; each operand counts at least 8."""
+        """Total size of the conditions checked so far. Each operand counts as at least 8 bytes."""
 
     def refusal(self, condition: Condition | None) -> Refused | None:
         clauses_before = self.clauses
@@ -223,7 +223,7 @@ def operand_refusal(operand: Literal, limits: RequestLimits) -> Refused | None:
 
 
 def literal_bytes(operand: Literal) -> int:
-    """Return an operand's size for the `request_bytes` limit."""
+    """Return the bytes that an operand counts toward the request size limit."""
     if isinstance(operand, bytes):
         return len(operand)
     if isinstance(operand, str):
@@ -337,7 +337,7 @@ def lock_refusal(command: LockCommand, limits: RequestLimits) -> Refused | None:
 
 
 def lock_bytes(command: LockCommand) -> int:
-    """Return the command's size for the `request_bytes` limit."""
+    """Return the bytes that a command counts toward the request size limit."""
     match command:
         case Acquire(key, names):
             return len(key) + len(command.owner) + sum(map(len, names))
@@ -370,7 +370,6 @@ def fences_refusal(fences: tuple[Fence, ...], limits: RequestLimits) -> Refused 
 
 
 def fences_bytes(fences: tuple[Fence, ...]) -> int:
-    """Return the size of fencing tokens for the `request_bytes` limit."""
     return sum(len(fence.lock) + _NUMBER_BYTES for fence in fences)
 
 
@@ -489,7 +488,6 @@ def actions_refusal(actions: tuple[Action, ...], limits: RequestLimits) -> Refus
 
 
 def actions_bytes(actions: tuple[Action, ...]) -> int:
-    """Return the size of update actions for the `request_bytes` limit."""
     size = 0
     for action in actions:
         size += len(action.pointer) + literal_bytes(action.operand)
@@ -519,7 +517,7 @@ def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
 
 
 # -- Single operations, alone or inside a transaction
-# Each operation has a check and a size. The caller sums the sizes and checks the total.
+# Each operation is validated and measured separately. The caller checks the total size.
 
 
 _EMPTY = Expect()
@@ -553,7 +551,7 @@ def operation_refusal(operation: SingleOperation, limits: RequestLimits) -> Refu
 def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0) -> bool:
     """Fast path: return True for a write that has no lease and is within all size limits.
 
-    `extra` is the size of the rest of the request. The `expect` field is validated separately.
+    `extra` is the size of the rest of the request. A compare-and-set's expectation is not checked.
     """
     if command.lease_id is not None or command.ttl_ms is not None:
         return False
@@ -563,7 +561,7 @@ def is_plain(command: Put | CompareAndSet, limits: RequestLimits, extra: int = 0
 
 
 def operation_bytes(operation: SingleOperation) -> int:
-    """Return the command's size for the `request_bytes` limit."""
+    """Return the bytes that a command counts toward the request size limit."""
     match operation:
         case Put():
             return len(operation.key) + len(operation.value)
@@ -683,8 +681,7 @@ class _Writes:
     def add(self, operation: Operation) -> bytes | None:
         """Record an operation's writes; return a key that was already written, or None.
 
-        Range deletes may overlap, because the second no longer sees the keys that the first
-        deleted.
+        Two range deletes may overlap, because each key is deleted only by the first of them.
         """
         if isinstance(operation, Put | Delete | Update):
             key = operation.key
@@ -713,9 +710,9 @@ def _within(key: bytes, bounds: tuple[bytes, bytes | None]) -> bool:
 
 
 def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
-    """Return an error if any execution path writes a key twice; add the writes to `before`.
+    """Return an error if a transaction could write a key twice; add its writes to `before`.
 
-    A path takes one branch of each transaction, so the two branches may write the same key.
+    Only one branch of a transaction runs, so its two branches may write the same key.
     """
     branches = []
     for name, branch in (("then", txn.then), ("otherwise", txn.orelse)):
@@ -737,11 +734,11 @@ def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
 
 
 # -- Whole requests; a request that is rejected here is never applied
-# Checks that depend on the state, such as leases, TTL limits and range sizes, belong to `apply`.
+# Checks that depend on the state, such as leases and TTL limits, run when the command is applied.
 
 
-_NAME_BYTES = 255  # the encoded length of a name is one byte
-_VERSION_MAX = (1 << 16) - 1  # an encoded version is two bytes
+_NAME_BYTES = 255  # a name's length must fit into one byte
+_VERSION_MAX = (1 << 16) - 1  # a version must fit into two bytes
 _UNCONDITIONAL = Txn | LeaseGrant | LeaseRevoke | SetInvariant | Release | GuardPrefix
 
 

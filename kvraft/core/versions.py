@@ -1,4 +1,4 @@
-"""Cluster versions, and the behaviour of `apply` that depends on them.
+"""Cluster versions, and the state machine behaviour that depends on them.
 
 One version number covers all formats: commands, entries, snapshots and peer messages. The cluster
 version is part of the replicated state. It is raised by a log entry once every member supports the
@@ -21,7 +21,7 @@ stores the number without interpreting it.
 
 
 def known_version(command_version: int) -> int:
-    """Return the newest cluster version that a member supports, ignoring the HELD flag."""
+    """Return the newest cluster version that a member supports, without the upgrade-hold flag."""
     return command_version & ~HELD
 
 

@@ -68,14 +68,14 @@ from kvraft.core.validation import attachment_conflict, shown
 
 
 class Overlay:
-    """A transaction's staged writes, layered over the unchanging current keys."""
+    """A transaction's uncommitted writes, layered over the store so that its reads see them."""
 
     __slots__ = ("_added", "_live", "_removed", "_staged")
 
     def __init__(self, live: Keyspace) -> None:
         self._live = live
         self._staged: dict[bytes, Record | None] = {}
-        self._added: list[bytes] = []  # sorted staged keys that do not exist yet
+        self._added: list[bytes] = []  # keys that the transaction creates, sorted
         self._removed = SortedList()  # existing keys that are staged for deletion
 
     def get(self, key: bytes) -> Record | None:
@@ -119,17 +119,17 @@ def _count(keys: list[bytes], start: bytes, end: bytes | None) -> int:
 
 
 # -- The plan of one mutation
-# A plan is either discarded or committed as a whole. It writes each key at most once, because
-# validation rejects transactions that write a key twice.
+# A plan lists a mutation's changes, and is either discarded or applied as a whole. It writes each
+# key at most once, because validation rejects transactions that write a key twice.
 
 
 class Plan:
     """The pending changes of one mutation, in execution order."""
 
-    # These class-level defaults keep a simple write's plan cheap to create, and rule out __slots__.
+    # Class-level defaults make this object cheap to create, but prevent the use of __slots__.
     attachments: Attachments | None = None
     overlay: Overlay | None = None
-    """A transaction's staged writes; None for a single mutation, which never reads its writes."""
+    """A transaction's uncommitted writes; None outside a transaction, where no read needs them."""
     touched = 0
     """Number of keys written, deleted or scanned so far."""
     read_bytes = 0
@@ -140,10 +140,10 @@ class Plan:
     """The active lock requests, used to evaluate conditions on fencing tokens."""
     guards: Guards | None = None
     held: frozenset[bytes] = frozenset()
-    """The locks for which the request carries the exclusive holder's fencing token."""
+    """The locks that the caller holds exclusively, as proven by the request's fencing tokens."""
     cause = Cause.REQUEST
     keeps_numbers = False
-    """Whether JSON actions preserve the text of unmodified numbers (see `versions`)."""
+    """Whether JSON actions preserve the original text of the numbers that they do not modify."""
     _json: JsonBudget | None = None
 
     def __init__(
@@ -220,8 +220,8 @@ class Plan:
         return self._add(key, record, old) or record
 
     def count_written(self, value: bytes) -> Refused | None:
-        """Count an update's new value towards `written_bytes`; return an error if over the
-        limit.
+        """Count a new value toward the command's limit on written bytes; return an error or
+        None.
         """
         self.written_bytes += len(value)
         limit = self.limits.written_bytes
@@ -308,14 +308,14 @@ class Plan:
         )
 
     def _next_key(self, start: bytes, end: bytes | None) -> bytes | None:
-        """Return the first existing key in a range, even if it is staged for deletion.
+        """Return the first stored key in a range, even if this transaction deletes it.
 
-        Such a key has already passed the guard check, so checking it again is harmless.
+        The locks required for such a key were already checked, and a second check is harmless.
         """
         return next(self.keyspace.between(start, end), None)
 
     def touch(self, count: int) -> Refused | None:
-        """Count keys towards `touched_entries`; return an error if over the limit."""
+        """Count keys toward the command's limit on touched keys; return an error or None."""
         self.touched += count
         limit = self.limits.touched_entries
         if self.touched <= limit:
@@ -325,7 +325,7 @@ class Plan:
 
 
 # -- Planners for single mutations
-# Each planner returns the result that the client gets once the plan is committed.
+# Each function below prepares a mutation's changes and returns the result for the client.
 
 
 R = TypeVar("R", PutResult, UpdateResult)
@@ -368,7 +368,7 @@ def delete_range(plan: Plan, command: DeleteRange) -> DeleteResult | Refused:
 
 
 def update(plan: Plan, command: Update) -> UpdateResult | Refused:
-    """Plan an update. If no action writes, the only possible change is detaching the lease."""
+    """Prepare an update. If no action changes the value, the lease may still be detached."""
     key = command.key
     old = plan.keyspace.get(key) if plan.overlay is None else plan.overlay.get(key)
     value, previous = (None, None) if old is None else (old[0], KeyValue(key, *old))
@@ -396,12 +396,12 @@ def update(plan: Plan, command: Update) -> UpdateResult | Refused:
 
 
 def _bounded(plan: Plan, result: R) -> R:
-    """Limit a result to `reply_bytes`. A transaction limits all its results together instead."""
+    """Apply the response size limit, except in a transaction, which applies it once at the end."""
     return result if plan.overlay is not None else bounded(result, plan.limits.reply_bytes)
 
 
 def meets(expect: Expect, old: Record | None) -> bool:
-    """Return whether a record matches `expect`. An absent key matches only `absent`."""
+    """Return whether a key's current state is what a compare-and-set expects."""
     if old is None:
         return expect is ABSENT or expect == ABSENT
     value, create_revision, mod_revision, version, _ = old
@@ -428,7 +428,7 @@ class Changed(NamedTuple):
 
 
 def apply_add(actions: Sequence[Action], value: bytes | None, value_bytes: int) -> Changed | None:
-    """Fast path for a single ADD that succeeds. Returns None if `apply_actions` is needed."""
+    """Fast path for an update with one successful addition. Returns None in all other cases."""
     if len(actions) != 1 or actions[0].kind is not ActionKind.ADD:
         return None
     current, operand = 0 if value is None else number(value), actions[0].operand
@@ -520,7 +520,6 @@ class _Draft:
         self._document, self._edited = document, True
 
     def read(self, data: bytes, reason: Reason, name: str) -> JsonValue:
-        """Parse JSON into a mutable document, or raise `_RefusedStep`."""
         document = self._budget.take(data)
         if document is Unreadable.OVER_BUDGET:
             raise _over_budget(data)
@@ -534,7 +533,7 @@ def _over_budget(data: bytes) -> _RefusedStep:
     return _RefusedStep(Reason.TOO_LARGE, message)
 
 
-# Each action function modifies the draft and returns whether it wrote the value.
+# Each function below applies one action to the value and returns whether it wrote the value.
 
 
 def _set(draft: _Draft, action: Action) -> bool:
@@ -716,7 +715,7 @@ PLANNERS: dict[type[KeyMutation], Callable[[Plan, Any], KeyResult | Refused]] = 
     DetachingUpdate: update,
     Txn: _transact_bounded,
 }
-"""The planner for each mutation of keys. Results with several values respect `reply_bytes`."""
+"""For each mutation type, the function that computes its changes and its size-limited result."""
 
 
 def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # noqa: PLR0911 - one line for each operation
@@ -739,7 +738,7 @@ def _operate(plan: Plan, operation: Operation) -> OperationResult | Refused:  # 
 
 
 def _get_range(plan: Plan, operation: GetRange) -> Page | Refused:
-    """Read a range, including staged writes. Deleted keys also count towards `touched_entries`."""
+    """Read a range in a transaction. Keys that it has deleted still count toward its work limit."""
     overlay = plan.overlay
     assert overlay is not None
     entries: list[KeyValue] = []

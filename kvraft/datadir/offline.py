@@ -1,7 +1,7 @@
 """Reads the state from stopped nodes, to back up without a quorum or to test a kvraft version.
 
-A log does not show which of its last entries were committed, so all entries are applied. This
-includes every acknowledged write, and possibly writes whose clients got no response.
+A log does not show which of its last entries were committed, so all entries are applied. The state
+then includes every acknowledged write, and possibly writes whose clients got no response.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,7 +31,7 @@ from kvraft.v1.cluster_pb2 import SnapshotResponse
 
 ASK_IT = "omit --data-dir to use the running node, or stop the node first"
 CANNOT_READ = (StorageError, JournalError, RecordError, CodecError)
-"""The exceptions that `stored_state` can raise, in addition to ApplyError."""
+"""The exceptions which mean that a stopped node's data directory could not be read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class StoredState:
     term: int
     """Term of the last applied entry."""
     left_out: int
-    """Number of later log entries that were not applied."""
+    """Number of entries at the end of the log that were deliberately not applied."""
     doubts: Sequence[str] = ()
     """Warnings for the operator about writes that may have been lost to corruption."""
 
@@ -63,7 +63,7 @@ def stored_state(disk: Disk, path: str, before: int | None = None) -> StoredStat
 
 
 def _combined_state(disk: Disk, paths: Sequence[str], before: int | None = None) -> StoredState:
-    """Like `stored_state`, but merge the intact data of possibly damaged directories."""
+    """Rebuild the state from the intact parts of one or more damaged data directories."""
     found = salvage(disk, paths)
     stored = _applied("the cluster", found.snapshot, found.entries, before)
     if not stored.machine.cluster_id:
@@ -118,7 +118,7 @@ def _apply(machine: StateMachine, entry: Entry) -> None:
 
 
 def as_backup(stored: StoredState) -> Iterator[SnapshotResponse]:
-    """Yield a backup file in the same messages as a running node's snapshot RPC."""
+    """Yield the state as a backup file, in the message format of the snapshot RPC."""
     machine = stored.machine
     encoder = SnapshotEncoder(machine.index, stored.term, b"")
     head = encoder.header()

@@ -47,12 +47,12 @@ logger = logging.getLogger("kvraft")
 RESTORED_INDEX = 2
 """Log index of a restored snapshot. Index 1 is the placeholder entry of an empty log."""
 HEAD_BYTES = 4096
-"""Number of leading bytes of an encoded state that are certain to include its counters."""
+"""Number of bytes to read from the start of a snapshot's state to find its revision."""
 ANOTHER_BACKUP = "use another backup"
 UNPACKED_OR_ANOTHER = (
     f"if the file is packed or encrypted, unpack or decrypt it; otherwise {ANOTHER_BACKUP}"
 )
-"""Advice for a damaged backup file, to which the usual advice to rejoin does not apply."""
+"""Advice for a damaged backup file. The usual advice, to rejoin the cluster, would not help."""
 GONE = (
     "the data in %s is gone: it was deleted, moved or unmounted while the node was running; put "
     "it back, or start the node with --rejoin if other members have the data"
@@ -67,7 +67,7 @@ GROWING = "--single (to add members, set --peer-listen and run `kvraft member ad
 
 
 class Backup:
-    """A `BackupReader` for the newest snapshot, whose file stays pinned until `close`."""
+    """Reads the newest snapshot as a backup, and prevents its deletion until it is closed."""
 
     def __init__(self, store: SnapshotStore) -> None:
         snapshot = store.pin()
@@ -80,7 +80,6 @@ class Backup:
         self.total_bytes = snapshot.file_bytes
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read bytes of the snapshot file (blocking)."""
         return self._snapshot.read_file(offset, size)
 
     def close(self) -> None:
@@ -89,8 +88,6 @@ class Backup:
 
 @dataclass(frozen=True, slots=True)
 class OpenDisk:
-    """The open data directory of a node."""
-
     disk: Disk
     directory: DataDirectory
     wal: WriteAheadLog
@@ -104,11 +101,10 @@ class OpenDisk:
         return time.time() - Path(self.directory.path, "committed").stat().st_mtime
 
     def open_current(self) -> Backup:
-        """Open the newest snapshot for a backup."""
         return Backup(self.snapshots)
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - a callback
-        """Durably save the cluster ID and the rejoining flag, before the node acts on them."""
+        """Durably save the cluster ID, and whether the node is rejoining after losing its data."""
         identity = self.directory.identity
         self.directory.save_identity(
             dataclasses.replace(identity, cluster_id=cluster_id, rejoining=rejoining)
@@ -124,17 +120,17 @@ class OpenDisk:
 
     @property
     def committed(self) -> Committed | None:
-        """The newest entry that this disk has recorded as committed."""
+        """The newest log entry that the data directory records as committed."""
         record = self.directory.facts.committed
         return None if record is None else Committed(*record)
 
     @property
     def term_starts(self) -> Sequence[TermStart]:
-        """The first entries of past terms, which may precede the start of the log."""
+        """The first log entry of each past term, kept even after the log is compacted."""
         return [TermStart(*start) for start in self.directory.facts.term_starts]
 
     def prepare_for_the_next_start(self) -> None:
-        """Log an error if the data directory has vanished; on a full disk, free the reserve."""
+        """On exit, report a missing data directory, and free reserved space on a full disk."""
         # The node is already exiting, and an error here must not hide the original cause.
         with contextlib.suppress(Exception):
             try:
@@ -184,7 +180,7 @@ def open_disk(config: ServerConfig) -> OpenDisk:
 
 
 def refuse_stopped(directory: DataDirectory) -> None:
-    """Refuse to start a removed node, or a node that stopped for safety and was not resumed."""
+    """Refuse to start a removed node, or a node that halted to protect its data until resumed."""
     if directory.facts.metadata.is_removed:
         raise Removed(f"{directory.path}: {directory.identity.node_name} {REMOVED_ADVICE}")
     name, reason = directory.identity.node_name, directory.facts.metadata.stopped
@@ -202,9 +198,9 @@ def open_idle(disk: Disk, path: str, if_it_runs: str) -> DataDirectory:
 
 
 def resume(path: str) -> str:
-    """Allow a node that stopped for safety to start again, and return why it had stopped.
+    """Allow a node that halted to protect its data to start again; return why it had halted.
 
-    Raises WrongDirectory if the node had not stopped for safety.
+    Raises WrongDirectory if the node had not halted for such a reason.
     """
     with closing(open_idle(OsDisk(), path, "there is nothing to resume")) as directory:
         metadata = directory.facts.metadata
@@ -216,7 +212,7 @@ def resume(path: str) -> str:
 
 
 def check_name(directory: DataDirectory, cluster: str) -> None:
-    """Reject a --cluster name that differs from the stored name; the data may be a copy."""
+    """Reject a --cluster name that differs from the name stored in the data directory."""
     path, name = directory.path, directory.cluster_name
     if name and cluster not in ("", name):
         raise WrongDirectory(
@@ -229,10 +225,10 @@ def check_name(directory: DataDirectory, cluster: str) -> None:
 def check_members(
     disk: Disk, directory: DataDirectory, peers: Collection[str], *, has_port: bool = True
 ) -> None:
-    """Reject --peers names that differ from the initial members, as quorums would not overlap.
+    """Reject --peers names that differ from the initial members, as quorums might not overlap.
 
-    Once the log records the members, the log takes precedence, but `--peers` never turns a
-    single-node store into a cluster. `has_port` is whether the node listens for peers.
+    The check is skipped once the log records the addresses of several members. A single-node store
+    cannot become a cluster through --peers. `has_port` is whether the node listens for peers.
     """
     facts = directory.facts
     if directory.identity.cluster_id and not facts.metadata.members:
@@ -252,7 +248,7 @@ def check_members(
     if not members or set(members) == set(peers):
         return
     names = ", ".join(sorted(members))
-    if 1 in (len(members), len(peers)):  # even without a cluster ID: one node is a quorum
+    if 1 in (len(members), len(peers)):  # checked even before bootstrap: one node is a quorum
         option = GROWING if len(members) == 1 else "--peers, --join or --peer-listen"
         raise WrongDirectory(
             f"{directory.path} has data of a cluster with the members {names}",
@@ -268,7 +264,7 @@ def check_members(
 
 
 def refuse_single(directory: DataDirectory) -> None:
-    """Refuse to join with a single-node store's data, as the node would keep serving alone."""
+    """Reject --join on a single-node store's data, because the node would keep serving alone."""
     metadata = directory.facts.metadata
     if (
         len(metadata.members) == 1
@@ -301,8 +297,8 @@ def _commands(entry: Entry) -> Sequence[Command]:
 def prepare_rejoin(disk: Disk, directory: DataDirectory) -> None:
     """Mark an empty directory as rejoining after a disk loss; do nothing if it holds data.
 
-    A directory that took part in a bootstrap has lost nothing, even if its log is still empty. If
-    all nodes crashed at that point and were marked as rejoining, no node could vote again.
+    A node that began to bootstrap is not marked, even if its log is still empty. A rejoining node
+    does not vote, so if all nodes crashed during bootstrap and were marked, none could ever vote.
     """
     identity = directory.identity
     if identity.rejoining:
@@ -367,7 +363,7 @@ def restore(opened: OpenDisk, path: str) -> None:
 
 
 def _origin_of(backup: SnapshotFile) -> int:
-    """Return a non-zero fingerprint of a backup, for the directory's identity file."""
+    """Return a non-zero fingerprint that records which backup a node was restored from."""
     return int.from_bytes(hashlib.blake2b(backup.digest, digest_size=8).digest()) >> 1 | 1
 
 
@@ -381,7 +377,7 @@ def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
         backup = verify_backup(disk, path)
         return backup, load_state(backup)
     except DamagedFile as error:
-        if error.needs_rejoin:  # rejoining repairs a node's own files, but not a backup
+        if error.needs_rejoin:  # rejoining the cluster cannot repair a backup file
             error.needs_rejoin = False
             error.advice = ANOTHER_BACKUP if error.offset else UNPACKED_OR_ANOTHER
         raise

@@ -1,8 +1,8 @@
 """Quarantines a data directory that is found damaged at startup, so that the node can rejoin.
 
-The data is moved aside only if every other voter responds with valid data, and the entries
-committed on this node exist elsewhere. A node with a damaged directory never gives such a response,
-so two members never discard their data at the same time.
+The data is moved aside only if every other voter confirms that its own data is valid, and another
+node has the entries that this node committed. A node with a damaged directory never gives that
+confirmation, so two members never discard their data at the same time.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ from kvraft.storage.set_aside import is_set_aside
 logger = logging.getLogger("kvraft")
 
 PROBE_TIMEOUT_S: Final = 5.0
-"""Timeout for the other members to respond. The node then exits, for its supervisor to retry."""
+"""How long a node with damaged data waits for its peers before it exits and can be restarted."""
 LEFT_ADVICE: Final = (
     "nothing was changed, and the next start will try again. If a majority of the nodes is "
     "damaged, combine their data into a backup: kvraft snapshot save --data-dir A --data-dir B "
@@ -48,7 +48,7 @@ def metadata_of(config: ServerConfig) -> NodeMetadata:
 
 
 def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello]) -> list[str]:
-    """Return the peers that must respond: the newest reported member list, or else `known`."""
+    """Return the other members, from the newest list that a peer sent or else from `known`."""
     configured = [each for each in heard.values() if each.is_configured]
     newest = max(configured, key=lambda each: each.members_index, default=None)
     return sorted({*(known if newest is None else newest.members)} - {name})
@@ -57,7 +57,7 @@ def other_members(name: str, known: Collection[str], heard: Mapping[str, Hello])
 def obstacles(
     directory: DamagedDirectory, others: Collection[str], heard: Mapping[str, Hello]
 ) -> Iterator[str]:
-    """Yield each reason not to quarantine the data, given the other members' HELLO messages."""
+    """Yield each reason why discarding the damaged data is unsafe, given the peers' handshakes."""
     if is_set_aside(Path(directory.path).name):
         yield "this folder holds damaged data that was set aside earlier; check --data-dir"
     if directory.stopped:
@@ -92,7 +92,7 @@ def _no_voter(hello: Hello | None) -> str | None:
 
 
 class _PeerProbe:
-    """A `LinkListener` that poses as a node with an empty disk and only collects HELLO messages."""
+    """Connects to the peers as a node without data, only to learn their state from handshakes."""
 
     def __init__(self, config: ServerConfig, transport: PeerTransport) -> None:
         self._transport = transport
@@ -124,7 +124,7 @@ class _PeerProbe:
         return other_members(self._hello.name, self._known, self.heard)
 
     def member(self) -> Address | None:
-        """Return the address of a responding voter, if the cluster supports membership changes."""
+        """Return the address of a reachable voter through which this node can join, or None."""
         found = (name for name, it in self.heard.items() if it.is_configured and not it.is_learner)
         return next((read_address(self._reached_at[name]) for name in found), None)
 
@@ -144,7 +144,7 @@ class _PeerProbe:
         self.news.set()
 
     def on_inbound_up(self, peer: str, hello: Hello) -> None:
-        """Dial an unknown peer back if its cluster ID matches that of a peer that has responded."""
+        """Connect back to a peer that connected to this node, if it is in the same cluster."""
         if peer in self.heard:
             return
         if hello.cluster_id and any(
@@ -168,8 +168,8 @@ class _PeerProbe:
 async def give_up(config: ServerConfig, transport: PeerTransport, damage: str) -> ServerConfig:
     """Quarantine the damaged data, or raise StorageError if that is not safe now.
 
-    Returns the configuration to continue with. It joins through a member that responded, because
-    the configured peers may all have been removed.
+    Returns the server configuration for rejoining. The node joins through a member that has just
+    responded, because the peers in its settings may all have been removed from the cluster.
     """
     probe = _PeerProbe(config, transport)
     with closing(DamagedDirectory(OsDisk(), str(config.data_dir))) as directory:

@@ -44,24 +44,21 @@ class Salvaged:
 
 @dataclass(slots=True)
 class _Log:
-    """Metadata collected from the log records of one directory."""
-
     cluster_id: int = 0
     committed_index: int = 0
     last_index: int = FIRST_INDEX
     lost_behind: int = 0
-    """Number of once-durable records after the last intact entry that are now damaged."""
+    """Number of damaged records after the last intact entry that are known to have been synced."""
 
 
 class _Pieces:
-    """All intact entries found so far, each with its predecessor's term if that is known."""
+    """All intact log entries found so far, each with the previous entry's term if it is known."""
 
     def __init__(self) -> None:
         self._entries: dict[_Id, Entry] = {}
         self._previous: dict[_Id, int] = {}
 
     def add(self, records: Iterable[Record]) -> _Log:
-        """Add the intact records of one directory's log."""
         terms: dict[int, int] = {}  # index -> term, for the entries since the last gap
         log, sequence = _Log(), None
         for record in records:
@@ -102,7 +99,8 @@ class _Pieces:
                     _MORE_DATA,
                 )
             found.append(self._entries[at])
-            # If the predecessor's term is unknown, only an entry of the same term is safe to use.
+            # If the previous entry's term is unknown, only an entry of the same term can be
+            # trusted.
             guess = base.term if at.log_index - 1 == base.log_index else at.term
             at = _Id(self._previous.get(at, guess), at.log_index - 1)
         if at != base:

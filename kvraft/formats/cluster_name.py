@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
-"""Follows the naming conventions of Docker Compose and Kubernetes."""
+"""Pattern of a valid cluster name, modelled on names in Docker Compose and Kubernetes."""
 RULE: Final = (
     "lower-case letters, digits, '-', '_' and '.', at most 63, with a letter or digit first"
 )

@@ -54,7 +54,7 @@ def without_keys(text: str) -> str:
 
 
 def trust(context: ssl.SSLContext, ca: bytes) -> None:
-    """Make an SSL context trust the CA certificates returned by `authorities`."""
+    """Make an SSL context trust the given CA certificates, which must be normalised PEM."""
     with _as_file(ca) as path:
         context.load_verify_locations(path)
 
@@ -89,7 +89,7 @@ def _tidy(data: bytes, kind: str, name: str) -> bytes:
 def _text(data: bytes) -> str:
     if data.startswith((b"\xff\xfe", b"\xfe\xff")):
         return data.decode("utf-16", errors="replace")
-    return data.decode("latin-1")  # a UTF-8 BOM becomes three characters outside any PEM block
+    return data.decode("latin-1")  # a UTF-8 byte-order mark is ignored as text outside a PEM block
 
 
 def _block(label: str, body: str) -> str:

@@ -1,4 +1,4 @@
-"""A minimal X.509 parser, needed because `ssl` exposes these fields only for CA certificates.
+"""A minimal X.509 parser, because Python's `ssl` reveals expiry dates only of CA certificates.
 
 Per RFC 5280, 4.1, a Certificate begins with tbsCertificate, whose fields are the version, serial
 number, signature algorithm, issuer, validity, subject and public key, in that order.
@@ -24,7 +24,7 @@ _TYPES = {
 }
 """Key type names, by the object identifier of the algorithm or elliptic curve."""
 FOR_GRPC = ("RSA", "P-256", "P-384")
-"""Key types that gRPC supports for a certificate. It loads other types, but handshakes fail."""
+"""Key types that gRPC supports for a certificate. With other types, TLS handshakes fail."""
 AUTHORITIES_FOR_GRPC = (*FOR_GRPC, "P-224", "P-521", "Ed25519")
 """CA key types whose signatures gRPC can verify (tested with gRPC 1.85 and 1.86)."""
 
@@ -43,7 +43,7 @@ class Certificate(NamedTuple):
     subject: bytes = b""
 
     def is_due(self, now: datetime) -> bool:
-        """Return whether the remaining validity is under both 30 days and a third of the total."""
+        """Return whether renewal is due: under 30 days and under a third of the lifetime remain."""
         return now > self.end - min(MONTH, (self.end - self.begin) / 3)
 
 
@@ -54,10 +54,10 @@ def certificates_in(pem: bytes) -> Iterator[Certificate]:
 
 
 def in_force(authorities: Sequence[Certificate], own: Certificate) -> Sequence[Certificate]:
-    """Return the CA certificates whose expiry matters.
+    """Return the CA certificates whose expiry should cause a warning.
 
-    An expired CA may remain in the file next to its successor. It is ignored, unless it is the only
-    issuer of the node's `own` certificate. If every CA has expired, all are returned.
+    An expired CA may remain in the file next to its replacement. It is ignored, unless it is the
+    only issuer of the node's own certificate. If every CA has expired, all are returned.
     """
     now = datetime.now(UTC)
     valid = [each for each in authorities if each.end > now]

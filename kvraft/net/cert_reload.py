@@ -16,13 +16,13 @@ POLL_S: Final = 0.5
 
 
 class CertificateReloader:
-    """Watches a node's certificates, keyed by their use: client or peer connections."""
+    """Watches the TLS files that a node uses for client and peer connections."""
 
     def __init__(self, used: Mapping[str, Certificates | None]) -> None:
         self._used = {use: each for use, each in used.items() if each is not None}
 
     def ends(self) -> Mapping[str, datetime]:
-        """Return the earliest certificate expiry time for each use."""
+        """Return the earliest certificate expiry time for client and for peer connections."""
         return {use: each.end for use, each in self._used.items() if each.end}
 
     def problems(self) -> Iterator[Problem]:
@@ -33,7 +33,6 @@ class CertificateReloader:
         yield from self._due()
 
     def _due(self) -> Iterator[Problem]:
-        """Yield the problems with the certificates that are currently loaded."""
         for why in filter(None, (each.without_grpc for each in self._used.values())):
             yield Code.TLS_UNUSABLE_FOR_GRPC.of(detail=why)
         now = datetime.now(UTC)

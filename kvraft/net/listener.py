@@ -75,7 +75,7 @@ class Listener:
         return int(self._sockets[0].getsockname()[1])
 
     def move(self, hosts: Collection[str], opened: Sequence[socket.socket]) -> None:
-        """Add the `opened` sockets, and close existing sockets whose address is not in `hosts`."""
+        """Change addresses: add the `opened` sockets and close those not bound to `hosts`."""
         self._unwatch()
         before, self._sockets = self._sockets, list(opened)
         for sock in before:

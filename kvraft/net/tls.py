@@ -2,8 +2,8 @@
 
 Peers use mutual TLS, version 1.2 or newer. Any certificate signed by the configured CA may join, so
 each cluster should have its own CA. Peers do not verify host names, because a node may be reached
-through a proxy or at another address; HELLO and the member table identify the node. A certificate
-must allow both server and client authentication, or have no extended key usage.
+through a proxy or at another address. A node identifies itself in kvraft's own handshake instead. A
+certificate must allow both server and client authentication, or have no extended key usage.
 """
 
 import ssl
@@ -36,8 +36,6 @@ class TlsError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of PEM files."""
-
     ca: str
     """Certificates of the CA that must have signed the certificates of both sides."""
     cert: str
@@ -74,10 +72,10 @@ class Certificates:
         for_grpc: bool = False,
         for_http: bool = False,
     ) -> None:
-        """Load the files. Raises TlsError if they do not match or no client could connect.
+        """Load the TLS files. Raises TlsError if they do not match or no client could connect.
 
-        `host` is the name that clients verify; it is None for peers. Some key types work for HTTP
-        but not for gRPC, and are accepted together with `for_grpc` only if `for_http` is set.
+        `host` is the name that clients verify, or None for peers. With `for_grpc`, a key type that
+        gRPC does not support is an error, unless `for_http` shows that HTTP can still use it.
         """
         self._files = files
         self._host = host
@@ -93,10 +91,10 @@ class Certificates:
     def refresh(self) -> bool:
         """Reload the files if they have changed, and return whether new files are in use.
 
-        The files are not replaced atomically, so they must be unchanged between two calls. If the
-        new files are unusable, or other parties would reject the new certificate but accept the
-        old, the old files stay in use and TlsError is raised once per change. Every call retries,
-        because a file may become readable, or a certificate from a faster clock may become valid.
+        The files are not replaced atomically, so they are loaded only once two calls find them
+        unchanged. If the new files are unusable or would break connections that work now, the old
+        files stay in use and TlsError is raised once. Later calls retry, because a file may become
+        readable, or a certificate that is not valid yet may become valid.
         """
         before, self._seen = self._seen, _versions(self._files)
         if before != self._seen:
@@ -129,8 +127,8 @@ class Certificates:
         self._chain = [*certificates_in(pem.cert)]
         self._authorities = [*certificates_in(pem.ca)]
         self.pem = pem
-        """The validated PEM data for gRPC, which reports a key mismatch only as failed
-        handshakes.
+        """The PEM data for gRPC. It is validated here, because gRPC would accept a mismatched key
+        and then fail every handshake.
         """
         self._accepting = _Accepting(server, pem, monotonic() + SESSIONS_S)
         self.client = client
@@ -141,13 +139,13 @@ class Certificates:
         """The SSL context for the next incoming connection; it requires a CA-signed certificate."""
         found, pem, now = self._accepting, self.pem, monotonic()
         if found.pem is not pem or now >= found.until:  # another thread may have reloaded the files
-            with suppress(OSError, TlsError):  # out of file descriptors: keep the old context
+            with suppress(OSError, TlsError):  # if the files cannot be opened, keep the old context
                 self._accepting = _Accepting(_accepting(pem, self._files), pem, now + SESSIONS_S)
         return self._accepting.context
 
     @property
     def first(self) -> Mapping[str, Certificate]:
-        """The first certificate to expire in the cert file and in the CA file, by location."""
+        """The earliest-expiring certificate of each file, keyed by a description for warnings."""
         found: dict[str, Certificate] = {}
         if self._chain:  # empty for OpenSSL's TRUSTED CERTIFICATE format, which is not parsed
             found |= _first(self._files.cert, self._chain, self._chain)
@@ -162,12 +160,13 @@ class Certificates:
 
     @property
     def fault(self) -> str | None:
-        """The reason why a party with the same CA would reject this node, or None."""
+        """The reason why a peer or client with the same CA would reject this node, or None."""
         return _fault(self.pem, self._files, self._host)
 
     def _new_fault(self, old: TlsPem, new: TlsPem) -> str | None:
-        """Return why the new certificate would be rejected where the old one is accepted."""
-        # Clients may trust a CA that is not in the CA file, so also check without the issuer.
+        """Return why the new certificate fails a check that the old one passes, or None."""
+        # Clients may trust a CA that is not in the CA file, so also compare with any issuer
+        # trusted.
         for is_known in (False, True):
             if _fault(old, self._files, self._host, is_known=is_known) is None:
                 return _fault(new, self._files, self._host, is_known=is_known)
@@ -202,7 +201,6 @@ def _trouble_for_grpc(pem: TlsPem, files: TlsFiles) -> str | None:
 def _first(
     path: str, found: Sequence[Certificate], counted: Sequence[Certificate]
 ) -> Mapping[str, Certificate]:
-    """Return the first certificate in `counted` to expire, keyed by its position in the file."""
     if not counted:
         return {}
     first = min(counted, key=lambda each: each.end)
@@ -258,7 +256,7 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
     """
     client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
     server = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    if host is not None:  # client listener: check the host name, and only the server's certificate
+    if host is not None:  # clients verify the server's host name and present no certificate
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)

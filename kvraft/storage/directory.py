@@ -1,4 +1,4 @@
-"""A node's data directory: its identity file, its process lock and its disk space reserve."""
+"""A node's data directory, with its identity file, lock file and reserved disk space."""
 
 import json
 from collections.abc import Sequence
@@ -26,22 +26,24 @@ from kvraft.storage.set_aside import is_set_aside, set_aside, was_cut_short
 from kvraft.storage.small_file import SmallFile
 
 BALLAST_BYTES = 16 << 20
-"""Disk space that is freed after ENOSPC: enough to recover, start a snapshot and trim the log."""
+"""Size of the reserve file, which is deleted on a full disk so that the log can be compacted."""
 
 _IDENTITY = "identity"
 _IDENTITY_KIND = 0x49
 _CLUSTER = "cluster"
-"""A separate file, as kvraft 0.2 ignores unknown files but treats unknown fields as damage."""
+"""The cluster name has its own file, because kvraft 0.2 rejects new fields in existing files."""
 _CLUSTER_KIND = 0x4E
 _LOCK = "LOCK"
 _BALLAST = "ballast"
 _WAL = "wal"
 _SNAPSHOTS = "snapshots"
 _DATA = (_IDENTITY, _CLUSTER, *METADATA_FILES, _WAL, _SNAPSHOTS)
-"""The files to quarantine. The identity file moves first, so that no version starts on the rest."""
+"""The files to move aside when the data is damaged. The identity file moves first, so that no
+kvraft version can start on a partly moved directory.
+"""
 _HARMLESS = frozenset({_LOCK, _IDENTITY + TEMPORARY, "lost+found"})
-"""Entries allowed in an empty directory: leftovers of a crash before the identity file became
-durable, and the directory that mkfs creates at the root of a volume.
+"""Files that may exist in a directory that counts as empty: leftovers of a crash during the first
+start, and the lost+found directory at the root of a volume.
 """
 
 
@@ -57,8 +59,6 @@ class DirectoryIdentity:
 
 
 class DataDirectory:
-    """An open, locked data directory."""
-
     def __init__(self, disk: Disk, path: str, lock: Closeable, identity: DirectoryIdentity) -> None:
         self._disk = disk
         self._lock = lock
@@ -117,10 +117,9 @@ class DataDirectory:
                 )
 
     def ensure_ballast(self, size: int = BALLAST_BYTES) -> bool:
-        """Allocate the reserve file if it is missing; return False if there is not enough space.
+        """Create the file that reserves disk space, if it is missing; return False if space is low.
 
-        Twice its size must be free, so that space released on a full disk is not taken back at
-        once.
+        Twice the file's size must be free, so that space just freed on a full disk stays available.
         """
         if self._disk.exists(self.ballast_path):
             if self._disk.size(self.ballast_path) == size:
@@ -152,14 +151,14 @@ class DamagedDirectory:
     """A locked data directory that may be damaged, with the metadata that is still readable."""
 
     def __init__(self, disk: Disk, path: str) -> None:
-        """Unreadable fields default to 0 or "". Raises WrongDirectory or AlreadyLocked."""
+        """Lock the directory and read its metadata, using defaults for any damaged file."""
         self._disk = disk
         self.path = path
         self.wal_path = f"{path}/{_WAL}"
         self.snapshot_path = f"{path}/{_SNAPSHOTS}"
         self.cluster_id = self.disk_id = self.committed_index = 0
         self.stopped = ""
-        """The reason for a safety stop that an operator must clear; empty if there is none."""
+        """Why the node halted to protect its data; empty if it did not, or was resumed."""
         with suppress(DamagedFile):
             identity = identity_of(disk, path)
             self.cluster_id, self.disk_id = identity.cluster_id, identity.disk_id
@@ -178,7 +177,7 @@ class DamagedDirectory:
         return max(size - disk.free_bytes(self.path), 0)
 
     def set_aside(self) -> str:
-        """Quarantine the data, so that the node rejoins empty; return the quarantine folder."""
+        """Move the data to a quarantine folder and return its path. The node can then rejoin."""
         return _set_aside(self._disk, self.path)
 
     def close(self) -> None:
@@ -190,7 +189,7 @@ def _set_aside(disk: Disk, path: str) -> str:
 
 
 def identity_of(disk: Disk, path: str) -> DirectoryIdentity:
-    """Read a directory's identity without locking it. Raises WrongDirectory if it has none."""
+    """Read which node owns a directory, without locking it. Raises WrongDirectory if none does."""
     if not disk.exists(f"{path}/{_IDENTITY}"):
         raise WrongDirectory(f"{path}: this is not the data directory of a node")
     return _read(disk, path)
@@ -208,7 +207,7 @@ def _opened(
             f"{path}: this directory belongs to {identity.node_name}, not to {node_name}",
             "check --name and --data-dir",
         )
-    # A process killed before its directory fsync may have left entries that are not yet durable.
+    # Sync the directory, as a killed process may have created files without syncing their names.
     disk.sync_dir(path)
     return identity
 
@@ -223,7 +222,7 @@ def _created(
     new_disk_id: int,
 ) -> DirectoryIdentity:
     if any(map(is_set_aside, names)):
-        rejoin = True  # regardless of the settings, because the quarantined data may include votes
+        rejoin = True  # always rejoin, because the quarantined data may have included votes
         names = [name for name in names if not is_set_aside(name) and name != _BALLAST]
     _refuse_a_folder_beside(disk, path, names)
     strange = [name for name in names if name not in _HARMLESS]
@@ -241,13 +240,11 @@ def _created(
 
 
 def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None:
-    """Reject a --data-dir that is one level above or below a node's data, as it would start
-    empty.
-    """
+    """Reject a --data-dir that is the parent or a child of a node's real data directory."""
     parent = path.rstrip("/").rpartition("/")[0]
     for other in (parent, *(f"{path}/{name}" for name in names)):
         owner = None
-        # unreadable folders such as lost+found are not ours
+        # Skip unreadable folders such as lost+found, which cannot be data directories.
         with suppress(StorageError, ValueError):
             if other and disk.exists(f"{other}/{_IDENTITY}"):
                 owner = _read(disk, other).node_name

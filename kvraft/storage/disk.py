@@ -19,8 +19,8 @@ from kvraft.storage.errors import AlreadyLocked, DiskFailed, DiskFull, StorageEr
 TEMPORARY = ".tmp"
 """Suffix of a file that is being written or removed. Such files are deleted after a crash."""
 SHRINK_BYTES = 16 << 20
-"""Larger files are truncated in steps of this size before removal. On ext4, freeing 600 MB at once
-delayed the fsyncs of other files by 60 to 80 ms, and in steps by about 10 ms.
+"""A large file is truncated in steps of this size before removal. On ext4, freeing 600 MB at once
+delayed the fsyncs of other files by 60 to 80 ms. Freeing it in steps delayed them by about 10 ms.
 """
 SHRINK_PAUSE_S = 0.005
 """Pause between truncation steps, which lets waiting fsyncs proceed."""
@@ -29,7 +29,7 @@ _DIRECT_BYTES = 4 << 10
 _NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _DAMAGE = frozenset({errno.EIO, errno.EBADMSG})
 _NO_FSYNC = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
-"""Error codes from file systems that do not support fsync, or not on directories."""
+"""Error codes which mean that a file system cannot fsync, at least not directories."""
 CANNOT_SYNC_DIRECTORIES = (
     "this file system cannot make new files durable (typical of folders shared from Windows); "
     "use a local Linux disk, or a named volume in a container"
@@ -62,7 +62,7 @@ class Reader(Protocol):
         """Size of a file in bytes."""
 
     def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
-        """Read `size` bytes (-1: all) from `offset`; only the end of the file shortens a read."""
+        """Read `size` bytes (-1: all) from `offset`. Returns fewer only at the end of the file."""
 
 
 class Disk(Reader, Protocol):
@@ -111,9 +111,7 @@ class Disk(Reader, Protocol):
         """Return the bytes available to an unprivileged process on the file system of `path`."""
 
     def lock(self, path: str) -> Closeable:
-        """Lock a file exclusively until it is closed or the process exits, or raise
-        AlreadyLocked.
-        """
+        """Lock a file until it is closed or the process exits. Raises AlreadyLocked if in use."""
 
 
 class OsDisk:
@@ -140,8 +138,7 @@ class OsDisk:
                 self.sync_dir(str(existing.parent))
             except DiskFailed as error:
                 if missing or not _syncs_nothing(error.__cause__):
-                    # only a parent that cannot be synced at all, such as a read-only one, is
-                    # ignored
+                    # The error is ignored only for a parent that cannot be synced at all.
                     raise
         for level in reversed(missing):
             with _explained("mkdir", str(level)):
@@ -273,8 +270,6 @@ _APPEND = os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC
 
 
 class OsFile:
-    """A file descriptor in append mode."""
-
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._fd = fd
@@ -325,7 +320,7 @@ def _give_to_owner(path: str) -> None:
     if os.geteuid() == 0:
         owner = Path(path).parent.stat()
         if owner.st_uid:
-            with suppress(OSError):  # a file server that squashes root may forbid chown
+            with suppress(OSError):  # an NFS server with root_squash may forbid chown
                 os.chown(path, owner.st_uid, owner.st_gid)
 
 
@@ -340,7 +335,7 @@ def _explained(operation: str, path: str) -> Iterator[None]:
 
 @contextmanager
 def _reading(path: str, offset: int) -> Iterator[None]:
-    """Like `_explained`, but report an I/O or checksum error of the device as file damage."""
+    """Convert read errors to `StorageError`, reporting device errors as file damage."""
     with _explained("read", path):
         try:
             yield

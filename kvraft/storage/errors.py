@@ -10,11 +10,11 @@ _REJOIN = (
 )
 NEWER_ADVICE = "start the version of kvraft that wrote it"
 REJOIN_TAG = "[NEEDS_REJOIN]"
-"""Suffix of the last log line of a node that cannot start because of a `needs_rejoin` error."""
+"""Tag on a node's last log line if its data is unusable and it must rejoin the cluster."""
 
 
 class AdvisedError(Exception):
-    """An error for operators, with the problem (`fact`) and the remedy (`advice`) kept apart."""
+    """An error for operators that stores the problem and the advice on fixing it separately."""
 
     needs_rejoin = False
     """Whether the node's data is unusable, so that it must get the data from the other members."""
@@ -36,7 +36,7 @@ class DamagedFile(StorageError):
     """File corruption that a crash cannot explain, with the file name and offset."""
 
     def __init__(self, file: str, offset: int, problem: str, advice: str = "") -> None:
-        """Pass `advice` only if rejoining the cluster is not the remedy."""
+        """Without `advice`, the error tells the operator to rejoin with an empty directory."""
         super().__init__(f"{file} is damaged at offset {offset}: {problem}", advice or _REJOIN)
         self.file = file
         self.offset = offset
@@ -48,7 +48,7 @@ class DamagedLog(DamagedFile):
 
 
 class DamagedSnapshot(DamagedFile):
-    """A snapshot or backup file fails its checksums, or does not match the CURRENT file."""
+    """A snapshot or backup file is missing, corrupt, or not the file that was expected."""
 
 
 class UnreadableFile(DamagedFile):
@@ -63,7 +63,7 @@ class WrongDirectory(StorageError):
 
 
 class MissingIdentity(WrongDirectory):
-    """The data directory has files, but no identity file."""
+    """The data directory has files, but lacks the file that says which node owns it."""
 
     needs_rejoin = True
 

@@ -17,15 +17,15 @@ from kvraft.storage.small_file import SmallFile, require_content
 _METADATA: Final = "standing"
 _METADATA_KIND: Final = 0x53
 _OLD: Final = ("members", "origin", "stopped")
-"""The fields that kvraft 0.2 reads. It rejects others, so those are written only once set."""
+"""The fields that kvraft 0.2 knows. It rejects other fields, so they are omitted while empty."""
 _COMMITTED: Final = "committed"
 _COMMITTED_KIND: Final = 0x43
-_COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, followed by a CommitRecord
+_COMMIT_RECORD: Final = Struct(">QQQQ")  # disk ID, index, term, term when the commit was seen
 _TERM_STARTS: Final = "terms"
 _TERM_STARTS_KIND: Final = 0x54
 METADATA_FILES: Final = (_METADATA, _COMMITTED, _TERM_STARTS)
 _SLOT_BYTES: Final = 512
-"""Each commit record has its own sector, so a torn write leaves the other record intact."""
+"""The commit index is stored twice, in separate sectors, so a torn write leaves one copy intact."""
 
 CommitRecord = tuple[int, int, int]
 """A committed entry's index and term, and the term in which the node learned of the commit."""
@@ -38,36 +38,38 @@ class NodeMetadata:
     """The membership state that determines whether this node may run and vote."""
 
     members: Mapping[str, int] = field(default_factory=dict)
-    """The cluster's members, each with the disk ID seen before this node's first vote (0 if none).
-    If empty, the node belongs to no cluster yet and does not vote.
+    """Each member's data directory ID, as seen before this node's first vote (0 if unknown). If the
+    mapping is empty, the node belongs to no cluster yet and does not vote.
     """
     origin: int = 0
     """Fingerprint of the backup from which another member restored this cluster, or 0."""
     stopped: str = ""
-    """The reason for a safety stop that an operator must clear; empty if there is none."""
+    """Why the node halted to protect its data; empty if it did not, or was resumed."""
     disk_ids: Sequence[int] = ()
-    """The disk IDs that this disk has adopted through rotation; the last one is current."""
+    """The IDs that this data directory has received by disk ID rotation; the last is current."""
     next_disk_id: int = 0
-    """The disk ID that this disk adopts once the member table records it, or 0."""
+    """The ID that this data directory will use once the cluster has recorded it, or 0."""
     successors: Sequence[tuple[int, int]] = ()
-    """Pairs of another member's disk ID and its next disk ID. A peer that presents only the older
-    ID is running on a stale copy of its disk.
+    """Pairs of the old and the new ID of another member's data directory. A peer that knows only
+    its old ID is running on an outdated copy of its data.
     """
     members_index: int = 0
-    """Log index of the member table that assigned the current disk ID; `members` then comes from
-    that table. The local log may not have reached this index.
+    """Log index at which the cluster recorded this data directory's current ID. The stored member
+    list is from that index, which the local log may not have reached yet.
     """
     addresses: Mapping[str, str] = field(default_factory=dict)
     """Member addresses cached from the log, for use before the log is read or if it is damaged.
     This cache is never used to count a quorum.
     """
     given: Mapping[str, str] = field(default_factory=dict)
-    """The `--peers` and `--join` addresses from the node's last run at its recorded address."""
+    """The `--peers` and `--join` addresses from the last time that this node ran at the address
+    that the cluster has on record for it.
+    """
     is_removed: bool = False
 
 
 def may_have_voted(disk: Disk, path: str) -> bool:
-    """Return whether the node has saved its initial members, which it does before it votes."""
+    """Return whether the node may have voted. It always saves its metadata file before voting."""
     return disk.exists(f"{path}/{_METADATA}")
 
 
@@ -107,18 +109,18 @@ class MetadataFiles:
         self.metadata = metadata
 
     def remember(self, committed: CommitRecord) -> None:
-        """Record an entry that is committed and stored on this disk."""
+        """Save the commit index. The committed entry must already be stored on this node."""
         self._commit_index.write(committed)
 
     def save_term_starts(self, starts: Sequence[Start]) -> None:
-        """Save the first entries of past terms, which may precede the start of the log."""
+        """Save the first log entry of each past term, so that it is known after log compaction."""
         if list(starts) != self.term_starts:
             self.term_starts = [*starts]
             self._terms.replace(json.dumps(self.term_starts).encode())
 
 
 class CommitIndexFile:
-    """The file `committed`, with two slots that the snapshot thread writes alternately."""
+    """The file that stores the commit index, in two slots that are overwritten alternately."""
 
     def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
         self._disk = disk
@@ -133,13 +135,13 @@ class CommitIndexFile:
             disk.sync_dir(directory)
         newest, self._slot = max(_commit_records(bytes(self._content), disk_id), default=(None, 0))
         self.newest: CommitRecord | None = newest
-        """The newest commit record found at startup."""
+        """The most recent commit index found at startup, with its terms."""
 
     def write(self, committed: CommitRecord) -> None:
-        """Overwrite the older slot with a new commit record.
+        """Overwrite the older of the file's two slots with a new commit index.
 
-        The write is not synced. Losing it in a power failure only weakens damage detection, and
-        commits are spared an fsync.
+        The write is not synced, which saves an fsync per commit. Losing the write in a power
+        failure only makes it harder to detect a damaged log.
         """
         record = framed(_COMMITTED_KIND, _COMMIT_RECORD.pack(self._disk_id, *committed))
         self._slot = 1 - self._slot
@@ -166,7 +168,6 @@ def committed_index(disk: Disk, path: str, disk_id: int | None) -> int:
 
 
 def _commit_records(content: bytes, disk_id: int | None) -> Iterator[tuple[CommitRecord, int]]:
-    """Yield each intact commit record with its slot, for one disk ID (None: any disk)."""
     for slot in (0, 1):
         frame = decode(memoryview(content), slot * _SLOT_BYTES, 0)
         if frame is not None and frame.kind == _COMMITTED_KIND:

@@ -10,18 +10,19 @@ from kvraft.storage.record import Record, decode
 from kvraft.storage.segment import LAST_FREE_KIND, salt_of, segment_path
 
 STEP_BYTES = 64 << 10
-"""Spacing of the indexed records. Other records are found by scanning from an indexed one."""
+"""Bytes between indexed log records. Other records are found by scanning from an indexed one."""
 _SEQUENCE, _SEGMENT = itemgetter(0), itemgetter(1)
 
 
 class Offsets:
-    """The sparse index. Three different threads may add to it, read it and trim it."""
+    """A sparse index of log record offsets. Adding, reading and trimming may run concurrently."""
 
     def __init__(self, disk: Disk, directory: str, disk_id: int) -> None:
         self._disk = disk
         self._directory = directory
         self._salt = salt_of(disk_id)
-        # Items are (sequence, segment's first sequence, offset). Every list operation is atomic.
+        # Items are (sequence number, segment, offset). No lock is needed: list operations are
+        # atomic.
         self._noted: list[tuple[int, int, int]] = []
 
     def note(self, segment: int, starts: Iterable[tuple[int, int]]) -> None:
@@ -37,9 +38,9 @@ class Offsets:
         del self._noted[: bisect_right(self._noted, segment, key=_SEGMENT)]
 
     def read(self, sequence: int) -> list[Record]:
-        """Return a durable record and those up to the next indexed offset, or raise DamagedLog.
+        """Read a synced record and the following records up to the next indexed one.
 
-        A record that is still being written fails its checksum, so it is never returned.
+        Raises DamagedLog. A partly written record fails its checksum, so it is never returned.
         """
         noted = self._noted.copy()  # an atomic copy, because other threads modify the list
         position = bisect_right(noted, sequence, key=_SEQUENCE)

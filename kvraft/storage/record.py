@@ -2,8 +2,8 @@
 
     length u32 | crc32 u32 | sequence u64 | durable u64 | version u8 | kind u8 | payload
 
-`length` counts the bytes after the checksum. The checksum also covers the length and is seeded with
-a salt, so that data from another directory, or a payload that imitates a frame, fails it.
+`length` counts the bytes after the checksum, and is itself checksummed. The checksum is salted per
+data directory, so another node's data, or a payload that imitates a frame, is not accepted.
 """
 
 import struct
@@ -19,8 +19,8 @@ _CLAIM = struct.Struct(">QQ")
 FRAME_BYTES = _FRAME.size
 _UNCOUNTED = 8  # size of the length and checksum fields, which `length` does not count
 MAX_RECORD_BYTES = (16 << 20) - FRAME_BYTES
-"""Maximum payload size, well above the largest peer message. A frame's first byte is therefore
-always zero, and a larger length is treated as corruption instead of being allocated.
+"""Maximum payload size of a record, well above the largest peer message. A larger length field is
+treated as corruption. The limit also makes the first byte of every record zero.
 """
 
 
@@ -52,7 +52,7 @@ def encode(record: Record, *, durable: int, salt: int) -> bytes:
 
 
 def claimed(data: memoryview, offset: int) -> tuple[int, int]:
-    """Return a possible frame's sequence and durable fields, unverified, as a cheap filter."""
+    """Read the two sequence numbers in a record header without verifying the checksum."""
     sequence, durable = _CLAIM.unpack_from(data, offset + _UNCOUNTED)
     return sequence, durable
 
@@ -82,12 +82,12 @@ def decode(data: memoryview, offset: int, salt: int) -> Frame | None:
 
 
 def framed(kind: int, payload: bytes) -> bytes:
-    """Return the content of a single-frame file."""
+    """Wrap a payload in a checksummed record, for a file that holds only that record."""
     return encode(Record(0, kind, 1, payload), durable=0, salt=0)
 
 
 def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
-    """Atomically and durably replace the file `name` with a single frame (blocking).
+    """Atomically and durably replace a file with one checksummed record (blocking).
 
     The content is synced before the rename, because a crash could otherwise leave an empty or torn
     file. The final directory fsync makes the rename durable.

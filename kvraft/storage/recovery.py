@@ -40,7 +40,7 @@ class Recovered:
     records: deque[Record] = field(default_factory=deque)
     sequence: int = 0
     tail_bytes: int = 0
-    """Size of the last segment."""
+    """Size of the log's last segment file."""
 
 
 def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
@@ -75,7 +75,7 @@ def recover(disk: Disk, directory: str, disk_id: int) -> Recovered:
         log.offsets.note(first, segment.starts)
         log.records.extend(segment.records)
         log.sequence, log.tail_bytes = segment.sequence, segment.end
-    # A process killed before its directory fsync may have left entries that are not yet durable.
+    # Sync the directory, as a killed process may have created files without syncing their names.
     disk.sync_dir(directory)
     return log
 
@@ -91,7 +91,7 @@ def _check_whole(segment: Segment, path: str, size: int) -> None:
 
 
 def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> None:
-    """Raise DamagedLog if the first bad record of the last segment was once durable."""
+    """Raise DamagedLog if the last segment's first bad record is known to have been synced."""
     missing = segment.sequence + 1
     # Skip trailing zeros, which cannot hold a frame because its length field is non-zero. There can
     # be many if the file system extended the file before the data was written.
@@ -99,9 +99,8 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
     highest = missing + len(data) // FRAME_BYTES
     for offset in range(segment.end, min(limit, len(data) - FRAME_BYTES + 1)):
         if data[offset]:
-            continue  # frame lengths are below 2**24, so a frame starts with a zero byte
-        # Check the sequence numbers before the checksum, or crafted values would make this
-        # quadratic.
+            continue  # record lengths are below 2**24, so a record starts with a zero byte
+        # Test the cheap header fields first, or crafted data could make this scan quadratic.
         sequence, durable = claimed(data, offset)
         if missing <= durable <= sequence <= highest and decode(data, offset, salt):
             raise DamagedLog(

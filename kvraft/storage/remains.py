@@ -21,9 +21,9 @@ def whole_snapshots(disk: Disk, directory: str) -> Iterator[SnapshotFile]:
 
 
 def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
-    """Yield a log's intact records in order. If `disk_id` is 0, take it from the segments.
+    """Yield a log's intact records in order. A gap in the sequence numbers indicates damage.
 
-    Missing sequence numbers indicate damage. A marker repeats the preceding record's sequence.
+    If `disk_id` is 0, it is read from the log. A sync marker repeats the previous sequence number.
     """
     for first in segment_names(disk.listdir(directory) if disk.exists(directory) else ()):
         data = memoryview(_readable(disk, segment_path(directory, first)))
@@ -35,8 +35,7 @@ def good_records(disk: Disk, directory: str, disk_id: int) -> Iterator[Record]:
 def _records(data: memoryview, first: int, salt: int) -> Iterator[Record]:
     at, last, highest = 0, first - 1, first + len(data) // FRAME_BYTES
     while at + FRAME_BYTES <= len(data):
-        # Check the sequence number before the checksum, or crafted values would make this
-        # quadratic.
+        # Test the cheap header fields first, or crafted data could make this scan quadratic.
         is_plausible = last <= claimed(data, at)[0] <= highest
         frame = decode(data, at, salt if at else 0) if is_plausible else None
         if frame is None:

@@ -32,7 +32,7 @@ class Damage(NamedTuple):
 
 
 class Progress(Enum):
-    """The result of a scrub step that found no damage."""
+    """Whether the background check of the files has finished a full pass without finding damage."""
 
     GOES_ON = "the pass is not over"
     ALL_WHOLE = "the pass is over"
@@ -60,7 +60,7 @@ class _Uncached:
 
 
 class Scrubber:
-    """Verifies files on the snapshot thread, so that no file is deleted during a step."""
+    """Verifies files on the thread that also deletes them, so that none vanishes mid-check."""
 
     def __init__(self, directory: DataDirectory, wal: WriteAheadLog, store: SnapshotStore) -> None:
         self._disk = store.disk
@@ -115,7 +115,7 @@ class Scrubber:
 
     def _log(self) -> Iterator[None]:
         """Verify the log records that are durable at the start of this call."""
-        durable, firsts = self._wal.durable, self._wal.segments()  # order matters, as both grow
+        durable, firsts = self._wal.durable, self._wal.segments()  # segments must be read last
         for first, following in zip(firsts, [*firsts[1:], None], strict=False):
             if following is None:
                 yield from self._segment(first, durable)
@@ -123,7 +123,7 @@ class Scrubber:
                 yield from self._segment(first, following - 1, is_closed=True)
 
     def _segment(self, first: int, last: int, *, is_closed: bool = False) -> Iterator[None]:
-        """Verify records `first` to `last`, and that a closed segment has no trailing garbage."""
+        """Verify a log segment's records and, if the segment is complete, that nothing follows."""
         path, offset, sequence = segment_path(self._directory.wal_path, first), 0, first - 1
         while first in self._wal.segments():
             if sequence >= last and (not is_closed or offset == self._disk.size(path)):
@@ -139,7 +139,6 @@ class Scrubber:
             yield
 
     def _read(self, path: str, offset: int) -> memoryview:
-        """Read the next piece of a segment, including at least one complete frame."""
         data = memoryview(self._disk.read_uncached(path, offset, STEP_BYTES))
         if len(data) >= FRAME_BYTES and (size := claimed_bytes(data)) > STEP_BYTES:
             return memoryview(self._disk.read_uncached(path, offset, size))

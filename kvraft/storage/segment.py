@@ -1,7 +1,7 @@
 """The naming, header record and parsing of one segment file of the write-ahead log.
 
-A segment's first record (kind `SEGMENT`) holds the disk ID and the number of preamble records that
-follow, so that a torn preamble can be detected.
+A segment starts with a header and a preamble: records that repeat state from older segments. The
+header holds the data directory's ID and the preamble's length, so a torn preamble is detected.
 """
 
 import re
@@ -14,7 +14,7 @@ from kvraft.storage.record import Record, decode
 
 SEGMENT = 255
 MARK = 254
-"""Record kinds reserved by the log: the segment header, and the durability marker."""
+"""Reserved record kinds: a segment's header, and a marker that proves the log was synced."""
 LAST_FREE_KIND = 253
 FORMAT = 1
 _SEGMENT_PAYLOAD = struct.Struct(">HQ")
@@ -22,9 +22,7 @@ _NAME = re.compile(r"(\d{20})\.log")
 
 
 def segment_path(directory: str, first: int) -> str:
-    """Return a segment's path. The name is its first sequence number, so names sort in log
-    order.
-    """
+    """Return a segment's path. It is named by its first sequence number, so it sorts in order."""
     return f"{directory}/{first:020d}.log"
 
 
@@ -34,7 +32,7 @@ def segment_names(names: Sequence[str]) -> list[int]:
 
 
 def salt_of(disk_id: int) -> int:
-    """Return the 32-bit checksum seed for the records of a disk."""
+    """Derive the 32-bit checksum seed for log records from the data directory's ID."""
     return (disk_id ^ (disk_id >> 32)) & 0xFFFFFFFF
 
 
@@ -43,7 +41,7 @@ def segment_payload(preamble_records: int, disk_id: int) -> bytes:
 
 
 def owner_of(data: memoryview) -> int:
-    """Return the disk ID in a segment's header, or 0 if the header is damaged."""
+    """Return the ID of the data directory that wrote a segment, or 0 if the header is damaged."""
     frame = decode(data, 0, 0)
     if frame is None or (frame.kind, frame.version) != (SEGMENT, FORMAT):
         return 0
@@ -53,7 +51,7 @@ def owner_of(data: memoryview) -> int:
 
 @dataclass(slots=True)
 class Segment:
-    """The intact prefix of a segment file."""
+    """The part of a log segment file that precedes the first damaged record."""
 
     first: int
     sequence: int
@@ -61,21 +59,23 @@ class Segment:
     end: int = 0
     """File offset just after the last intact record."""
     durable: int = 0
-    """The highest sequence number that an intact record proves to have been durable."""
+    """The highest sequence number that is known, from the intact records, to have been synced."""
     preamble: int | None = None
-    """Number of preamble records that the header announces; None if the header is damaged."""
+    """Number of initial records that repeat state from older segments; None without a header."""
     records: list[Record] = field(default_factory=list)
     starts: list[tuple[int, int]] = field(default_factory=list)
-    """(sequence, offset) of each intact frame; the frame is durable once that sequence is."""
+    """For each intact record, the sequence number whose sync covers it, and its file offset."""
 
     @property
     def complete(self) -> bool:
-        """Whether the header and the whole preamble are intact."""
+        """Whether the header and all records that repeat state from older segments are intact."""
         return self.preamble is not None and len(self.records) >= self.preamble
 
 
 def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segment:
-    """Read records up to the first bad one. Raises DamagedLog for a foreign or newer segment."""
+    """Read the records before the first bad one. Raises DamagedLog if the segment was written by
+    another node or a newer kvraft.
+    """
     segment = Segment(first, first - 1)
     _read_first(data, path, segment, disk_id)
     if segment.preamble is not None:
@@ -84,7 +84,8 @@ def read_segment(data: memoryview, path: str, first: int, disk_id: int) -> Segme
 
 
 def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> None:
-    # The header is unsalted, so that another disk's segment can be told from a damaged segment.
+    # The header's checksum has no salt, so another node's segment is not mistaken for a damaged
+    # one.
     frame = decode(data, 0, 0)
     if frame is None or frame.kind != SEGMENT or frame.sequence != segment.first:
         return
@@ -108,7 +109,7 @@ def _read_first(data: memoryview, path: str, segment: Segment, disk_id: int) -> 
 def _read_records(data: memoryview, segment: Segment, salt: int) -> None:
     while frame := decode(data, segment.end, salt):
         if frame.kind == MARK and frame.sequence == segment.sequence:
-            # A marker has no sequence number of its own; the next record's fsync makes it durable.
+            # A sync marker reuses the last sequence number, and is synced with the next record.
             segment.starts.append((frame.sequence + 1, segment.end))
         elif frame.kind <= LAST_FREE_KIND and frame.sequence == segment.sequence + 1:
             payload = bytes(data[frame.start : frame.end])

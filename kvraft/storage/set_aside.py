@@ -25,7 +25,7 @@ def folders_set_aside(disk: Disk, path: str) -> list[str]:
 
 
 def set_aside(disk: Disk, path: str, names: Iterable[str]) -> str:
-    """Move the existing files among `names`, in order, to a new quarantine folder; return it."""
+    """Move the named files, in order, to a new quarantine folder, and return the folder."""
     filling = f"{path}/{_FILLING}"
     disk.makedirs(filling)
     present = disk.listdir(path)
@@ -41,5 +41,5 @@ def set_aside(disk: Disk, path: str, names: Iterable[str]) -> str:
 
 
 def was_cut_short(disk: Disk, path: str) -> bool:
-    """Return whether a crash interrupted `set_aside`, which must then be called again."""
+    """Return whether a crash interrupted a move to quarantine, which must then be repeated."""
     return disk.exists(f"{path}/{_FILLING}")

@@ -1,4 +1,4 @@
-"""A single-frame file that is replaced atomically and cached in memory."""
+"""A small checksummed file that is replaced atomically and cached in memory."""
 
 import threading
 
@@ -8,7 +8,7 @@ from kvraft.storage.record import framed, read_file, replace_file
 
 
 class SmallFile:
-    """A cached metadata file. Methods block, and the scrubber calls them from another thread."""
+    """A cached metadata file. Its methods block, and are safe to call from several threads."""
 
     def __init__(self, disk: Disk, directory: str, name: str, kind: int) -> None:
         """Read the file if it exists. Raises DamagedFile."""

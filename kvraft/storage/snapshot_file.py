@@ -19,7 +19,7 @@ from kvraft.storage.disk import Reader
 from kvraft.storage.errors import DamagedSnapshot
 
 BLOCK_BYTES = 64 << 10
-"""Small enough to verify and send incrementally, and large enough to make framing negligible."""
+"""Size of a snapshot block: quick to verify and send, yet large relative to its header."""
 META_BYTES = 64 << 10
 """Maximum size of the caller's metadata in the snapshot header."""
 _VERSION = 1
@@ -33,7 +33,7 @@ _FOOTER_BYTES = _FOOTER.size + _CHECKSUM.size
 
 @dataclass(frozen=True, slots=True)
 class SnapshotFile:
-    """A complete snapshot on disk, which stays readable while it is current or pinned."""
+    """A complete snapshot on disk. The file is kept while it is the newest or has a reader."""
 
     disk: Reader = field(repr=False, compare=False)
     path: str
@@ -89,7 +89,7 @@ class SnapshotFile:
 
 
 class SnapshotEncoder:
-    """Frames pieces of an encoded state as a snapshot file."""
+    """Encodes the state, piece by piece, as the checksummed blocks of a snapshot file."""
 
     def __init__(self, index: int, term: int, meta: bytes) -> None:
         if len(meta) > META_BYTES:
@@ -114,7 +114,7 @@ class SnapshotEncoder:
         return _checksummed(head + self._meta)
 
     def feed(self, data: bytes) -> bytes:
-        """Add a piece of the state, and return the framed blocks that it completes."""
+        """Add a piece of the state, and return the file bytes of any blocks that are now full."""
         self._hash.update(data)
         self._state_bytes += len(data)
         self._pending += data
@@ -131,7 +131,6 @@ class SnapshotEncoder:
         return b"".join((*last, footer))
 
     def described(self, disk: Reader, path: str) -> SnapshotFile:
-        """Return the `SnapshotFile` for the finished file at `path`."""
         return SnapshotFile(
             disk, path, self._index, self._term, self._meta, self._state_bytes, self.digest
         )
@@ -180,7 +179,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
     end = _HEADER.size + meta_bytes
     as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
-    if version != _VERSION and not _has_checksum(as_ours):  # not a damaged version byte
+    if version != _VERSION and not _has_checksum(as_ours):  # a truly different version
         raise DamagedSnapshot(
             path,
             4,

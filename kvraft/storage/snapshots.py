@@ -1,7 +1,7 @@
 """The snapshot directory. Snapshots are written atomically and verified before use.
 
-`commit` is crash-safe because of its order: it syncs the content, renames the file, updates
-CURRENT, and only then removes older snapshots.
+Saving a snapshot is crash-safe because of its order: sync the content, rename the file, update the
+CURRENT file that names the newest snapshot, and only then remove older snapshots.
 """
 
 import json
@@ -17,8 +17,8 @@ _CURRENT = "CURRENT"
 _CURRENT_KIND = 0x43
 _SNAPSHOT = ".snapshot"
 SYNC_BYTES = 4 << 20
-"""A snapshot is synced after every this many bytes. A single final fsync of hundreds of MiB would
-delay the log's fsyncs by 0.1 to 0.2 s (measured on ext4).
+"""Bytes written between fsyncs of a snapshot. A single final fsync of hundreds of MiB would delay
+the log's fsyncs by 0.1 to 0.2 s (measured on ext4).
 """
 
 
@@ -64,7 +64,7 @@ class SnapshotWriter:
 
 
 class SnapshotStore:
-    """The snapshot directory: one current snapshot, plus older snapshots that are pinned."""
+    """The snapshot directory: the current snapshot, plus older ones that are still being read."""
 
     def __init__(self, disk: Disk, directory: str) -> None:
         self.disk = disk
@@ -84,8 +84,8 @@ class SnapshotStore:
         names = disk.listdir(directory)
         if _CURRENT in names:
             store.current = store._read_current(names)
-        # A process killed before its directory fsync may have left entries that are not yet
-        # durable. Sync them before older snapshots are removed and the log is trimmed.
+        # A killed process may have created files without syncing their names. Sync the directory
+        # before older snapshots are removed and the log is compacted.
         disk.sync_dir(directory)
         store._remove_strays(names)
         return store
@@ -104,14 +104,14 @@ class SnapshotStore:
             return self.current
 
     def unpin(self, snapshot: SnapshotFile) -> None:
-        """Release a pin. The next commit removes the snapshot if it is no longer current."""
+        """Allow a snapshot to be deleted again. If it is outdated, the next snapshot deletes it."""
         with self._lock:
             self._pins[snapshot.path] -= 1
             if not self._pins[snapshot.path]:
                 del self._pins[snapshot.path]
 
     def install(self, written: str, encoder: SnapshotEncoder) -> SnapshotFile:
-        """Rename a written snapshot, point CURRENT at it, and remove older unpinned snapshots."""
+        """Make a fully written snapshot the current one, and remove unused older snapshots."""
         # The name includes the digest, so the rename can overwrite only an identical snapshot.
         path = f"{self.directory}/{encoder.name}"
         self.disk.rename(written, path)
@@ -143,8 +143,8 @@ class SnapshotStore:
     def _remove_strays(self, names: Sequence[str]) -> None:
         """Remove temporary files and superseded snapshots left by a crash.
 
-        If CURRENT is missing, complete snapshots are kept: CURRENT may have been lost, and they may
-        then be the only copy of the data.
+        If the CURRENT file, which names the newest snapshot, is missing, all complete snapshots are
+        kept, because they may be the only copy of the data.
         """
         for name in names:
             path = f"{self.directory}/{name}"

@@ -27,13 +27,11 @@ from kvraft.storage.segment import (
 )
 
 SEGMENT_BYTES = 64 << 20
-"""Segment size limit: a compromise between few files and little replay after a snapshot."""
+"""Maximum size of a log file. Larger files mean fewer files, but more to replay at startup."""
 
 
 @dataclass(slots=True)
 class _Chunk:
-    """The records of a batch that go to one segment."""
-
     opens_segment: bool
     records: list[Record] = field(default_factory=list)
 
@@ -53,7 +51,7 @@ def _no_preamble() -> Sequence[tuple[int, int, bytes]]:
 
 
 class WriteAheadLog:
-    """Segments of checksummed records, made durable a batch at a time."""
+    """An append-only log of checksummed records in segment files, synced one batch at a time."""
 
     def __init__(self, disk: Disk, directory: str, segment_bytes: int, disk_id: int) -> None:
         found = recover(disk, directory, disk_id)
@@ -63,29 +61,30 @@ class WriteAheadLog:
         """Sequence number of the last appended record."""
         self.preamble: Callable[[], Sequence[tuple[int, int, bytes]]] = _no_preamble
         """Callback that returns the first records of each new segment, as (kind, version, payload).
-        They restate all state from older segments that is still needed, as of just before the
-        record being appended. `append` calls it on the event loop's thread.
+
+        These records repeat the state that is still needed from older segments, so that those
+        segments can be deleted. The callback runs on the event loop, before the next append.
         """
         self.fsyncs = 0
         self.bytes_written = 0
         self.bytes_appended = 0
         """Total size of the frames appended since startup, including those not yet written."""
-        # State owned by the event loop's thread.
+        # Only the event loop's thread uses the following fields.
         self._planned_bytes = found.tail_bytes
         self._plans_segment = bool(found.segments)
         self._segment_bytes = segment_bytes
         self._chunks: list[_Chunk] = []
         self._bytes_taken = 0
         self._taken = found.sequence
-        # State owned by the writer thread.
+        # Only the thread that is writing a batch modifies the following fields.
         self._disk = disk
         self._directory = directory
         self._disk_id = disk_id
         self._salt = salt_of(disk_id)
         self._segments = found.segments
         self._offsets = found.offsets
-        self._begun_at = -found.tail_bytes  # `bytes_written` at the start of the current segment
-        self._note_at = 0  # `bytes_written` at which the next offset is indexed
+        self._begun_at = -found.tail_bytes  # total bytes written before the current segment
+        self._note_at = 0  # total bytes written at which the offset index gets its next entry
         self._file: File | None = None
         self._new_segment: int | None = None  # a segment whose directory entry is not yet durable
         self._written = self._durable = self._marked = found.sequence
@@ -104,7 +103,7 @@ class WriteAheadLog:
         return self._durable
 
     def append(self, kind: int, version: int, payload: bytes) -> int:
-        """Buffer a record without I/O and return its sequence number. Raises ValueError."""
+        """Buffer a record without I/O and return its sequence number."""
         if not 0 <= kind <= LAST_FREE_KIND:
             raise ValueError(f"the kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
         if len(payload) > MAX_RECORD_BYTES:
@@ -119,7 +118,8 @@ class WriteAheadLog:
     def begin_segment(self, records: Sequence[tuple[int, int, bytes]] = ()) -> int:
         """Start a new segment in the buffer, and return its first sequence number.
 
-        `records` extend the preamble (at most 65,535 in total), which survives a crash atomically.
+        `records` are added to the segment's initial records (at most 65,535 in total). After a
+        crash, either all initial records exist or the segment is discarded.
         """
         preamble, first = [*self.preamble(), *records], self.sequence + 1
         self._chunks.append(_Chunk(opens_segment=True))
@@ -157,7 +157,7 @@ class WriteAheadLog:
         return self._durable
 
     def mark(self) -> None:
-        """Append an unsynced durability marker, so recovery can tell bit rot from a torn tail."""
+        """Append a marker that proves the log was synced, to tell bit rot from a torn write."""
         if self._failed or self._file is None or self._marked == self._durable:
             return
         self._failed = True
@@ -167,9 +167,7 @@ class WriteAheadLog:
         self._failed = False
 
     def read(self, sequence: int) -> list[Record]:
-        """Read a durable record and some that follow it. Blocks, but usually hits the page
-        cache.
-        """
+        """Read a synced record and some following records (blocking, but usually from cache)."""
         return self._offsets.read(sequence)
 
     def segments(self) -> list[int]:
@@ -185,7 +183,7 @@ class WriteAheadLog:
         dropped = 0
         while len(self._segments) > 1 and self._segments[1] <= sequence:
             path = segment_path(self._directory, self._segments[0])
-            if self._disk.exists(path):  # missing if the segment's loss is being repaired
+            if self._disk.exists(path):  # the file may have been lost from the disk
                 self._disk.remove(path)
             self._disk.sync_dir(self._directory)
             self._offsets.forget(self._segments.popleft())
@@ -212,8 +210,7 @@ class WriteAheadLog:
 
     def _start_segment(self, first: int) -> None:
         if self._file is not None:
-            # Sync a segment before creating the next, as only the last segment may have a torn
-            # tail.
+            # Sync a segment before creating the next, so only the last can be partly written.
             self._sync()
             self._file.close()
         self._file = self._disk.create(segment_path(self._directory, first))
@@ -232,7 +229,6 @@ class WriteAheadLog:
         self._written = records[-1].sequence
 
     def _note(self, records: list[Record], frames: list[bytes]) -> None:
-        """Add the records that were just written to the offset index."""
         segment = self._segments[-1] if self._new_segment is None else self._new_segment
         sizes = [len(frame) for frame in frames]
         begin = self.bytes_written - self._begun_at - sum(sizes)

@@ -1,4 +1,4 @@
-"""Writes the log on a background thread, or small batches on the event loop if the disk is fast."""
+"""Writes the log on a background thread. On a fast disk, small batches are written inline."""
 
 import threading
 import time
@@ -10,10 +10,10 @@ from kvraft.storage.errors import DiskFailed, StorageError
 from kvraft.storage.wal import Batch, WriteAheadLog
 
 IDLE_MARK_S = 0.05
-"""Idle time after which a durability marker is written. A busy log never gets a marker."""
+"""Idle time after which the log gets a marker that proves its last batch was synced."""
 QUICK_MS = 1.0
-"""If the mean write is faster than this, the event loop writes directly. Handing off to a thread
-takes two wake-ups, measured at a fifth of a put's latency with 3 processes on 2 cores.
+"""If the mean write latency is below this, the event loop writes the log itself. Using a thread
+costs two wake-ups, which took a fifth of a put's latency (measured with 3 processes on 2 cores).
 """
 UNKNOWN_MS = 10.0
 """Initial estimate of the write latency, high enough that the first writes use the thread."""
@@ -21,8 +21,8 @@ MEAN_WRITES = 16
 """Window, in writes, of the exponential moving average of the write latency."""
 HICCUP_MS = 3.0
 STALL_MS = 50.0
-"""A write counts for at most HICCUP_MS in the mean latency, unless it reaches STALL_MS. Short
-delays often come from a busy CPU, and would otherwise keep writes on the slower thread.
+"""In the mean write latency, a write shorter than STALL_MS counts as at most HICCUP_MS. Such short
+delays often come from a busy CPU, and should not make a fast disk appear slow.
 """
 QUICK_BYTES = 16 << 10
 """Largest batch that is written directly on the event loop."""
@@ -31,7 +31,7 @@ _T = TypeVar("_T")
 
 
 class LogWriter:
-    """Group commit: one batch is written while the next accumulates. A second thread runs tasks.
+    """Writes the log with group commit. A second thread runs other disk tasks, such as snapshots.
 
     All methods and callbacks run on the event loop's thread. The first failure is reported to
     `on_error`; after that, nothing more is written or reported.
@@ -78,7 +78,7 @@ class LogWriter:
         return self._wal.bytes_written
 
     def busy_ms(self) -> float:
-        """Return the age of the batch in flight, or 0 if there is none."""
+        """Return how long the current log write has been running, or 0 if there is none."""
         return 0.0 if self._started_at is None else (time.monotonic() - self._started_at) * 1000
 
     def take_slowest_ms(self) -> float:
@@ -103,7 +103,7 @@ class LogWriter:
             self._batches.put(batch)
 
     def mark_if_idle(self) -> None:
-        """Write a durability marker if the log has been idle. Call this periodically."""
+        """If the log is idle, append a marker that proves it was synced. Call this periodically."""
         if self._started_at is None and not (self._marked or self._stopped):
             now = time.monotonic()
             if now - self._ended_at >= IDLE_MARK_S:
@@ -111,10 +111,9 @@ class LogWriter:
                 self._batches.put("mark")
 
     def submit(self, fn: Callable[[], _T], done: Callable[[_T], None]) -> None:
-        """Queue `fn` on the task thread, and then call `done(result)` on the event loop.
+        """Run `fn` on a background thread, and then call `done(result)` on the event loop.
 
-        An exception from `fn` goes to `on_error`, because a node that cannot write a snapshot must
-        stop.
+        An exception is reported as a storage failure, as a node that cannot snapshot must stop.
         """
 
         def task() -> None:
@@ -188,7 +187,7 @@ class LogWriter:
         self.slowest_ms = max(self.slowest_ms, took_ms)
         self._on_written(took_ms / 1000)
         self.kick()  # start the next write first, so that the disk is busy during the callback
-        if not self._stopped:  # `kick` may have written synchronously and failed
+        if not self._stopped:  # the write that was just started may already have failed
             self._on_durable(durable)
 
     def _log_marked(self) -> None:
