@@ -136,17 +136,17 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def AddMembers(self, request, context):
-        """Adds members as learners. The leader promotes each learner to voter once it has caught up. An existing
-        member with the same name and address is left unchanged. Requires `StatusResponse.command_version` 4 or
-        later.
+        """Adds members as learners. The leader promotes each learner to voter once it has caught up. An
+        existing member with the same name and address is left unchanged. The cluster's format version
+        (`StatusResponse.command_version`) must be at least 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Removes a voter or a learner. If that member is the leader, it transfers leadership first. Requires
-        `StatusResponse.command_version` 4 or later.
+        """Removes a voter or a learner. If that member is the leader, it transfers leadership first. The
+        cluster's format version (`StatusResponse.command_version`) must be at least 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -189,8 +189,8 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GuardPrefix(self, request, context):
-        """Sets or removes a guard. A mutation under a guarded prefix must carry the fencing token of the lock's
-        exclusive holder.
+        """Sets or removes a guard on a key prefix. A guard names a lock, and the store accepts a write
+        under the prefix only with the fencing token of that lock's exclusive holder.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -226,7 +226,8 @@ class ClusterServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def SetLimits(self, request, context):
-        """Changes limits for the whole cluster. Requires `StatusResponse.command_version` 3 or later.
+        """Changes limits for the whole cluster. The cluster's format version
+        (`StatusResponse.command_version`) must be at least 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -27,9 +27,9 @@ if _version_not_supported:
 
 
 class KVServiceStub(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
-    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
-    normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
+    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
+    whose condition is false gets a normal response, not an error.
     """
 
     def __init__(self, channel):
@@ -81,9 +81,9 @@ class KVServiceStub(object):
 
 
 class KVServiceServicer(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
-    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
-    normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
+    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
+    whose condition is false gets a normal response, not an error.
     """
 
     def Get(self, request, context):
@@ -196,9 +196,9 @@ def add_KVServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KVService(object):
-    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its response is
-    sent. An optional field is unset only if it is absent; 0 is an ordinary value. A false condition produces a
-    normal response, not an error.
+    """Reads and writes keys. Every mutation is linearizable, and is durable on a quorum before its
+    response is sent. In optional fields, 0 is an ordinary value and does not mean "unset". A write
+    whose condition is false gets a normal response, not an error.
     """
 
     @staticmethod

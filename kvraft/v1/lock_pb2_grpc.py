@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class LockServiceStub(object):
-    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
-    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
+    fencing token, which the holder sends in the `fences` field of its writes. The store rejects
+    writes with a stale token.
     """
 
     def __init__(self, channel):
@@ -69,8 +70,9 @@ class LockServiceStub(object):
 
 
 class LockServiceServicer(object):
-    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
-    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
+    fencing token, which the holder sends in the `fences` field of its writes. The store rejects
+    writes with a stale token.
     """
 
     def Acquire(self, request, context):
@@ -162,8 +164,9 @@ def add_LockServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LockService(object):
-    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a fencing
-    token, which the store checks in the `fences` field of mutations and for guarded prefixes.
+    """Provides distributed locks. Each lock is a replicated first-in, first-out queue. Each grant has a
+    fencing token, which the holder sends in the `fences` field of its writes. The store rejects
+    writes with a stale token.
     """
 
     @staticmethod
