@@ -30,19 +30,19 @@ from kvraft.formats.text_file import text_of
 from kvraft.net.tls import TlsFiles
 
 CLIENT_PORT = 4379
-"""Client port of the first node on a machine. Each further node adds PORT_STEP."""
+"""Default client port. In a local cluster, each further node's port is higher by PORT_STEP."""
 PEER_PORT = 4380
 HTTP_PORT = 4381
 PORT_STEP = 10
 MEMBER_COUNTS = (1, 3, 5, 7)
-"""Allowed initial cluster sizes. An even size tolerates no more failures than the next smaller."""
+"""Allowed initial cluster sizes. Even sizes are excluded, because they add no fault tolerance."""
 NAME_BYTES_OF_SEVEN = 32
-"""Longest node name with seven initial members, because all names must fit in one HELLO frame."""
+"""Maximum node name length with seven members, so that all names fit in the peer handshake."""
 SINGLE_NAME = "n1"
 PREFIX = "KVRAFT_"
 OTHER_VARIABLES = re.compile(
-    # Variables for clients, `kvraft lock`, a node that restarts itself and this project's tests,
-    # followed by the variables that Kubernetes sets for a service named kvraft.
+    # The first line matches variables that clients, `kvraft lock`, a restarting node and the tests
+    # use. The second line matches variables that Kubernetes sets for a service named kvraft.
     r"KVRAFT_(ENDPOINTS|TLS_(CA|CERT|KEY)|LOCK|FENCE|GOES_ON|CHAOS_.*|OTHER_PYTHON|REGENERATE"
     r"|(.*_)?SERVICE_(HOST|PORT.*)|(.*_)?PORT(_[0-9]+_.*)?)"
 )
@@ -50,7 +50,7 @@ OTHER_VARIABLES = re.compile(
 CLIENTS_TLS = ("KVRAFT_TLS_CA", "KVRAFT_TLS_CERT", "KVRAFT_TLS_KEY")
 """Client variables that users sometimes set for a node by mistake."""
 TYPO_SIMILARITY = 0.8
-"""Similarity above which an unknown variable is rejected as a misspelt setting."""
+"""An unknown variable whose name is at least this similar to a setting is rejected as a typo."""
 _UNSEEN = r"\x00-\x1f\x7f\u200b-\u200f\u2028\u2029\u2060\ufeff"
 AROUND = re.compile(rf"^[\s{_UNSEEN}]+|[\s{_UNSEEN}]+$")
 """Whitespace and invisible characters that env files leave around a value."""
@@ -59,9 +59,9 @@ VARIABLE = re.compile(r"\$[A-Za-z_{(]|%\w+%|`.+`|\{\{")
 """Matches a placeholder that a shell or a template should have expanded."""
 HOST_NAME = re.compile(r"[\w.-]+")
 NO_PATH = re.compile(rf"^[=<\\]|^[A-Za-z]:\\|^\w+://|\s#|;$|[{_UNSEEN}]")
-"""Matches a comment, URL or Windows path, which would create an unintended directory."""
+"""Matches text that is not a usable path, such as a URL, a Windows path or a trailing comment."""
 CONTENT = re.compile("-----BEGIN |[^/]{256}")
-"""Matches the content of a file that was given instead of its path."""
+"""Detects that a setting holds a file's content, such as a PEM key, instead of the file's path."""
 Values = Mapping[str, Any]
 """Unvalidated values by setting name."""
 
@@ -162,11 +162,11 @@ class ValueType(NamedTuple):
 
     name: str
     read: Callable[..., Any] | None
-    """The value's parser, or None for a path, which `_path` validates earlier."""
+    """The function that parses a value. None for paths, which are validated separately."""
     argument: Mapping[str, Any]
     """The options of `ArgumentParser.add_argument`."""
     reads_empty: bool = False
-    """Whether an empty value is passed to `read`; otherwise it counts as unset."""
+    """Whether an empty value is parsed. If False, an empty value leaves the setting unset."""
 
 
 NODE_NAME = ValueType("name", _node_name, {"metavar": "NAME"})
@@ -197,7 +197,7 @@ class Setting(NamedTuple):
     description: str
     default: str | None = None
     fallback: str = ""
-    """Describes the behaviour when the setting is unset and has no fixed `default`."""
+    """Help text that describes the default behaviour of a setting without a fixed default value."""
     required: bool = False
     """Whether reading the setting while it is unset raises ConfigError."""
 
@@ -300,17 +300,17 @@ class ServerConfig:
     data_dir: Path
     listen: Address
     peer_listen: Address | None
-    """None for a single node without a peer listener."""
+    """The address to listen on for peers, or None for a single node that accepts no peers."""
     peers: Mapping[str, Address]
     """The initial members, including this node. Empty with `--single`, or with only `--join`."""
     dial: Mapping[str, Address]
-    """Addresses that override the peers' own addresses when connecting, such as a proxy's."""
+    """Addresses, by peer name, to connect to instead of the peers' own, for example via a proxy."""
     advertise: str
     """This node's address for clients."""
     cluster: str
     """The cluster name, or an empty string if unset."""
     rejoin: bool | None
-    """None if unset, as in configurations written for older versions."""
+    """Whether an empty node waits for its peers' data instead of bootstrapping. None if unset."""
     restore: Path | None
     client_tls: TlsFiles | None
     peer_tls: TlsFiles | None
@@ -333,7 +333,6 @@ class ServerConfig:
 
     @property
     def addresses(self) -> Addresses:
-        """The addresses for the peer transport."""
         return Addresses(
             own=str(self.peer_advertise or ""),
             peers={name: str(at) for name, at in self.peers.items() if name != self.name},
@@ -372,7 +371,8 @@ def load(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
         if setting.variable in environment and name != "config":
             given[name] = environment[setting.variable]
     if "restore" in flags:
-        given.pop("rejoin", None)  # the flag --restore overrides a permanent `rejoin` setting
+        # The --restore flag overrides a `rejoin` setting from the file or the environment.
+        given.pop("rejoin", None)
     given |= {name: value for name, value in flags.items() if name != "config"}
     return _build({name: _plain(SETTINGS[name], value) for name, value in given.items()})
 
@@ -435,7 +435,7 @@ def _flags(arguments: Sequence[str]) -> dict[str, Any]:
         meant = _closest(unknown[0].partition("=")[0], (each.flag for each in SETTINGS.values()))
         reader.error(f"unrecognized arguments: {' '.join(unknown)}{_did_you_mean(meant)}")
     for name, value in vars(found).items():
-        if value == "" and not SETTINGS[name].required:  # a required flag is reported as missing
+        if value == "" and not SETTINGS[name].required:  # an empty required flag fails later
             raise ConfigError(f"{SETTINGS[name].flag}: the value is empty")
     return {name: value for name, value in vars(found).items() if value is not None}
 
@@ -460,7 +460,7 @@ def _plain(setting: Setting, value: Any) -> Any:
     if setting.type.read is not None or not text:
         return text
     path = _path(text, flag)
-    old = Path(value, "identity")  # older versions took quotes and `~` literally
+    old = Path(value, "identity")  # older releases kept quotes and `~` in the directory name
     if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
             f"{flag}: {value} now means {path}, but an older version stored this node's data in "
@@ -535,7 +535,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
             if isinstance(value, dict | list):
                 raise ConfigError(f"--config: {path}: {option} takes a single value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
-            # Two misplaced address settings would turn three members into a cluster of five.
+            # TOML treats settings below a table header as entries of that table, here as peers.
             names = ", ".join(sorted(strayed))
             raise ConfigError(f"--config: {path}: move {names} above the line [{option}]")
     return settings
@@ -545,7 +545,6 @@ def _read_toml(path: Path) -> dict[str, Any]:
 
 
 def _members(settings: Values) -> tuple[str, dict[str, Address]]:
-    """Return the name of this node, and the members in `--peers`."""
     is_single = _value(settings, "single")
     name = _value({"name": SINGLE_NAME, **settings} if is_single else settings, "name")
     if is_single:
@@ -657,7 +656,7 @@ def _build(settings: Values) -> ServerConfig:
 def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
     """Return the client listener's address and the advertised client address.
 
-    If the node listens on all interfaces, it advertises `own_host`, the host that peers use.
+    A node that listens on all interfaces advertises the host of its peer address, `own_host`.
     """
     listen = _value(settings, "listen")
     usual = listen if listen.host not in EVERY_ADDRESS else Address(own_host, listen.port)
@@ -673,7 +672,7 @@ def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
 
 
 def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
-    """Reject two listeners on one port, which would otherwise look like another program's port."""
+    """Reject two listeners on the same port. The bind error would wrongly blame another program."""
     given = [(SETTINGS[name].flag, at) for name, at in listeners.items() if at is not None]
     for (option, one), (other, two) in combinations(given, 2):
         if one.port == two.port and _overlap(one.host, two.host):
@@ -683,7 +682,7 @@ def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
 
 
 def _overlap(one: str, two: str) -> bool:
-    """Return whether two hosts can be the same address. `0.0.0.0` covers no IPv6 address."""
+    """Return whether listeners on the two hosts would conflict if they used the same port."""
     every_4, every_6 = EVERY_ADDRESS
     pair = {one, two}
     return len(pair) == 1 or every_6 in pair or (every_4 in pair and ":" not in one + two)

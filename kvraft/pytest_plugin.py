@@ -1,6 +1,6 @@
 """pytest fixtures for applications that use kvraft.
 
-pytest loads this module in every run, so it stays out of `kvraft_client`, which would load gRPC.
+pytest imports this module in every run. Placing it in `kvraft_client` would load gRPC each time.
 """
 
 import os
@@ -27,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addini(SCOPE, text, default="function")
 
 
-@pytest.hookimpl(tryfirst=True)  # other plugins import the application in this hook
+@pytest.hookimpl(tryfirst=True)  # run before other plugins, which may import the application
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     _set_collecting(early_config, on=True)
     early_config.add_cleanup(lambda: _set_collecting(early_config, on=False))
@@ -101,9 +101,7 @@ def kvraft_cluster(
 
 @pytest.fixture
 def kvraft_history(tmp_path_factory: pytest.TempPathFactory) -> Iterator["History"]:
-    """A recorder that writes the application's calls to `history.jsonl` in a temporary
-    directory.
-    """
+    """Record the application's calls in `history.jsonl` in a temporary directory."""
     history = _testing("History")(tmp_path_factory.mktemp("kvraft") / "history.jsonl")
     yield history
     history.close()

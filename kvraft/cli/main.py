@@ -12,13 +12,13 @@ def main() -> None:
     """Run the command line, or report which optional package is missing."""
     _hold_closed_streams()
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, _exit_quietly)  # no traceback while modules load
-    if sys.argv[1:2] == ["serve"]:  # a node runs without typer
+        signal.signal(signal.SIGINT, _exit_quietly)  # Ctrl-C during imports prints no traceback
+    if sys.argv[1:2] == ["serve"]:  # `kvraft serve` must work without typer installed
         from kvraft.cli.admin.serve import main as serve  # noqa: PLC0415
 
         sys.exit(serve(sys.argv[2:]))
     _escape_unencodable()
-    # At its default log level, gRPC prints a line for every failed handshake.
+    # At its default log level, gRPC would print a line for every failed TLS handshake.
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     try:
         from kvraft.cli.app import app  # noqa: PLC0415 - typer is in an extra
@@ -32,11 +32,10 @@ def main() -> None:
         app()
     finally:
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-            signal.signal(signal.SIGINT, _exit_quietly)  # all output is complete
+            signal.signal(signal.SIGINT, _exit_quietly)  # Ctrl-C at exit prints no traceback
 
 
 def _exit_quietly(_number: int, _frame: FrameType | None) -> None:
-    """Exit without a traceback, before the command has started or after it has finished."""
     os._exit(130)
 
 
@@ -47,7 +46,7 @@ def _hold_closed_streams() -> None:
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
-            os.open(os.devnull, os.O_RDWR)  # takes the closed stream's descriptor
+            os.open(os.devnull, os.O_RDWR)  # reuses the closed stream's descriptor number
             if number:
                 setattr(sys, name, os.fdopen(number, "w", closefd=False))
 

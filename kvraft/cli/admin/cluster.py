@@ -1,4 +1,4 @@
-"""`kvraft cluster start|stop|status`: a local cluster."""
+"""Commands that start, stop and inspect a development cluster on this machine."""
 
 import os
 import time
@@ -120,7 +120,6 @@ def status(directory: Directory = DEFAULT_DIRECTORY, *, as_json: bool) -> None:
 
 
 def _addresses(cluster: LocalCluster) -> str:
-    """Return the cluster's addresses, with an `export` line if commands would not find them."""
     told = f"endpoints {cluster.endpoints}\nconsole   {_http(cluster)}"
     if os.environ.get(ENDPOINTS_VARIABLE, DEFAULT_ENDPOINTS) == cluster.endpoints:
         return told
@@ -128,7 +127,7 @@ def _addresses(cluster: LocalCluster) -> str:
 
 
 def _http(cluster: LocalCluster) -> str:
-    """Return the URL of the first node that serves HTTP, or the reason why no node does."""
+    """Return the web console's URL, or a message if no node serves HTTP."""
     none = f"unavailable: {cluster.nodes[0].http} is in use, or the nodes run without HTTP"
     return next((f"http://{node.http}/" for node in cluster.nodes if node.serves_http()), none)
 

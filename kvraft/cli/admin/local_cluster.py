@@ -39,12 +39,14 @@ PROCESSES = Path("/proc")
 RESTORING = "restoring"
 """Name of the file that holds the backup's path until the restore has finished."""
 KERNEL_THREAD = 0x200000
-"""PF_KTHREAD in `/proc/PID/stat`. Like a process during exec, a kernel thread has no arguments."""
+"""The kernel thread flag (PF_KTHREAD) in `/proc/PID/stat`. The flag distinguishes a kernel thread
+from a node that is still starting, because both have an empty command line.
+"""
 PER_NODE_VARIABLES = tuple(
     f"{PREFIX}{option}"
     for option in ("ADVERTISE", "DIAL", "JOIN", "PEER_ADVERTISE", "REJOIN", "RESTORE", "SINGLE")
 )
-"""Environment variables meant for some other node, which the local nodes must not inherit."""
+"""Per-node settings that the local cluster's nodes must not inherit from the user's shell."""
 
 
 class ClusterError(Exception):
@@ -53,8 +55,6 @@ class ClusterError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """One node of a local cluster: its name, ports and directory."""
-
     name: str
     directory: Path
     client_port: int
@@ -94,7 +94,7 @@ class LocalNode:
         """Return the process ID, or None if the node is not running."""
         try:
             pid = int((self.directory / "pid").read_text())
-            with contextlib.suppress(PermissionError):  # the node runs as another user
+            with contextlib.suppress(PermissionError):  # the node's process belongs to another user
                 os.kill(pid, 0)
         except (OSError, ValueError):
             return None
@@ -110,7 +110,9 @@ class LocalNode:
 
 
 def _serves(pid: int, data: Path) -> bool:
-    """Return whether the process serves this data directory, because process IDs are reused."""
+    """Return whether the process is the node for this data directory. The check is needed because
+    the system may have given the ID in a stale pid file to another process.
+    """
     process = PROCESSES / str(pid)
     try:
         stat = (process / "stat").read_text().rpartition(")")[2].split()
@@ -127,7 +129,7 @@ def _serves(pid: int, data: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class LocalCluster:
-    """All nodes described in one directory."""
+    """A development cluster whose nodes keep their files under one directory."""
 
     directory: Path
     nodes: tuple[LocalNode, ...]
@@ -138,7 +140,7 @@ class LocalCluster:
 
 
 def describe(directory: Path, count: int | None, base_port: int | None) -> LocalCluster:
-    """Return the cluster in `directory`. Options must match the stored description, if any."""
+    """Return the cluster in `directory`. Reject options that differ from its `cluster.json`."""
     file = directory / "cluster.json"
     if file.exists():
         known = _read_description(file)
@@ -190,7 +192,7 @@ def claimed(cluster: LocalCluster) -> Iterator[None]:
     """
     with contextlib.ExitStack() as claims:
         for node in cluster.nodes:
-            # The kernel removes an abstract socket when its process exits (unix(7)).
+            # A Unix socket in Linux's abstract namespace is a lock that is freed at process exit.
             claim = claims.enter_context(socket.socket(socket.AF_UNIX))
             while not _bound(claim, f"\0kvraft cluster start {node.client_port}"):
                 time.sleep(POLL_S)
@@ -201,7 +203,7 @@ def _bound(claim: socket.socket, name: str) -> bool:
     try:
         claim.bind(name)
     except OSError as error:
-        return error.errno != errno.EADDRINUSE  # other errors mean no abstract sockets
+        return error.errno != errno.EADDRINUSE  # this OS may lack abstract sockets
     return True
 
 
@@ -227,7 +229,7 @@ def start(
     started: list[LocalNode] = []
     with _described(cluster), stopped_on_failure(started):
         missing = [node for node in missing if node.pid() is None]
-        _check_ports(missing)  # another `start` may have held the lock until now
+        _check_ports(missing)  # a concurrent `cluster start` may have taken the ports
         if backup is not None:
             remember_restore(cluster.directory, backup)
         for node in missing:
@@ -240,7 +242,6 @@ def start(
 def _startup_options(
     cluster: LocalCluster, node: LocalNode, rejoin: Sequence[str]
 ) -> Sequence[str]:
-    """Return `--rejoin` or `--restore` for a node that must get its data from elsewhere."""
     if node.name in rejoin:
         _set_aside(node)
         return ("--rejoin",)
@@ -272,16 +273,16 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def _check_majority_has_data(cluster: LocalCluster, rejoin: Sequence[str]) -> None:
-    """Refuse to start if most nodes lack data, because the remaining nodes would wait forever.
+    """Refuse to start if most nodes lack data, because the cluster could never reach a quorum.
 
-    The cluster ID is committed by an elected leader, so a majority has voted once the ID exists.
-    Nodes of version 0.1 did not record their votes.
+    A node's disk has a cluster ID only after an election, so a majority must have voted by then.
+    Version 0.1 did not record votes, so a node that has the cluster ID also counts as having data.
     """
     members, lacking = [], []
     for node in cluster.nodes:
         path = str(node.data)
         empty = not node.data.is_symlink() and not any(node.data.glob("*"))
-        with contextlib.suppress(StorageError, ValueError):  # the node reports such errors
+        with contextlib.suppress(StorageError, ValueError):  # left for the node to report
             identity = None if empty or node.name in rejoin else identity_of(OsDisk(), path)
             voted = may_have_voted(OsDisk(), path)
             if identity is None or not (voted or identity.cluster_id):
@@ -308,7 +309,7 @@ def _set_aside(node: LocalNode) -> None:
 
 
 def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[LocalNode]:
-    """Start a new cluster from `backup`, or resume an interrupted restore. Nodes must be new."""
+    """Bootstrap a cluster from `backup` into new data directories, or resume such a restore."""
     if not backup.is_file():
         raise ClusterError(f"--restore: there is no file {backup}")
     begun = unfinished_restore(cluster.directory)
@@ -322,7 +323,6 @@ def restore(cluster: LocalCluster, backup: Path, *, http: bool = False) -> list[
 
 
 def _awaits_restore(node: LocalNode, begun: Path | None) -> bool:
-    """Return whether an interrupted restore has left this node without data."""
     return begun is not None and node.pid() is None and _needs_backup(node.data)
 
 
@@ -337,7 +337,6 @@ def remember_restore(directory: Path, backup: Path) -> None:
 
 
 def unfinished_restore(directory: Path) -> Path | None:
-    """Return the backup path of an unfinished restore, or None."""
     try:
         return Path((directory / RESTORING).read_text().removesuffix("\n"))
     except (FileNotFoundError, NotADirectoryError):
@@ -363,7 +362,7 @@ def _needs_backup(data: Path) -> bool:
             if identity.cluster_id or identity.origin or identity.rejoining:
                 return False
             shutil.rmtree(directory.snapshot_path, ignore_errors=True)
-    except StorageError:  # the node reports any real problem when it starts
+    except StorageError:  # if the directory is damaged, the node reports the damage at startup
         pass
     return True
 
@@ -373,7 +372,7 @@ def _needs_backup(data: Path) -> bool:
 
 @contextlib.contextmanager
 def _described(cluster: LocalCluster) -> Iterator[None]:
-    """Lock the cluster's directory against another `start`, and write its description."""
+    """Lock the cluster's directory against a concurrent `cluster start`; write `cluster.json`."""
     description = {"nodes": len(cluster.nodes), "base_port": cluster.nodes[0].client_port}
     try:
         cluster.directory.mkdir(parents=True, exist_ok=True)
@@ -414,7 +413,7 @@ def stop(nodes: list[LocalNode]) -> list[str]:
             with contextlib.suppress(ChildProcessError):  # reap the node if it is our child
                 os.waitpid(pid, os.WNOHANG)
             time.sleep(POLL_S)
-        if node.pid() is None:  # otherwise a concurrent `start` has restarted the node
+        if node.pid() is None:  # keep the pid file if another command has restarted the node
             (node.directory / "pid").unlink(missing_ok=True)
     return [node.name for node, _ in running]
 
@@ -457,7 +456,6 @@ def _port_owner(port: int) -> str:
 
 
 def _port_error(port: int) -> OSError | None:
-    """Return the error from binding a port, or None if the port is free."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -477,13 +475,13 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
     peers = ",".join(f"{peer.name}={peer.peer}" for peer in cluster.nodes)
     command = [sys.executable, "-m", "kvraft", "serve", "--name", node.name]
     command += [os.fsdecode(DATA_DIR), str(node.data.absolute()), "--listen", node.endpoint]
-    command += ["--peer-listen", node.peer]  # a single node needs a peer port to grow
+    command += ["--peer-listen", node.peer]  # even a single node, so that members can join
     command += ["--single"] if len(cluster.nodes) == 1 else ["--peers", peers]
     command += extra
     environment = {
         name: value for name, value in os.environ.items() if name not in PER_NODE_VARIABLES
     }
-    environment[f"{PREFIX}REJOIN"] = "false"  # a local cluster bootstraps automatically
+    environment[f"{PREFIX}REJOIN"] = "false"  # start a new cluster without `kvraft bootstrap`
     try:
         node.directory.mkdir(parents=True, exist_ok=True)
         with node.log.open("ab") as log, (node.directory / "pid").open("w") as file:

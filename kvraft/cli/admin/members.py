@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from kvraft_client import Client
 
 WAIT_S = 600.0
-"""Default wait for promotion: long enough to start the new nodes and send them a full store."""
+"""Default time to wait for learners to become voters, including startup and snapshot transfer."""
 POLL_S = 0.2
 CONFIRM_S = 2.0
 """Default time that `member list` waits for a quorum: enough for a few elections."""
 
 
 def _seconds(given: float) -> float:
-    if not given >= 0:  # this form also rejects NaN
+    if not given >= 0:  # unlike `given < 0`, this comparison also rejects NaN
         raise typer.BadParameter(f"expected 0 or more seconds, got {given:g}")
     return given
 
@@ -59,7 +59,7 @@ def list_members(settings: Settings) -> None:
     """List the voters and learners, even if the cluster has no quorum.
 
     `-o json` prints {"members": [...], "confirmed": true}; `confirmed` is false without a quorum.
-    Only the leader knows what a learner waits for, so include it in the endpoints.
+    To see why a learner has not been promoted yet, include the leader in the endpoints.
     """
     with settings.client() as kv:
         try:
@@ -115,10 +115,10 @@ def remove_member(
         bool, typer.Option("--single", help="Allow the removal even if only one voter remains.")
     ] = False,
 ) -> None:
-    """Remove a member, whose node then exits.
+    """Remove a member from the cluster. The removed node then exits.
 
-    A leader transfers leadership first. The removal is refused if the remaining voters would have
-    no working quorum.
+    If the member is the leader, it transfers leadership first. The removal is refused if the
+    remaining voters could not form a quorum.
     """
     with settings.client() as kv:
         found = _members(kv)
@@ -202,12 +202,11 @@ def _no_member(name: str, found: Members) -> str:
 
 
 def _goes_first(old: Member, name: str, address: str) -> bool:
-    """Return whether to remove the old member first: it is a learner, or conflicts with the new."""
+    """Return whether the old member must be removed before its replacement is added."""
     return old.is_learner or old.name == name or old.peer_address == address
 
 
 def _check_replacement(found: Members, old: str, name: str, address: str) -> None:
-    """Refuse a replacement that could not be completed."""
     for each in found.values():
         if each.name != old and (each.name == name) != (each.peer_address == address):
             raise InvalidRequest(f"{each.name} is already a member, at {each.peer_address}")
@@ -253,7 +252,7 @@ def _add(
     """Add learners, and print the `kvraft serve` command for each that has not connected yet."""
     with asking(kv, f"member list{settings.cluster_options}"):
         kv.add_members(new)
-    if not any(each.peer_address for each in found.values()):  # new clusters record no addresses
+    if not any(each.peer_address for each in found.values()):  # none stored until this add
         found = _members(kv)
     added = {name: Member(name, is_learner=True, peer_address=new[name]) for name in new}
     found = {**added, **found}
@@ -267,7 +266,9 @@ def _add(
 def _remove(
     settings: Settings, kv: "Client", name: str, found: Members, *, single: bool = False
 ) -> Members:
-    """Remove a member. No request follows, because its node may have been the only endpoint."""
+    """Remove a member, and compute the remaining members locally. The cluster is not asked again,
+    because the removed node may have been this client's only endpoint.
+    """
     with asking(kv, f"member list{settings.cluster_options}"):
         try:
             kv.remove_member(name, allow_single=single)
@@ -297,7 +298,7 @@ def _await_voters(
     *,
     also: str = "",
 ) -> Members:
-    """Wait until the new members are voters, and print each new reason for the delay."""
+    """Wait until the new members are voters, and print the reason for any delay."""
     end, told, trouble = time.monotonic() + wait_s, dict[str, str](), ""
     try:
         while True:
@@ -324,7 +325,7 @@ def _await_voters(
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
-    """Stop waiting if a new member was removed, or has joined from an unexpected address."""
+    """Raise an error if a new member was removed meanwhile, or joined from another address."""
     for name, address in new.items():
         if name not in found:
             raise InvalidRequest(f"another client has removed {name} in the meantime{also}")
@@ -348,7 +349,9 @@ def _voters(found: Members) -> list[str]:
 
 
 def _has_lone_learner(found: Members) -> bool:
-    """Return whether one voter has one learner, which is not promoted: two voters are less safe."""
+    """Return whether the cluster has one voter and one learner. The leader does not promote that
+    learner, because a cluster of two voters stops when either voter fails.
+    """
     return len(found) == 2 and len(_voters(found)) == 1
 
 
@@ -374,7 +377,7 @@ def _add_command(settings: Settings, new: Mapping[str, str]) -> str:
 
 
 def _serve_command(settings: Settings, found: Members, name: str, leaving: str) -> str:
-    """Return the command that starts a learner, preferably joining through a remaining voter."""
+    """Return the `kvraft serve --join` command that starts a new member."""
     voters = [found[each] for each in _voters(found)]
     best = min(voters, key=lambda each: (each.name == leaving, not each.endpoint))
     words = ["--name", name, "--data-dir", "DIR", "--listen", "HOST:PORT"]
@@ -385,7 +388,6 @@ def _serve_command(settings: Settings, found: Members, name: str, leaving: str) 
 
 
 def _print_result(settings: Settings, done: str, found: Members) -> None:
-    """Print the result, and warn if the number of voters is even."""
     voters = _voters(found)
     print_done(settings, done, {"voters": voters, "learners": sorted(found.keys() - voters)})
     count = len(found)

@@ -114,7 +114,7 @@ def bootstrap(
 
 
 def _refuse_second_store(statuses: Sequence[NodeStatus]) -> None:
-    """Refuse to bootstrap if the endpoints mix an existing cluster with empty non-members."""
+    """Refuse to bootstrap if the endpoints include both an existing cluster and other nodes."""
     full = [each for each in statuses if each.cluster_id]
     members = {name for each in full for name in (*each.voters, *each.learners)}
     strangers = [each.name for each in statuses if each.name and each.name not in members]
@@ -165,7 +165,7 @@ def limits(
 ) -> None:
     """Show the store's limits, or change them for the whole cluster.
 
-    The columns usual, least and most are each limit's default, minimum and maximum.
+    The table shows each limit's default (`usual`), minimum (`least`) and maximum (`most`).
     """
     changes = _changes(words or [])
     with settings.client() as kv:
@@ -211,10 +211,10 @@ def upgrade(
         ),
     ] = None,
 ) -> None:
-    """Show the cluster's data format version, or hold or release its upgrade.
+    """Show the cluster's data format version, or block (hold) or allow (go) its upgrade.
 
-    The cluster switches to a newer version within seconds once all nodes support it, unless the
-    upgrade is held. Until then, you can downgrade nodes to the older kvraft.
+    Unless the upgrade is blocked, the cluster switches to a newer format within seconds once all
+    nodes support that format. Until the switch, you can downgrade nodes to the older release.
     """
     with settings.client() as kv:
         if step is not None:

@@ -23,11 +23,11 @@ from kvraft.v1 import cluster_pb2, cluster_pb2_grpc, kv_pb2, kv_pb2_grpc
 from kvraft_client import Client, NodeStatus
 
 START_WAIT_S = 30.0
-"""Longest wait without progress. New nodes start in a second, nodes with much data in minutes."""
+"""Startup fails if no node makes progress for this long. Loading much data can take minutes."""
 PROBE_S = 1.0
 STEPS = {"busy": 1.0, "received": 1 << 20}
-"""Growth that counts as progress: CPU seconds of a node that is still loading its data, and bytes
-received from peers (a snapshot, not only heartbeats). An index counts whenever it grows.
+"""Minimum increase of a counter that shows that a starting node makes progress: one second of CPU
+time, or 1 MiB received from peers (more than heartbeats). Any increase of a log index also counts.
 """
 
 
@@ -73,13 +73,13 @@ def _is_ready(answer: NodeStatus) -> bool:
 
 
 def _disks(members: Sequence[LocalNode]) -> Mapping[str, str] | None:
-    """Return each member's disk ID as the cluster knows it, or None if no read succeeded."""
+    """Return the data directory ID that the cluster has recorded for each member, or None."""
     for node in members:
         with grpc.insecure_channel(node.endpoint, (("grpc.enable_http_proxy", 0),)) as channel:
             kv = kv_pb2_grpc.KVServiceStub(channel)
             cluster = cluster_pb2_grpc.ClusterServiceStub(channel)
             try:
-                # After a linearizable read, this node's member table is up to date.
+                # A linearizable read ensures that this node's member list is up to date.
                 kv.Get(kv_pb2.GetRequest(key=b"kvraft/ready"), timeout=PROBE_S)
                 known = cluster.Members(cluster_pb2.MembersRequest(), timeout=PROBE_S)
             except grpc.RpcError:
@@ -100,7 +100,7 @@ def _failure(
 
 
 def _needs_rejoin(node: LocalNode, answer: NodeStatus, disks: Mapping[str, str] | None) -> bool:
-    """Return whether a node has lost its data, or runs on a disk that the cluster does not know."""
+    """Return whether a node has lost its data, or its data directory has been replaced."""
     if node.pid() is None:
         return node.last_log_line().endswith(REJOIN_TAG)
     if any(each.code == Code.LOST_ENTRIES.name for each in answer.warnings):
@@ -128,7 +128,6 @@ class ProgressTimeout:
         self._seen: dict[str, Mapping[str, float]] = {}
 
     def is_over(self, awaited: Mapping[LocalNode, NodeStatus]) -> bool:
-        """Record the nodes' progress, and return whether the timeout has expired."""
         now = time.monotonic()
         for node, answer in awaited.items():
             work, before = _work(node, answer), self._seen.get(node.name, {})

@@ -13,8 +13,8 @@ from types import FrameType
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run one node until a signal stops it. If it cannot start, print one line and return 1."""
-    for number in (signal.SIGTERM, signal.SIGINT):  # until the event loop takes over
+    """Run a node until a signal stops it. If startup fails, print the error and return 1."""
+    for number in (signal.SIGTERM, signal.SIGINT):  # the event loop replaces these handlers later
         signal.signal(number, _stop_before_serving)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # ignored under `nohup`
         signal.signal(signal.SIGHUP, _stop_before_serving)

@@ -1,4 +1,4 @@
-"""`kvraft snapshot save|check`: backups."""
+"""Commands that save and verify backups: `kvraft snapshot save` and `kvraft snapshot check`."""
 
 import sys
 from pathlib import Path
@@ -30,7 +30,7 @@ app = Commands(name="snapshot", help="Save and check backups.")
 
 
 def backup_target(name: str) -> "Path | BinaryIO":
-    """Return the backup's file or stdout. Reject a directory name, and a terminal as stdout."""
+    """Return the path to save a backup to, or stdout for `-`. Reject a directory or a terminal."""
     if name.endswith("/"):
         raise typer.BadParameter(f"{name} is a directory; give a file name for the backup")
     if name != "-":
@@ -140,11 +140,11 @@ def _ask(settings: Settings, file: "Path | BinaryIO", *, serializable: bool) -> 
 
 
 def _require_majority(kv: "Client") -> None:
-    """Raise NoQuorum within the default timeout, which is much shorter than a backup's."""
+    """Raise NoQuorum within seconds if there is no quorum, instead of after the backup timeout."""
     from kvraft_client.errors import NoQuorum  # noqa: PLC0415
 
     try:
-        kv.get("any")  # whether the key exists does not matter
+        kv.get("any")  # any linearizable read shows whether the cluster has a quorum
     except NoQuorum as error:
         error.args = (f"{error}; use --serializable to back up one node's local state",)
         raise

@@ -1,4 +1,4 @@
-"""`kvraft status`: the nodes of a cluster, and their warnings."""
+"""`kvraft status`: show the state and the warnings of each node in a cluster."""
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,7 +20,7 @@ COLUMNS = (
     "name", "endpoint", "role", "term", "commit", "revision", "keys", "store", "disk free",
     "TLS until", "note",
 )  # fmt: skip
-"""The table's columns, which fit the default width even with TLS. `-o json` has all values."""
+"""Columns of the status table, chosen to fit into 100 characters. `-o json` prints all fields."""
 LEFT_OUT = ("commit", "revision", "term", "keys")
 """Columns that are dropped, in this order, when the terminal is too narrow."""
 
@@ -47,7 +47,6 @@ def status(settings: Settings) -> None:
 
 
 def require_answer(nodes: Sequence[NodeStatus]) -> None:
-    """Exit with status 1 if no node has responded."""
     if all(node.error is not None for node in nodes):
         absence = absence_of(",".join(node.endpoint for node in nodes))
         raise failure("error: no endpoint responded" + (f": {absence}" if absence else ""))
@@ -62,7 +61,7 @@ def members_told(nodes: Iterable[NodeStatus]) -> NodeStatus | None:
 
 
 def _tell_members(nodes: Iterable[NodeStatus]) -> None:
-    """Print the members during a membership change, as new members may not be in the endpoints."""
+    """Print the member list if the cluster has learners or an even number of voters."""
     node = members_told(nodes)
     if node is None:
         return
@@ -77,7 +76,7 @@ def _tell_members(nodes: Iterable[NodeStatus]) -> None:
 
 
 def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
-    """Print the version in use, if an upgrade is pending."""
+    """Print the cluster's data format version if an upgrade of that format is pending."""
     waiting = [node for node in nodes if node.upgrade_waits_for]
     if waiting:
         lines = dict.fromkeys(line for node in waiting for line in node.upgrade_waits_for)
@@ -86,9 +85,9 @@ def _tell_upgrade(nodes: Iterable[NodeStatus]) -> None:
 
 
 def named_problems(nodes: Sequence[NodeStatus]) -> Iterator[str]:
-    """Yield each warning once, prefixed with the reporting nodes unless its text names one.
+    """Yield each distinct warning, prefixed with the affected nodes unless the text names a node.
 
-    An unreachable node's warnings come from its peers, and may explain why it is unreachable.
+    The warnings of an unreachable node are taken from the status responses of its peers.
     """
     said = [(node.name or node.endpoint, node.problems) for node in nodes]
     answered = {node.name for node in nodes}
@@ -109,7 +108,7 @@ def warn(problems: Iterable[str]) -> None:
 
 
 def node_json(node: NodeStatus) -> dict[str, Any]:
-    """Return a node's status as JSON. An unreachable node has an `error` and no figures."""
+    """Return a node's status as JSON. For an unreachable node, the JSON has an `error` field."""
     identity = {"name": node.name, "endpoint": node.endpoint, "role": node.role}
     if node.error is not None:
         figures = ("leader", "term", "commit", "applied", "revision")
@@ -124,7 +123,7 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
         "last_index": node.last_index,
         "durable_index": node.durable_index,
         "snapshot_index": node.snapshot_index,
-        "cluster_id": f"{node.cluster_id:016x}",  # too large for a JSON number
+        "cluster_id": f"{node.cluster_id:016x}",  # 64 bits would lose precision as a JSON number
         "cluster_name": node.cluster_name or None,
         "disk_id": node.disk_id,
         "cluster_time_ms": node.cluster_time_ms,
@@ -159,7 +158,6 @@ def node_json(node: NodeStatus) -> dict[str, Any]:
 
 
 def print_nodes(nodes: Sequence[NodeStatus]) -> None:
-    """Print a table of nodes without empty columns, then the errors of unreachable nodes."""
     columns = zip(COLUMNS, *map(_node_row, nodes), strict=True)
     shown = [each for each in columns if any(cell is not None for cell in each[1:])]
     for name in LEFT_OUT:
@@ -195,7 +193,7 @@ def _note_cell(node: NodeStatus) -> str | None:
     """Return why the node does not vote or has no quorum, or None if the node is healthy."""
     if node.name in node.learners:
         return "no vote yet"
-    # Nodes of older versions also report no voters, but unlike joining nodes they have peers.
+    # A joining node reports no voters and no peers. Older releases report peers but no voters.
     is_joining = node.role == "rejoining" and not node.voters and not node.peers
     if is_joining or (node.voters and node.name not in node.voters):
         return "no member yet"

@@ -48,7 +48,7 @@ def naming_option(option: str) -> Iterator[None]:
 def reporting_false_condition(
     settings: Settings, when: Condition | None, key: str | None
 ) -> Iterator[None]:
-    """If the condition is false, print the false clause and the current entries; exit status 2."""
+    """If a write's condition is false, print the false clause and its keys; exit with status 2."""
     try:
         yield
     except ConditionFailed as failed:
@@ -62,7 +62,7 @@ def reporting_false_condition(
 
 
 def note_if_earlier(answer: Replayable | Conflict) -> None:
-    """Print a note if the result was replayed for an idempotency key, so nothing was written."""
+    """Tell the user if a reused idempotency key returned a stored result instead of writing."""
     if answer.replayed:
         note(EARLIER)
 
@@ -80,7 +80,6 @@ def clauses_of(condition: Condition | None) -> list[Clause]:
 
 
 def clause_text(clauses: list[Clause], index: int, key: str | None) -> str | None:
-    """Return a clause as text, or None if the command does not know the condition."""
     if index >= len(clauses):
         return None
     from kvraft_client.text import format_condition  # noqa: PLC0415 - loads the parser
@@ -102,7 +101,6 @@ def unmet_json(unmet: Unmet, when: Condition | None, key: str | None) -> dict[st
 
 
 def print_unmet(unmet: Unmet, when: Condition | None, key: str | None) -> None:
-    """Print the false clause on stderr, then the current entries."""
     clauses = clauses_of(when)
     blamed = clause_text(clauses, unmet.clause, key) or f"clause {unmet.clause}"
     typer.echo(f"condition false: {printable(blamed.encode())}", err=True)

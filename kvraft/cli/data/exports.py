@@ -37,7 +37,7 @@ class _Form(Enum):
     CONSUL = auto()
     """The key is text; the value is base64 or null."""
     ETCD = auto()
-    """Key and value are base64, and omitted if empty. kvraft's protobuf JSON is the same."""
+    """Key and value are base64, and omitted if empty. kvraft's protobuf JSON uses this form too."""
     KVRAFT = auto()
     """Key and value are text, or base64 in `key_base64` and `value_base64`."""
 
@@ -45,7 +45,7 @@ class _Form(Enum):
 class _Entry(NamedTuple):
     key: bytes
     may_lack_value: bool
-    """Whether the value may have been omitted: etcd writes an empty value in the same way."""
+    """Whether the value is absent from an etcd export, where it may be empty or not exported."""
 
 
 @dataclass
@@ -58,9 +58,9 @@ class Export:
     flagged: int = 0
     """Number of keys that had Consul flags."""
     is_partial: bool = False
-    """Whether the source had more keys than the file contains."""
+    """Whether the export was truncated, for example by a limit on the number of keys."""
     valueless: set[bytes] = field(default_factory=set)
-    """Keys that may come from `etcdctl get --keys-only`. Their `values` are empty."""
+    """Keys whose values may be missing because the file was made by `etcdctl get --keys-only`."""
 
 
 def read(path: Path) -> Export:
@@ -80,8 +80,8 @@ def read(path: Path) -> Export:
     export = Export()
     listings = [_add_all(export, document) for document in _documents(text)]
     whole_file = [entry for listing in listings for entry in listing]
-    # One non-empty value proves that a listing includes values. A listing of one key proves little,
-    # so it is judged together with the rest of the file.
+    # Detect exports made with --keys-only, in which every value is empty. A JSON document with only
+    # one key may really have an empty value, so it is checked together with the whole file.
     for listing in (whole_file, *(each for each in listings if len(each) > 1)):
         if all(entry.may_lack_value for entry in listing):
             export.valueless.update(entry.key for entry in listing)
@@ -103,7 +103,7 @@ def _documents(text: str) -> Iterator[Any]:
 
 
 def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
-    """Add the keys of one document: a list of entries, an object with such a list, or one entry."""
+    """Add the keys of one JSON document to the export, and return the document's entries."""
     within = None
     entries = document
     if isinstance(document, dict):
@@ -111,7 +111,7 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
         if within is None and set(document) <= {"header", "count"} and document:
             if document.get("count") not in _UNSET:
                 raise ExportError("the file has only a count of keys: export without count_only")
-            entries = []  # etcd found no key
+            entries = []  # etcd omits the list if no key matched
         else:
             entries = [document] if within is None else document[within]
         export.is_partial |= any(document.get(name) for name in ("more", "next", "folders"))
@@ -146,7 +146,6 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
 
 
 def _form_of(entry: Any, within: str | None) -> _Form | None:
-    """Return the entry's encoding, or None if the encoding is unknown."""
     if not isinstance(entry, dict):
         return None
     if {"flags", "Flags"} & entry.keys():
@@ -159,7 +158,6 @@ def _form_of(entry: Any, within: str | None) -> _Form | None:
 
 
 def _part(fields: dict[str, Any], name: str) -> bytes | None:
-    """Return the key or the value of an entry of `kvraft list -o json`; None if it is missing."""
     if f"{name}_base64" in fields:
         return _decoded(f"a {name}", fields[f"{name}_base64"])
     return _text(f"a {name}", fields[name]) if name in fields else None

@@ -26,9 +26,9 @@ STDIN = Path("/dev/stdin")
 OPERATIONS = 256
 """Maximum keys per transaction, which is the store's limit."""
 BYTES = 1 << 20
-"""Maximum bytes per transaction, unless a single key is larger. The request limit is 1.5 MiB."""
+"""Maximum bytes per transaction, below the 1.5 MiB request limit. A larger entry is sent alone."""
 PAGE = 1_000
-"""Page size when existing keys are compared. Each page starts at the next key to import."""
+"""Number of stored keys to read per request when the file is compared with the store."""
 SHOWN = 5
 """Maximum number of keys that a message lists. `-o json` lists all keys."""
 
@@ -105,11 +105,11 @@ class Importer:
         self._overwrite, self._skips = overwrite, skips
         self.loaded = self.same = 0
         self.new, self.different = self._compared(sorted(values))
-        """Keys that the store lacks, and keys that have a different value in the store."""
+        """The file's keys that are not in the store, and its keys whose stored value differs."""
 
     @property
     def is_refused(self) -> bool:
-        """Whether some values differ, and neither --overwrite nor --skip-existing was given."""
+        """Whether the import must stop: stored values differ, and no option resolves that."""
         return bool(self.different) and not (self._overwrite or self._skips)
 
     @property
@@ -117,7 +117,7 @@ class Importer:
         return sorted(self.new + self.different) if self._overwrite else self.new
 
     def load(self, advance: Callable[[int, str], None]) -> None:
-        """Write the keys in batched transactions, and call `advance` after each batch."""
+        """Write the keys in batched transactions, and report progress after each batch."""
         for keys in self._chunks():
             self._write(keys)
             if self.is_refused:
@@ -128,7 +128,7 @@ class Importer:
         chunk: list[bytes] = []
         size = 0
         for key in self.writes:
-            more = 2 * len(key) + len(self._values[key])  # the key is also in the condition
+            more = 2 * len(key) + len(self._values[key])  # the condition repeats each key
             if chunk and (len(chunk) == OPERATIONS or size + more > BYTES):
                 yield chunk
                 chunk, size = [], 0
@@ -138,7 +138,7 @@ class Importer:
             yield chunk
 
     def _write(self, keys: Sequence[bytes]) -> None:
-        """Write keys if they are still absent. If another client wrote one, compare again."""
+        """Write a batch. If another client created some of its keys, retry with the absent keys."""
         from kvraft_client.operations import put  # noqa: PLC0415 - loads gRPC
 
         while keys:
@@ -153,7 +153,7 @@ class Importer:
                 return
 
     def _compared(self, keys: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Return the absent keys and the keys with a different value. `keys` must be sorted."""
+        """Return which of the sorted `keys` are not in the store, and which have another value."""
         new, different, at = [], [], 0
         while at < len(keys):
             found, last, count = {}, keys[-1], 0
@@ -185,7 +185,6 @@ def _read(file: str) -> Export:
 
 
 def _no_values(file: str, keys: Collection[bytes]) -> str:
-    """Return the error message for keys whose values the export may have omitted."""
     subject = f"{len(keys)} keys have" if len(keys) > 1 else f"{printable(min(keys))} has"
     return (
         f"{file}: {subject} no value, as in the output of `etcdctl get --keys-only`: "

@@ -130,7 +130,7 @@ def invariant_json(invariant: Invariant) -> dict[str, Any]:
 
 
 def _named(key: str | None, prefix: str | None) -> tuple[str | None, str | None]:
-    """Treat a name that ends in `*` as a prefix, because `invariant list` prints prefixes so."""
+    """Treat a name that ends in `*` as a prefix, which is how `invariant list` prints prefixes."""
     if key is not None and key.endswith("*"):
         return None, prefix_of(key)
     return key, None if prefix is None else prefix_of(prefix)

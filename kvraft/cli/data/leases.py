@@ -69,7 +69,7 @@ def revoke(
 
 @app.client_command("show", "kvraft lease show 17 -o json")
 def show(settings: Settings, lease_id: LeaseId) -> None:
-    """Show the remaining time of a lease (a lower bound) and its keys."""
+    """Show the keys of a lease, and the minimum time that remains until the lease expires."""
     with settings.client() as kv:
         lease = kv.leases.describe(lease_id)
     if settings.as_json:

@@ -24,9 +24,9 @@ _KEPT, _DETACHED = {"keep_lease": True}, {"keep_lease": False}
 
 
 def parse_operation(text: str, values: Values, forms: Sequence[str]) -> Operation:
-    """Parse an operation, or raise an InvalidRequest that lists the valid `forms`.
+    """Parse one operation of `kvraft txn`, or raise InvalidRequest with the expected syntax.
 
-    A key or value `:name` is replaced by `values[name]`, if that exists.
+    A placeholder such as `:name` in a key or value is replaced by `values[name]`, if it is defined.
     """
     words = words_of(text)
     operation = _Parser(values).operation(words)
@@ -44,7 +44,6 @@ class _Parser:
         self._values = values
 
     def operation(self, words: list[str]) -> Operation | None:
-        """Return the operation, or None if the words match no valid form."""
         match words:
             case ["put" | "update", _, _, *_]:
                 return self._write(words)
@@ -81,7 +80,6 @@ class _Parser:
         return None
 
     def _attachment(self, words: list[str]) -> dict[str, Any] | None:
-        """Return the lease options in these words as keyword arguments, or None if invalid."""
         match words:
             case []:
                 return {}
@@ -96,7 +94,7 @@ class _Parser:
         return None
 
     def _update(self, key: str, actions: list[str], **attached: Any) -> Operation:
-        """Parse an update; `--set` is optional before an action, as in `kvraft update`."""
+        """Parse the actions of an update, such as `value += 1`. Each may be preceded by `--set`."""
         from kvraft_client.text import parse_action  # noqa: PLC0415 - loads the parser
 
         parsed = [
@@ -119,7 +117,7 @@ def _number(kind: type[int] | type[float], word: str) -> float:
 
 
 _QUOTED = re.compile(r"""(?:'[^']*'|"(?:[^"\\]|\\.)*"|\\[\s'"])+""", re.DOTALL)
-"""A completely quoted word."""
+"""Matches a word that is entirely enclosed in quotes."""
 _PLAIN = re.compile(r"""(?:[^\s'"\\]|\\[\s'"])+""")
 """A word without quotes; a backslash may precede a space or a quote."""
 
@@ -149,7 +147,7 @@ def _next(lexer: shlex.shlex, text: str) -> str | None:
 
 
 def _intended_word(written: str, read: str) -> str:
-    """Return the intended word, given its original text and the result of shell parsing."""
+    """Return a word as the shell would parse it, except that unquoted JSON is kept as written."""
     if _QUOTED.fullmatch(written) or _PLAIN.fullmatch(written):
         return read
     if _is_json(written):

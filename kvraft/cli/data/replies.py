@@ -79,7 +79,7 @@ def entry_line(entry: Entry | None) -> str:
 
 
 def reply_json(reply: Reply | None) -> Any:
-    """Return a mutation's result as JSON, in the format of the command that made it."""
+    """Return a write's result as the JSON that the original command would have printed."""
     match reply:
         case Entry():
             return entry_json(reply)

@@ -87,28 +87,28 @@ def watch(
 
 
 def _exit_at_once(_number: int, _frame: FrameType | None) -> None:
-    """Exit immediately; every printed line has already been flushed.
+    """Exit on Ctrl-C without raising KeyboardInterrupt. All output has already been flushed.
 
-    A finaliser may swallow a KeyboardInterrupt. Raised inside gRPC's call bookkeeping, the
-    exception can also make closing the channel hang forever (seen with gRPC 1.85).
+    A finalizer could swallow the exception. If the exception is raised inside gRPC, closing the
+    channel can also hang forever (seen with gRPC 1.85).
     """
     os._exit(0)
 
 
 def _exit_when_unread(output: int) -> None:
-    """Exit when the reader closes the output, as in `kvraft watch KEY | head -1`.
+    """Exit when the reader closes the output pipe, as in `kvraft watch KEY | head -1`.
 
-    A write would fail only at the next change, which may never come.
+    Otherwise the command would notice the closed pipe only when it prints the next event.
     """
     poll = select.poll()
     poll.register(output, 0)
-    gone = select.POLLERR | select.POLLHUP  # pipes report POLLERR, Node.js's sockets POLLHUP
+    gone = select.POLLERR | select.POLLHUP  # a closed pipe sets POLLERR, a socket POLLHUP
     if any(state & gone for _, state in poll.poll()):
         os._exit(1)
 
 
 def _begin(wanted: "Callable[..., Watch]", settings: Settings, given: int | None) -> int:
-    """Return the first revision to watch. Fail if no node responds, as the watch would hang."""
+    """Return the watch's start revision. Fail if no node responds, instead of retrying forever."""
     from kvraft_client.config import DEFAULT_TIMEOUT_S  # noqa: PLC0415 - loads gRPC
 
     patience_s = settings.timeout or DEFAULT_TIMEOUT_S
@@ -138,7 +138,6 @@ def event_json(event: "Event") -> dict[str, Any]:
 
 
 def event_line(event: "Event") -> str:
-    """Format an event as: revision, type, key, value, cause, previous value."""
     value = f" {printable(event.entry.value)}" if event.type == "put" else ""
     cause = "" if event.cause == "request" else f" ({event.cause})"
     before = "" if event.previous is None else f" (was {printable(event.previous.value)})"

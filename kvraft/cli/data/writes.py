@@ -172,7 +172,7 @@ def delete(
     with named_values(text, number) as values:
         when = condition_of(condition, named, values)
     with settings.client() as kv, reporting_false_condition(settings, when, named):
-        remove: Callable[..., int]  # for a single key, the result is whether the key existed
+        remove: Callable[..., int]  # deleting a single key returns True if the key existed
         if key is None:
             remove = partial(kv.delete_range, start, end)
         else:

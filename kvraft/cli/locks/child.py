@@ -14,32 +14,32 @@ from kvraft.cli.locks.descendants import ARE_VISIBLE, Descendant, descendants_of
 NOT_FOUND, NOT_STARTED = 127, 126
 """A shell's exit statuses for a command that does not exist or cannot be executed."""
 POLL_S = 0.05
-"""Polling interval for the exit of the command's descendants, which send no notification."""
+"""Interval for checking whether the command's descendants have exited, which no signal reports."""
 TERMINAL_SIGNALS = frozenset({signal.SIGINT, signal.SIGQUIT})
 """Signals that a terminal sends to all processes in its foreground group."""
 COMMAND_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
-"""Signals forwarded only to the command, because they would kill most of its descendants."""
+"""Signals that are forwarded to the command, but not to its descendants, which they would kill."""
 FORWARDED = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGHUP, *COMMAND_SIGNALS)
 
 
 class Child:
     """A child process and its descendants.
 
-    Without a terminal, the child gets its own process group. With a terminal, the child shares our
-    group, because a background group would be stopped when it prompts for a password. The terminal
-    then sends Ctrl-C and Ctrl-Z to both processes.
+    Without a terminal, the child gets its own process group. With a terminal, the child stays in
+    this process's foreground group, so that it can prompt for a password. The terminal then sends
+    Ctrl-C and Ctrl-Z to both processes.
     """
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         """Start the command, or raise OSError."""
         has_group = not _has_terminal()
         self._unrelated = frozenset(descendants_of(os.getpid()))
-        """Children inherited through exec, as in `service & exec kvraft lock ...`."""
+        """Existing children that must not be signalled, as in `service & exec kvraft lock ...`."""
         self._process = subprocess.Popen(  # noqa: S603 - runs the user's command
             command,
             env=environment,
             process_group=0 if has_group else None,
-            close_fds=False,  # needed for `kvraft lock NAME -- diff <(a) <(b)`
+            close_fds=False,  # the command may use inherited descriptors, as in `diff <(a) <(b)`
         )
         self._group = self._process.pid if has_group else None
 
@@ -67,7 +67,7 @@ class Child:
             if pid == self._process.pid:
                 break
         self._process.returncode = os.waitstatus_to_exitcode(status)
-        # If the pipe is full, its reader will wake up anyway.
+        # Wake up the waiting thread. If the pipe is full, that thread will wake up anyway.
         with suppress(BlockingIOError):
             os.write(pipe, b"\0")
 
@@ -81,16 +81,16 @@ class Child:
             self._send_all(number, descendants_of(self._process.pid))
 
     def end(self, left_s: Callable[[], float]) -> None:
-        """Send SIGTERM to the command and its descendants, then SIGKILL when `left_s()` is 0.
+        """Send SIGTERM to the command and its descendants, then SIGKILL after the grace period.
 
-        Another thread must be in `wait`. Orphans outside the command's process group are found only
-        inside `adopting_orphans`.
+        Another thread must be blocked in `wait()`. Orphaned descendants outside the command's
+        process group are found only within an `adopting_orphans()` block.
         """
         known = self._processes()
         self._send_all(signal.SIGTERM, known)
         while (wait_s := min(POLL_S, left_s())) > 0:
             time.sleep(wait_s)
-            if not any(each.is_alive() for each in known):  # cheaper than scanning /proc
+            if not any(each.is_alive() for each in known):  # avoids a full scan of /proc
                 known = self._processes()
                 if not known and not self._may_have_others():
                     break
@@ -101,11 +101,10 @@ class Child:
             killed.update(started)
 
     def _processes(self) -> list[Descendant]:
-        """Return the command and all descendants that can be found."""
         return descendants_of(os.getpid(), excluding=self._unrelated)
 
     def _may_have_others(self) -> bool:
-        """Return whether the command, or an invisible process in its group, is still running."""
+        """Return whether the command still runs, or, without /proc, any process in its group."""
         if self._process.returncode is None:
             return True
         if ARE_VISIBLE or self._group is None:
@@ -119,7 +118,7 @@ class Child:
         return True
 
     def _send_all(self, number: int, others: Sequence[Descendant]) -> None:
-        """Signal each process once. The command comes first, as it may start more processes."""
+        """Signal each process once, starting with the command so that it spawns no new children."""
         if self._group is None:
             self._send_to_command(number)
         else:
@@ -130,7 +129,7 @@ class Child:
                 each.signal(number, except_in_group=self._group)
 
     def _send_to_command(self, number: int) -> None:
-        # `Popen.send_signal` could reap the process, and `_tell_end` would lose the exit status.
+        # Avoid `Popen.send_signal`, which may reap the process and so discard its exit status.
         if self._process.returncode is None:
             with suppress(ProcessLookupError, PermissionError):  # the command may run under `sudo`
                 os.kill(self._process.pid, number)
@@ -146,7 +145,7 @@ def _has_terminal() -> bool:
 
 
 class Signals:
-    """A signal exits this process while it waits for the lock, and later goes to the command."""
+    """Handles signals: exits while waiting for the lock, and later forwards them to the command."""
 
     def __init__(self) -> None:
         self.is_waiting = True
@@ -154,7 +153,7 @@ class Signals:
         self._early: list[int] = []
 
     def take(self, number: int, _frame: FrameType | None) -> None:
-        if self.is_waiting:  # closing the connection cancels the lock request
+        if self.is_waiting:  # exiting closes the connection, which cancels the wait for the lock
             os._exit(128 + number)
         if self._child is None:
             self._early.append(number)
@@ -169,9 +168,9 @@ class Signals:
 
 @contextmanager
 def forwarded_signals() -> Iterator[Signals]:
-    """Install the `Signals` handlers for the duration of the block."""
+    """Handle and forward termination signals for the duration of the `with` block."""
     signals = Signals()
-    # If SIGCHLD was inherited as ignored, the kernel would discard the command's exit status.
+    # Reset SIGCHLD: if the parent ignored it, the kernel would discard the command's exit status.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # Ignored signals, as under `nohup`, stay ignored for the command too.
     heeded = [each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN]

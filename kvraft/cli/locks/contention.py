@@ -61,7 +61,7 @@ def _live(kv: "Client", limit: int, interval_s: float) -> None:
     from rich.live import Live  # noqa: PLC0415
 
     def exit_at_once(*_signal: object) -> None:
-        # An exception during a gRPC call can make closing its channel hang.
+        # Exit directly, because a KeyboardInterrupt in a gRPC call can make the channel hang.
         live.stop()
         sys.stdout.flush()
         os._exit(0)
@@ -83,7 +83,6 @@ def _tables(seen: Contention) -> Any:
 
 
 def _parts(seen: Contention) -> Iterator[tuple[Sequence[str], list[Sequence[Any]]]]:
-    """Yield the columns and rows of three tables: keys, lock statistics and lock holders."""
     yield KEY_COLUMNS, [_key_row(each) for each in seen.keys]
     yield LOCK_COLUMNS, [_lock_row(each) for each in seen.locks]
     yield HOLDER_COLUMNS, [_holder_row(each) for each in seen.locks]

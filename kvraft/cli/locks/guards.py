@@ -79,7 +79,10 @@ def remove_guard(
 
 @app.client_command("list", "kvraft guard list -o json")
 def list_guards(settings: Settings) -> None:
-    """List all guards; `-o json` prints {"guards": [...]}, with a null `lock` for --per-key."""
+    """List the prefixes that only a lock's holder may write.
+
+    `-o json` prints {"guards": [...]}. `lock` is null for a guard that was set with --per-key.
+    """
     with settings.client() as kv:
         found = kv.guards()
     if settings.as_json:

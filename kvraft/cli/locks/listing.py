@@ -45,7 +45,7 @@ def lock_json(lock: LockDescription) -> dict[str, Any]:
 
 
 def lock_request_json(place: LockPlace) -> dict[str, Any]:
-    """Return a lock request as JSON. A waiter's `token` is null."""
+    """Return a lock's holder or waiter as JSON. A waiter has no fencing token yet."""
     return {
         "place": place.place,
         **bytes_json("owner", place.owner),
@@ -57,7 +57,6 @@ def lock_request_json(place: LockPlace) -> dict[str, Any]:
 
 
 def _rows(lock: LockDescription) -> list[tuple[Any, ...]]:
-    """Return a row per holder and waiter. The first row has the lock's name and queue length."""
     rows: list[tuple[Any, ...]] = []
     for place in (*lock.holders, *lock.waiters):
         first = not rows

@@ -59,7 +59,7 @@ Grace = Annotated[
 
 
 class LockPage(Page):
-    """Warns when options after COMMAND were parsed by kvraft because `--` is missing."""
+    """Warns if `--` is missing, so that kvraft has taken options that were meant for COMMAND."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         words = [*args]
@@ -101,7 +101,7 @@ def lock(
     writes with `--fence "$KVRAFT_LOCK=$KVRAFT_FENCE"`, the store rejects its writes once the lock
     is lost, even if this process was killed or paused.
     """
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # we report lock loss
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # avoid duplicate logs
     if settings.timeout is not None and wait is None:
         note("--timeout does not limit the wait for the lock; use --wait")
     grace_s = grace_period(grace, ttl)
@@ -142,5 +142,5 @@ def _refuse_own(kv: "Client", name: str) -> None:
     token = os.environ.get("KVRAFT_FENCE", "")
     if os.environ.get("KVRAFT_LOCK") != name or not token.isdecimal():
         return
-    if kv.check_fence(name, int(token)):  # the variables may be stale
+    if kv.check_fence(name, int(token)):  # the inherited fencing token may be outdated
         raise AlreadyHeld(f"{name!r} is already held by the enclosing kvraft lock command")

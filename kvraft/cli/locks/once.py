@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from kvraft_client.lock_values import JobState
 
 WAIT_TTLS = 1.5
-"""Default wait for the job's lock, in TTLs: long enough for a dead holder's lease to expire."""
+"""Default wait for the job's lock, as a multiple of the TTL, so a dead holder's lease expires."""
 POLL_S = 1.0
-"""Interval at which a waiting machine checks whether the lock's holder has started this run."""
+"""Interval at which a waiting machine checks whether another machine has started the same run."""
 
 
 class Period(StrEnum):
@@ -49,7 +49,7 @@ _FORMS = {
 
 
 _KEEP_S = {Period.minute: 86_400.0, Period.hour: 86_400.0}
-"""Retention of run records for frequent jobs. Records of other periods are kept permanently."""
+"""Seconds to keep the records of per-minute and hourly runs. Other records are kept permanently."""
 
 
 class CommandFailed(Exception):  # noqa: N818 - `kvraft runs` shows this name
@@ -115,7 +115,7 @@ def once(
     the lock can pass to another machine.
     """
     key = _key_of(per, timezone, one)
-    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # we report lock loss
+    logging.getLogger("kvraft_client").addHandler(logging.NullHandler())  # avoid duplicate logs
     _require_executable(command)
     grace_s = grace_period(grace, ttl)
     wait_s = WAIT_TTLS * ttl if wait is None else wait
@@ -156,7 +156,7 @@ def _require_executable(command: list[str]) -> None:
 def _attempt(
     kv: "Client", job: "Once", run: Callable[["Lock"], int], *, retry: bool
 ) -> "JobState | None":
-    """Run the job if it is due and its lock is free. Return its state, or None if still due.
+    """Try once to run the job. Return the run's state, or None if the run has yet to happen.
 
     Raises typer.Exit if the command ran on this machine and failed.
     """
@@ -167,12 +167,12 @@ def _attempt(
         with job:
             if job:
                 status = run(job.lock)
-                if status:  # the error marks the run as failed
+                if status:  # raising inside the `with` block records the run as failed
                     raise CommandFailed(f"exit status {status}")  # noqa: TRY301
     except CommandFailed:
         raise typer.Exit(status) from None
     except LockTimeout:
-        # All runs of a job share one lock, so only the run record shows if this run has started.
+        # The lock's holder may be running another period, so check this period's record.
         record = kv.get(job.marker)
         state = None if record is None else state_of(kv, record)
         return None if retry and state in ("failed", "crashed") else state
@@ -180,7 +180,6 @@ def _attempt(
 
 
 def _key_of(per: Period | None, timezone: str | None, one: str | None) -> str:
-    """Return the run's key: the current period for --per, or the value of --for."""
     if per is not None and one is None:
         return period_key(per, datetime.now(UTC), UTC if timezone is None else _zone(timezone))
     if per is not None or one is None:
@@ -191,7 +190,7 @@ def _key_of(per: Period | None, timezone: str | None, one: str | None) -> str:
 
 
 def period_key(per: Period, now: datetime, zone: tzinfo) -> str:
-    """Return the name of the period in `zone` that contains `now`.
+    """Return the name of the current period, such as `2026-03-01` for a day in time zone `zone`.
 
     Minutes and hours are named after their start in UTC, because their local names occur twice when
     daylight saving time ends.

@@ -1,9 +1,9 @@
 """Frequent lease renewals for a command that runs under a lock.
 
-The command is stopped one grace period before its lease can expire, so the end of an outage must be
-detected within a fraction of a second. The client's own renewals are too infrequent for that, and
-an existing connection may need seconds to recover, because TCP and gRPC both back off. The client's
-renewals remain as a fallback, for example on very slow links.
+The command is stopped shortly before its lease can expire. To survive an outage, the lease must
+therefore be renewed as soon as the cluster is back. The client library renews too rarely for that,
+and its connections may need seconds to recover, because TCP and gRPC both back off. The library's
+renewals continue as a fallback, for example on very slow links.
 """
 
 import threading
@@ -17,11 +17,11 @@ from kvraft_client.errors import KvraftError
 from kvraft_client.rpc import KEEP_ALIVE
 
 RENEWALS_PER_TTL = 20
-"""With the default TTL and grace period, the command is stopped 4.5 s after the last renewal. A
-renewal interval of 0.5 s and an outage of 3 s leave 1 s for reconnecting.
+"""Number of lease renewals per TTL. By default, the lease is renewed every 0.5 s, and the command
+is stopped 4.5 s after the last renewal. An outage of 3 s therefore leaves 1 s for reconnecting.
 """
 INTERVAL_MIN_S, INTERVAL_MAX_S = 0.2, 5.0
-"""Bounds of the renewal interval: each renewal costs a log entry, but retries must come soon."""
+"""Bounds of the lease renewal interval, which trade Raft log entries against recovery time."""
 ATTEMPT_S = 2.5
 """Timeout of one renewal: enough to give up on an unresponsive endpoint and reach another."""
 
@@ -38,7 +38,7 @@ class FrequentRenewals:
         self._stopping = threading.Event()
         self._lock = threading.Lock()
         self._idle: Caller | None = lease.caller
-        """The connections that carried the last successful renewal, or None while in use."""
+        """The connection pool that last renewed the lease, or None while a renewal is using it."""
         self._opened: set[Caller] = set()
         """Connections that this object opened and must close."""
         self._scheduler = threading.Thread(target=self._schedule, daemon=True)
@@ -64,7 +64,6 @@ class FrequentRenewals:
             due_in_s = max(0.0, due_at - self._lease.caller.now())
 
     def _take(self) -> Caller:
-        """Take the idle connections, or open new connections."""
         with self._lock:
             caller, self._idle = self._idle, None
             if caller is None:
@@ -79,7 +78,7 @@ class FrequentRenewals:
         except KvraftError:
             self._close(caller)
             return
-        # New connections accept any cluster, so ignore a response from the wrong cluster.
+        # A new connection does not verify the cluster ID, so ignore responses from other clusters.
         if answer.result.header.cluster_id != self._lease.cluster_id:
             self._close(caller)
             return
@@ -90,7 +89,6 @@ class FrequentRenewals:
             self._close(previous)
 
     def _close(self, caller: Caller) -> None:
-        """Close connections, unless they belong to the lease's own client."""
         with self._lock:
             if caller not in self._opened:
                 return

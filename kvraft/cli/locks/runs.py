@@ -1,4 +1,4 @@
-"""`kvraft runs list|settle|repeat`: unfinished runs of once-only jobs and calls."""
+"""`kvraft runs`: list and resolve unfinished runs of jobs and functions that must run only once."""
 
 import json
 from typing import TYPE_CHECKING, Annotated, Any
@@ -54,7 +54,7 @@ def settle(
         str, typer.Option(help="The result that later calls receive, as JSON.", metavar="JSON")
     ] = "null",
 ) -> None:
-    """Mark a run as done, so that it is not repeated and later calls receive --answer."""
+    """Mark an unfinished run as done. Later calls with its key return the value of --answer."""
     try:
         given = json.loads(answer)
     except ValueError as error:
@@ -67,7 +67,7 @@ def settle(
 
 @app.client_command("repeat", "kvraft runs repeat charge order-17")
 def repeat(settings: Settings, name: Name, key: Key) -> None:
-    """Mark a run as having had no effect, so that the next call or machine repeats it."""
+    """Declare that an unfinished run had no effect, so that the next attempt runs it again."""
     with settings.client() as kv:
         runs = _runs(kv)
         runs.repeat(_one(runs, name, key))

@@ -21,9 +21,9 @@ LOST = 76
 GRACE_S = 5.0
 """Default time between SIGTERM and SIGKILL."""
 POLL_S = 0.25
-"""Longest wait between clock readings, because timed waits do not count system suspend."""
+"""Interval for rechecking the lease deadline, because timeouts pause during system suspend."""
 FIRST_RENEWAL_POLL_S = 0.005
-"""Polling interval for the first renewal, which delays the start of the command."""
+"""Polling interval while the command's start waits for the first lease renewal."""
 
 
 def grace_period(grace: float | None, ttl: float) -> float:
@@ -51,7 +51,6 @@ def not_started(command: list[str], error: OSError) -> int:
 
 
 def _why_not(command: list[str], error: OSError) -> str | None:
-    """Explain a start failure. FileNotFoundError has several possible causes."""
     if isinstance(error, FileNotFoundError) and shutil.which(command[0]):
         return "the interpreter named in the script's first line does not exist"
     if isinstance(error, FileNotFoundError) and " " in command[0] and len(command) == 1:
@@ -70,7 +69,7 @@ class SupervisedCommand:
         self._was_stopped = False
 
     def status(self, command: list[str], signals: Signals) -> int:
-        """Run the command and return its exit status. Raise LockLost if lost before the start."""
+        """Run the command and return its exit status. Raise LockLost if the lock is gone."""
         from kvraft.cli.locks.renewals import FrequentRenewals  # noqa: PLC0415 - loads gRPC
 
         granted_before = self._now()
@@ -92,10 +91,10 @@ class SupervisedCommand:
             return status
 
     def _wait_for_renewal(self, sent_after: float) -> None:
-        """Wait until a renewal confirms the grant, or the lock is lost.
+        """Wait for the first lease renewal after the lock was granted, or until the lock is lost.
 
-        The store may withdraw an unconfirmed grant long before the lease expires. After a wait in
-        the lock's queue, a third of the lease may also have elapsed.
+        Without that renewal, the store may revoke the lock long before the lease expires. Up to a
+        third of the lease may also have elapsed while this process waited for the lock.
         """
         while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
             self._held.lost.wait(FIRST_RENEWAL_POLL_S)

@@ -23,7 +23,7 @@ from kvraft.cli.ui.output import print_json, print_table, progress_bar
 from kvraft_client.errors import KvraftError
 
 CALLERS_MAX = 4_096
-"""With more callers, this single-threaded process would be the bottleneck."""
+"""Maximum number of concurrent callers. With more, the benchmark client would be the bottleneck."""
 WARM_S = 0.5
 """Longest warm-up before each measurement, to open connections and fill caches."""
 SHARES = {"p50_ms": 0.5, "p95_ms": 0.95, "p99_ms": 0.99}
@@ -150,7 +150,7 @@ def _numbers(text: str) -> list[int]:
 async def _measure(
     settings: Settings, plan: Sequence[tuple[str, int]], seconds: float, rows: list[Row]
 ) -> bool:
-    """Append a row for each planned measurement, and return whether Ctrl-C interrupted them."""
+    """Run the planned measurements, and return whether Ctrl-C interrupted them."""
     prefix = f"kvraft-bench/{secrets.token_hex(4)}/"
     with _stopped_by_ctrl_c() as stop, progress_bar(len(plan), completed=-1) as step:
         async with settings.async_client() as client:

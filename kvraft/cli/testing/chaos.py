@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 
 STATUS = {"valid": 0, "invalid": 1, "unknown": 2}
 NO_VERDICT = 3
-"""Exit status for errors, because statuses 1 and 2 are verdicts on the cluster."""
+"""Exit status for errors. Statuses 1 and 2 are reserved for the verdicts invalid and unknown."""
 
 
 class ChaosGroup(Group):
-    """Usage errors exit with status 3, because status 1 is a verdict."""
+    """Usage errors exit with status 3, because status 1 means that the history is invalid."""
 
     error_status = NO_VERDICT
 
@@ -67,14 +67,14 @@ def errors_as_no_verdict() -> Iterator[None]:
         yield
     except typer.Exit:
         raise
-    except (BrokenPipeError, SystemExit) as error:  # rich exits on a broken pipe
+    except (BrokenPipeError, SystemExit) as error:  # rich raises SystemExit on a broken pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         raise typer.Exit(NO_VERDICT) from error
     except errors as error:
-        # Not `tell`: the message may continue with the last lines of the nodes' logs.
+        # Print the message unchanged, because it may include several lines of the nodes' logs.
         typer.echo(f"kvraft: error: {str(error).rstrip() or type(error).__name__}", err=True)
         raise typer.Exit(NO_VERDICT) from error
-    except Exception as error:  # Python would exit with status 1, which means "invalid"
+    except Exception as error:  # an uncaught error would exit with 1, which means "invalid history"
         traceback.print_exc()
         raise typer.Exit(NO_VERDICT) from error
 
@@ -84,7 +84,7 @@ def names_in(text: str) -> list[str]:
 
 
 def conclude(directory: "RunDirectory", *, as_json: bool, verbose: bool) -> int:
-    """Check a run, write its reports and print the verdict; return the exit status."""
+    """Check a chaos run's history, report the verdict, and return the exit status."""
     judge = chaos_module("run.judge")
     judgement: Judgement = judge.concluded(directory)
     out = console(to_stderr=as_json)
@@ -235,8 +235,7 @@ def _run(
     on: Sequence[str],
     settings: Settings,
 ) -> "RunDirectory":
-    """Run the requested plan on a temporary cluster, or on the cluster at `endpoints`."""
-    # Faults make clients lose leases, so suppress those warnings.
+    # Injected faults make clients lose their leases, so suppress the client's warnings.
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
     session = chaos_module("run.session")
 
@@ -284,7 +283,7 @@ Directory = Annotated[
 
 @app.reporting_command("check", "kvraft chaos check runs/latest")
 def check(directory: Directory, *, as_json: bool, verbose: Verbose = False) -> None:
-    """Check a saved run again, and redraw its timeline.
+    """Check the history of a saved chaos run again, and regenerate its timeline.
 
     `-o json` prints verdict.json on one line at the end, and all other output to stderr. Exit
     status: 0 valid, 1 invalid, 2 unknown, 3 no verdict (missing or damaged files).
@@ -384,7 +383,6 @@ def proxy(
 
 
 def _play(module: Any, asked: Any, *, as_json: bool) -> None:
-    """Run the proxy, and print its addresses and faults."""
     out = console(to_stderr=as_json)
 
     def say(line: str) -> None:

@@ -56,11 +56,11 @@ async def closed_loop(
     stop: asyncio.Event | None = None,
     at_edge: Callable[[], object] = lambda: None,
 ) -> Measured:
-    """Run all callers for `warm_s`, then measure for `seconds`, or until `stop` is set.
+    """Run concurrent callers, warm up for `warm_s` seconds, then measure for `seconds`.
 
-    Successful operations count if they finish in time. Errors count even if they come later,
-    because a timeout can be longer than a short measurement. `at_edge` is called at the start and
-    the end of the measurement.
+    A successful operation is counted only if it finishes during the measurement. Errors are also
+    counted afterwards, because a timeout can outlast a short measurement. Setting `stop` ends the
+    measurement early. The callback `at_edge` runs at the start and the end of the measurement.
     """
     measured, stop = Measured(), stop or asyncio.Event()
     begun = ended = math.inf

@@ -62,7 +62,6 @@ def _list(drills: "dict[str, Drill]", *, as_json: bool) -> None:
 
 
 def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
-    """Run a drill and return the exit status."""
     output, runs = chaos_module("drills.output"), chaos_module("drills.run")
     with ExitStack() as stack:
         waiting: dict[str, Any] = {}
@@ -76,7 +75,7 @@ def _play(drill: "Drill", *, wait: bool, as_json: bool) -> int:
             return 1
     if as_json:
         print_json(report.as_json())
-    if report.interrupted:  # the drill's threads may be blocked in calls that never return
+    if report.interrupted:  # exit at once, because threads may be blocked in calls forever
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(INTERRUPTED)

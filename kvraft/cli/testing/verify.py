@@ -49,7 +49,7 @@ Initial = Annotated[
 
 
 class VerdictCommand(Page):
-    """Usage errors exit with status 3, because status 1 is a verdict."""
+    """Usage errors exit with status 3, because status 1 means that the history is invalid."""
 
     error_status = NO_VERDICT
 
@@ -98,7 +98,7 @@ def verify(history: History, *, model: As, initial: Initial = None, as_json: boo
 
 
 def _initial_state(text: str) -> Any:
-    """Parse `--initial` (JSON, a keyword, nil or a bare string) into a register state."""
+    """Parse `--initial`, the value that every register has before the history starts."""
     try:
         value = json.loads(text)
     except (ValueError, RecursionError):

@@ -54,7 +54,7 @@ class Workloads:
         self._entries[caller] = await self._client.put(self._key(caller), self._value())
 
     async def _cas(self, caller: int) -> None:
-        """Compare against the caller's last value, so that a swap takes one round trip."""
+        """Compare-and-set against the value written last, which avoids a read before each write."""
         key = self._key(caller)
         expected = self._entries.pop(caller, None) or await self._client.get(key)
         self._entries[caller] = await self._client.cas(key, self._value(), expect=expected)

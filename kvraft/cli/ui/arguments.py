@@ -125,16 +125,16 @@ Fences = Annotated[
 
 
 def path_of(name: str) -> Path:
-    """Return a path with `~` expanded, which shells do not do in `--dir=~/kv`.
+    """Return a path with `~` expanded, because shells do not expand it in `--dir=~/kv`.
 
-    An empty name is rejected: it usually comes from an unset shell variable.
+    An empty path is rejected, because it usually comes from an unset shell variable.
     """
     if not name:
         raise typer.BadParameter("expected a path, got an empty value")
     path = Path(name)
     try:
         return path if path.exists() else path.expanduser()
-    except RuntimeError as error:  # there is no such user, or no home
+    except RuntimeError as error:  # `~` names an unknown user, or a user without a home directory
         raise typer.BadParameter(f"{name}: {error}") from error
 
 
@@ -173,7 +173,6 @@ def note_of_all_keys(prefix: str | None) -> None:
 
 
 def one_prefix(first: str | None, option: str | None) -> str | None:
-    """Return the prefix given as an argument or an option, or None."""
     if first is not None and option is not None:
         raise typer.BadParameter("give only one prefix: --prefix P")
     return option if first is None else first
@@ -185,7 +184,7 @@ def one_target(
     bounds: tuple[str | None, str | None] = (None, None),
     ways: str = "KEY or --prefix P",
 ) -> None:
-    """Require exactly one of a key, a prefix and, if `ways` includes it, a range."""
+    """Raise a usage error unless exactly one of a key, a prefix or a range was given."""
     if (key is not None) + (prefix is not None) + (bounds != (None, None)) != 1:
         raise typer.BadParameter(f"give {ways}")
     if key == "":
@@ -197,7 +196,7 @@ def one_target(
 
 @contextmanager
 def named_values(texts: list[str], numbers: list[str]) -> Iterator[NamedValues]:
-    """Yield the values of `--text` and `--number`. After the block, reject unused values."""
+    """Yield the placeholder values from `--text` and `--number`; reject any that stay unused."""
     found: dict[str, str | int | float] = {}
     for option, given in (*product(["--text"], texts), *product(["--number"], numbers)):
         name, sign, value = given.partition("=")
@@ -227,7 +226,7 @@ _UNSET = (
     "; KVRAFT_LOCK and KVRAFT_FENCE are set only inside the command that `kvraft lock` runs, so "
     "expand them there: sh -c '...'"
 )
-"""Advice for `--fence =`, which means that the outer shell expanded the variables too early."""
+"""Hint for `--fence =`, which occurs if the lock's variables are expanded before they are set."""
 
 
 def fences_in(texts: list[str]) -> "list[Fence] | None":

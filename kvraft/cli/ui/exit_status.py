@@ -29,7 +29,7 @@ INTERRUPTED = 130
 def exit_status(run: Callable[[], Any]) -> int:
     """Run a command, print its error, and return the exit status."""
     if signal.getsignal(signal.SIGINT) not in (signal.SIG_IGN, signal.SIG_DFL, None):
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # `main` had replaced it
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # undo the startup handler
     try:
         result = run()
     except (KeyboardInterrupt, typer.Abort):
@@ -49,7 +49,7 @@ def tell(text: str) -> None:
     """Print one line on stderr, such as a progress report or an error."""
     try:
         typer.echo("kvraft: " + printable(text), err=True)
-    except OSError:  # the exit status still shows an error
+    except OSError:  # stderr is unusable, but the exit status still reports any error
         _print_no_more()
 
 
@@ -86,9 +86,9 @@ def noting() -> Iterator[None]:
 
 @contextmanager
 def printing_result(done: str) -> Iterator[None]:
-    """Wrap the printing of a mutation's result, so that an output error keeps the exit status.
+    """Keep a write's exit status even if printing its result fails.
 
-    `done` describes the mutation in a few words, such as "the write was applied".
+    `done` describes the write in a few words, such as "the write was applied".
     """
     try:
         yield
@@ -103,7 +103,7 @@ def printing_result(done: str) -> Iterator[None]:
 
 @contextmanager
 def asking(kv: "Client", question: str) -> Iterator[None]:
-    """Wrap a mutation that has no request ID. After Ctrl-C, suggest how to check its outcome."""
+    """If Ctrl-C interrupts a change, print a command that shows whether the change was applied."""
     try:
         yield
     except KeyboardInterrupt as error:
@@ -114,7 +114,7 @@ def asking(kv: "Client", question: str) -> Iterator[None]:
 
 
 def interrupted(error: KeyboardInterrupt) -> typer.Exit:
-    """Report a mutation that Ctrl-C interrupted before its response arrived, if there was one."""
+    """Handle Ctrl-C. If a write was awaiting its response, report that its outcome is unknown."""
     if hasattr(error, "identity"):
         _tell(f"interrupted, outcome unknown: {_advice(error)}", INTERRUPTED)
     return typer.Exit(INTERRUPTED)
@@ -134,13 +134,13 @@ def _status_of(error: Any) -> int | None:
     """Print an error and return its exit status, or return None for an unexpected error."""
     if isinstance(error, OSError | UnicodeEncodeError):  # a file name may not be UTF-8
         return _tell(f"error: {error}", 1)
-    if hasattr(error, "format_message"):  # usage errors from click or typer
+    if hasattr(error, "format_message"):  # click and typer usage errors have this method
         return _tell(_usage(error), _usage_status(error))
     if not hasattr(error, "outcome"):
         return None
     if error.outcome == "UNKNOWN":
         return _tell(f"outcome unknown: {error.why or error} ({_advice(error)})", 3)
-    if hasattr(error, "position"):  # a syntax error, whose caret needs its own line
+    if hasattr(error, "position"):  # a syntax error spans lines, with a caret under the position
         told = "\n".join(map(printable, str(error).split("\n")))
         typer.echo(f"kvraft: error: {told}", err=True)
         return 1
@@ -148,10 +148,10 @@ def _status_of(error: Any) -> int | None:
 
 
 def _advice(error: Any) -> str:
-    """Return advice for an unknown outcome."""
+    """Return advice on how to find out whether a write with an unknown outcome was applied."""
     if error.identity is None or getattr(error, "reason", None) == "SESSION_EXPIRED":
         return "the change may or may not have been applied; read the data before you retry"
-    # The note holds the cluster's options: another cluster would report "never applied".
+    # Include the connection options, so that the suggested command asks the same cluster.
     cluster = "".join(getattr(error, "__notes__", ()))
     return (
         "the change may or may not have been applied; to find out: "
@@ -160,7 +160,6 @@ def _advice(error: Any) -> str:
 
 
 def _question(identity: "Identity") -> str:
-    """Return the `kvraft outcome` command for a request ID."""
     from kvraft_client.policy.identity import KeyIdentity  # noqa: PLC0415 - slow to import
 
     if isinstance(identity, KeyIdentity):
@@ -196,7 +195,7 @@ def _usage(error: Any) -> str:
 
 
 def _usage_status(error: Any) -> int:
-    """Return the exit status for a usage error: 1, unless the command uses 1 as a verdict."""
+    """Return the exit status for a usage error, which is 1 unless the command overrides it."""
     context = getattr(error, "ctx", None)
     while context is not None:
         if hasattr(context.command, "error_status"):

@@ -15,7 +15,7 @@ from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.suggestions import meaning
 
 EVERYWHERE = "Cluster and output"
-"""Marks the options that all client commands share. Only `kvraft --help` explains them."""
+"""Help section of the options that all client commands share, such as --endpoints."""
 SENTENCE = 1_000
 """Length limit for a command's summary, high enough that no first sentence is truncated."""
 
@@ -31,7 +31,7 @@ class Page(TyperCommand):
         return ["[OPTIONS]", *map(_placeholder, _shown(self, ctx, "argument"))]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """Write the arguments and options, and list the shared options by name."""
+        """Write the command's help. Options that all commands share are only listed by name."""
         own, shared = options_of(self, ctx)
         write_section(formatter, "Arguments", _shown(self, ctx, "argument"))
         write_section(formatter, "Options", own)
@@ -91,7 +91,6 @@ def write_section(formatter: Any, title: str, parameters: Iterable[Any]) -> None
 
 
 def options_of(command: Any, ctx: Any) -> tuple[list[Any], list[Any]]:
-    """Return the command's own options and the shared options."""
     options = _shown(command, ctx, "option")
     shared = [each for each in options if getattr(each, "rich_help_panel", None) == EVERYWHERE]
     return [each for each in options if each not in shared], shared
@@ -119,7 +118,6 @@ def _named(parameter: Any) -> str:
 
 
 def _explained(parameter: Any) -> str:
-    """Return a parameter's help, with its default if that is informative."""
     text, default = parameter.help or "", parameter.default
     if isinstance(default, float):
         default = f"{default:g}"

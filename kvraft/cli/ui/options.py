@@ -1,4 +1,4 @@
-"""Registers commands with their shared options, which may stand before or after the command."""
+"""Registers commands and their shared options, which may precede or follow the command name."""
 
 import functools
 import inspect
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 
 CLUSTER_VARIABLE = "KVRAFT_CLUSTER"
 AROUND = " \t\r\n\"'"
-"""Characters that Docker's env files leave around a value."""
+"""Whitespace and quotes to strip from a value, because Docker's env files do not remove them."""
 TLS_VARIABLES = {"ca": "KVRAFT_TLS_CA", "cert": "KVRAFT_TLS_CERT", "key": "KVRAFT_TLS_KEY"}
 """The environment variable that supplies each TLS option's default."""
 NODES_CA = "KVRAFT_CLIENT_TLS_CA"
-"""A node's variable. Users set it for clients by mistake, and a node's container has it too."""
+"""The node's CA setting, which users sometimes set for a client instead of KVRAFT_TLS_CA."""
 TYPO_SIMILARITY = 0.9
 
 INT64_MAX = (1 << 63) - 1
@@ -45,7 +45,7 @@ class Format(StrEnum):
 
 
 def _shared(text: str, metavar: str, *names: str, **more: Any) -> Any:
-    """Return an option that only `kvraft --help` explains."""
+    """Declare an option that all client commands share, which `kvraft --help` documents."""
     return typer.Option(
         *names, help=text, metavar=metavar, **{"rich_help_panel": EVERYWHERE, **more}
     )
@@ -101,10 +101,10 @@ class Settings:
     def client(self) -> "AbstractContextManager[Client]":
         """Create a client for a `with` block, or raise NoEndpointReachable."""
         self._require_listener()
-        # Importing from the package itself would load all its modules.
+        # Import only this module, because importing all of `kvraft_client` slows down startup.
         from kvraft_client._sync.client import Client  # noqa: PLC0415
 
-        # A command makes a single mutation, so a session would only add two log entries.
+        # A command writes only once, so opening and closing a session would waste two log entries.
         return _closing(Client(self._endpoints(), sessions=False, **self._reached()))
 
     def async_client(self) -> "AsyncClient":
@@ -115,7 +115,7 @@ class Settings:
         return AsyncClient(self._endpoints(), **self._reached())
 
     def explain(self, error: BaseException) -> None:
-        """Replace an Unreachable error's message with advice if no node is listening."""
+        """If no node is listening, replace an Unreachable error's message with advice."""
         if type(error).__name__ == "Unreachable" and (absence := absence_of(self._endpoints())):
             error.args = (absence,)
 
@@ -282,7 +282,7 @@ class Commands(typer.Typer):
     def reporting_command(
         self, name: str, example: str, *, cls: type[Page] = Page, may_reach: bool = False
     ) -> _Decorator:
-        """Register a command that needs no cluster, and receives `-o json` as `as_json`.
+        """Register a command that needs no cluster connection, but supports `-o json`.
 
         With `may_reach`, the command also receives the cluster name and TLS options as `settings`.
         """
@@ -304,8 +304,8 @@ def _with_settings(run: _Run, *, asks_each: bool) -> _Run:
                 run(settings, **given)
         except (Exception, KeyboardInterrupt) as error:
             settings.explain(error)
-            error.add_note(settings.cluster_options)  # used in the `kvraft outcome` suggestion
-            if isinstance(error, KeyboardInterrupt):  # typer would replace it with Abort
+            error.add_note(settings.cluster_options)  # printed in suggested follow-up commands
+            if isinstance(error, KeyboardInterrupt):  # typer would hide it behind its Abort error
                 raise interrupted(error) from error
             raise
 
@@ -361,7 +361,6 @@ Version = Annotated[
 
 
 def root_options(*, context: typer.Context, _version: Version = False, **given: Any) -> None:
-    """Store the options given before the command."""
     context.obj = shared(**given)
 
 

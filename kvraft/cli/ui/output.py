@@ -27,9 +27,9 @@ WIDE = 100
 CELL_BYTES = 1_000
 """Maximum bytes of a value in a table. `-o json` and `get --raw` print whole values."""
 ECHO_BYTES = 40
-"""Longest value that is echoed in full after a write."""
+"""Maximum size in bytes of a value that is printed in full after a write."""
 ECHO_SHOWN = 20
-"""Number of bytes that are echoed of a longer value."""
+"""Number of leading bytes to print of a written value that is too long to print in full."""
 
 
 def print_json(data: Any) -> None:
@@ -110,7 +110,6 @@ def print_done(settings: Settings, done: str, answer: dict[str, Any]) -> None:
 
 
 def print_removed(settings: Settings, what: str, *, existed: bool) -> None:
-    """Print that a guard or an invariant was removed, or did not exist."""
     done = (
         f"{what.split(maxsplit=1)[0]} removed"
         if existed

@@ -15,10 +15,10 @@ _PLAIN = re.compile(r"([\w.-]+|\[[\w:.%]+\]):(?P<port>[0-9]{1,5})", re.ASCII)
 _OWN = re.compile(r"localhost|127\.[0-9.]+|\[::1\]")
 ENDPOINTS_VARIABLE = "KVRAFT_ENDPOINTS"
 DEFAULT_ENDPOINTS = "127.0.0.1:4379,127.0.0.1:4389,127.0.0.1:4399"
-"""The nodes started by `make up` and `kvraft cluster start`."""
+"""The client addresses of the local cluster that `make up` and `kvraft cluster start` create."""
 SYSTEM = Path("/")
 SETTINGS = "etc/kvraft.toml"
-"""The configuration file of a node that was installed as the manual describes."""
+"""Path of a node's configuration file in a standard installation, relative to `/`."""
 
 
 class _Absence(Enum):
@@ -46,7 +46,7 @@ def advice(endpoints: str) -> str:
 
 
 def is_operated() -> bool:
-    """Return whether this machine is configured for a real cluster, local or remote."""
+    """Return whether this machine has a node's configuration file, or remote endpoints are set."""
     hosts = [
         each.rpartition(":")[0]
         for each in _BETWEEN.split(os.environ.get(ENDPOINTS_VARIABLE, ""))
@@ -66,11 +66,11 @@ def _has_node() -> bool:
 
 
 def absence_of(endpoints: str) -> str | None:
-    """Return an error message if every endpoint is certainly down; a timeout proves nothing."""
+    """Return an error message if every endpoint refuses connections or has an unknown host name."""
     found: list[_Absence | None] = []
     addresses = [each for each in _BETWEEN.split(endpoints) if each]
     if not addresses or not all(map(_is_plain, addresses)):
-        return None  # the client reports invalid endpoints
+        return None  # the client library will report the invalid endpoints
 
     def probe_each() -> None:
         for address in addresses:
@@ -90,7 +90,6 @@ def absence_of(endpoints: str) -> str | None:
 
 
 def _is_plain(address: str) -> bool:
-    """Return whether the address is a plain HOST:PORT."""
     named = _PLAIN.fullmatch(address)
     return named is not None and 0 < int(named["port"]) < 1 << 16
 

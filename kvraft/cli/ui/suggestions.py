@@ -5,7 +5,7 @@ from collections.abc import Collection
 from kvraft.cli.ui.reachability import is_operated
 
 _TABLE = {
-    # Commands. The first suggestion that exists in the current group is used.
+    # Command names of other tools. The first kvraft equivalent that is valid here is suggested.
     "set write create add new put": ("put", "set", "grant", "save", "add"),
     "del rm remove unset delete": ("delete", "remove", "revoke"),
     "ls keys scan range": ("list",),
@@ -31,7 +31,7 @@ _TABLE = {
     "restore": ("kvraft cluster start --restore", "kvraft serve --restore"),
     "help": ("kvraft --help",),
     "version": ("kvraft --version",),
-    # Options, including parameter names of the Python client.
+    # Option names of other tools, and parameter names of the Python client.
     "--when --condition": ("--if CONDITION",),
     "--host --port -p --server --url": ("--endpoints HOST:PORT",),
     "-w --write-out --format": ("-o json",),
@@ -57,7 +57,7 @@ NO_MEMBER_COMMANDS = {
 }
 """etcd's `member` subcommands that kvraft does not need, each with the reason."""
 LOCAL_CLUSTER_COMMAND = "kvraft cluster "
-"""These commands are not suggested where a real cluster exists: they would start a second store."""
+"""Commands that start a local cluster. They are not suggested if a real cluster is configured."""
 _BY_NAME = {name: here for names, here in _TABLE.items() for name in names.split()}
 
 

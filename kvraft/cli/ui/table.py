@@ -7,7 +7,7 @@ from typing import Any
 GAP = 2
 """Spaces between columns."""
 SAMPLE = 100
-"""Number of rows that determine the column widths, so that output can start before the last row."""
+"""Only this many rows determine the column widths, so that printing need not wait for all rows."""
 NARROWEST = 8
 """Minimum width to which a column is shrunk when the table is too wide."""
 
