@@ -45,7 +45,7 @@ _CHANGES = {
     events.EVENT_JOB_ADDED: Change.ADDED,
     events.EVENT_JOB_MODIFIED: Change.MODIFIED,
     events.EVENT_JOB_REMOVED: Change.REMOVED,
-    events.EVENT_JOB_SUBMITTED: Change.SEEN,  # the scheduler has advanced `next_run_time`
+    events.EVENT_JOB_SUBMITTED: Change.SEEN,  # sent after `next_run_time` has advanced
 }
 _SCHEDULER_EVENTS = (
     events.EVENT_SCHEDULER_STARTED
@@ -55,27 +55,29 @@ _SCHEDULER_EVENTS = (
 )
 
 _exiting = Event()
-"""Set at exit before the shared client is closed, so that dispatchers do not open a new client."""
+"""Set when the process exits, so that scheduler threads do not reopen the closed kvraft client."""
 atexit.register(_exiting.set)
 
 
 class OnceExecutor(BaseExecutor):
-    """An APScheduler executor that runs each due job in only one of the processes that have it.
+    """An APScheduler executor that runs each due job in only one of the processes that schedule it.
 
     Jobs run in threads. The store holds each job's next fire time, so these options apply across
     all processes:
 
     - `misfire_grace_time`: a run that was due while no process was up still starts within this
       time. None means no limit.
-    - `coalesce`: several missed runs become one run, or with False run one after another.
-    - `max_instances`: running instances in all processes count.
-    - `jitter`: one process draws the delay, and all processes use that delay.
+    - `coalesce`: if True, several missed runs become one run. If False, they run one after another.
+    - `max_instances`: the limit counts the job's running instances in all processes.
+    - `jitter`: one process picks the random delay, and all processes use that delay.
 
-    An interval trigger whose `start_date` is missing or has microseconds continues from the stored
-    fire time. After `resume_job`, such an interval is counted from the start of this process
-    instead. A job that is added again after `remove_job` starts from the current time.
-    `EVENT_JOB_SUBMITTED` occurs in every process, but the events for a run's outcome occur in only
-    one.
+    After a restart, an interval trigger without a `start_date` continues from the stored fire time.
+    A `start_date` with microseconds is treated as missing. After `resume_job`, such an interval is
+    counted from the start of this process instead. A job that is added again after `remove_job`
+    starts from the current time.
+
+    `EVENT_JOB_SUBMITTED` is emitted in every process, but the events for a run's outcome are
+    emitted in only one process.
     """
 
     def __init__(self, name: str, *, endpoints: str | None = None, max_workers: int = 10) -> None:
@@ -175,7 +177,7 @@ class OnceExecutor(BaseExecutor):
 
     def _on_job_event(self, event: Any) -> None:
         change, key = _CHANGES[event.code], (event.jobstore, event.job_id)
-        if self._scheduler.running:  # jobs added earlier are read when the scheduler starts
+        if self._scheduler.running:  # jobs added before the start are loaded at the start
             is_gone = change is Change.REMOVED
             self._notify(change, key, None if is_gone else self._scheduler.get_job(key[1], key[0]))
 
@@ -192,7 +194,8 @@ class OnceExecutor(BaseExecutor):
             self._send(Notice(change, now, key))
         else:
             at = job.next_run_time
-            # Any other change without a next run time means that the program paused the job.
+            # A job without a next run time is either paused or finished. It counts as finished only
+            # if it was just added or run, and its trigger has no further fire time.
             is_new = change in (Change.ADDED, Change.SEEN)
             has_ended = is_new and not (at or job.trigger.get_next_fire_time(None, now))
             self._send(Notice(change, now, key, job, at, is_final=has_ended))
@@ -200,7 +203,7 @@ class OnceExecutor(BaseExecutor):
     def _can_run(self, job: Any) -> bool:
         try:
             self._check(job)
-        except InvalidRequest:  # `submit_job` raises this error whenever the job is due
+        except InvalidRequest:  # the error is logged later, when the job is due
             return False
         return bool(job.executor == self._alias)
 
@@ -216,7 +219,7 @@ class OnceExecutor(BaseExecutor):
         self._thread.start()
 
     def poll(self, key: tuple[str, str]) -> bool:
-        """Internal: send a job's current state to the dispatcher.
+        """Internal: reload a job from APScheduler's job store, to detect changes.
 
         Args:
             key: The alias of the job store, and the job's ID.
@@ -224,7 +227,7 @@ class OnceExecutor(BaseExecutor):
         Returns:
             False if APScheduler's job store failed.
         """
-        # during shutdown, `get_job` would block on the scheduler's lock
+        # Skip the lookup during shutdown, when `get_job` would block on the scheduler's lock.
         if self._scheduler.running:
             try:
                 job = self._scheduler.get_job(key[1], key[0])
@@ -250,10 +253,10 @@ class OnceExecutor(BaseExecutor):
         return is_free or iscoroutinefunction_partial(job.func)
 
     def launch(self, batch: Batch) -> bool:
-        """Internal: start claimed runs. Return False if the executor has shut down.
+        """Internal: start executing a job's due runs. Return False if the executor has shut down.
 
         Args:
-            batch: The claimed runs of one job.
+            batch: The runs of one job that this process has reserved in the store.
         """
         try:
             super().submit_job(batch, batch.times)
@@ -272,7 +275,7 @@ class OnceExecutor(BaseExecutor):
         self._report(batch, future)
 
     def _report(self, batch: Batch, future: "Future[list[Any]]") -> None:
-        """Pass the events of a batch to the scheduler's listeners."""
+        """Pass the events of a job's finished runs to the scheduler's listeners."""
         try:
             found = future.result()
         except BaseException as error:  # noqa: BLE001 - it is logged
@@ -345,7 +348,9 @@ class AsyncIOOnceExecutor(OnceExecutor):
         self._wakeup.set()
 
     def _call_soon(self, function: Callable[..., None], *given: Any) -> None:
-        """Call a function on the event loop, with the context variables of `scheduler.start()`."""
+        """Call a function on the event loop, with the context variables that were set when the
+        scheduler started.
+        """
         self._loop.call_soon_threadsafe(function, *given, context=self._context.copy())
 
     def _do_submit_job(self, batch: Batch, run_times: list[datetime]) -> None:

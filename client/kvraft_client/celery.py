@@ -49,8 +49,8 @@ class Scheduler(beat.Scheduler):
         self._roster = Roster(self._records, app.now())
         self._renewed_at = -inf
         self._built_in: set[str] = set()
-        """Celery's built-in entries. Their schedules count from the start of this process, as in
-        Celery's own scheduler.
+        """Names of Celery's built-in entries, such as the result cleanup. As in Celery's own
+        scheduler, their first run is computed from the start of this process.
         """
         self._send_error: Exception | None = None
         super().__init__(app, *given, **named)
@@ -97,7 +97,9 @@ class Scheduler(beat.Scheduler):
         super().close()
 
     def apply_async(self, entry: Any, *given: Any, **named: Any) -> Any:
-        """Send an entry's task, and keep any error for the run record. Celery calls this method.
+        """Send an entry's task to the broker. Celery calls this method.
+
+        If sending fails, the run is recorded as failed in the store.
 
         Args:
             entry: The schedule entry.
@@ -121,8 +123,8 @@ class Scheduler(beat.Scheduler):
             self._roster.renew(now)
             self._renewed_at = now.timestamp()
             for name, entry in self.schedule.items():
-                # A last run in the future comes from a wrong clock. Read the record again, because
-                # an operator may have deleted it.
+                # A last run time in the future was written by a machine with a wrong clock. Reload
+                # the entry, because an operator may have deleted the wrong time.
                 if entry.last_run_at.timestamp() > now.timestamp() + CLOCKS_S:
                     self._roster.declared.pop(name, None)
         for name in self.schedule.keys() - self._roster.declared.keys() - self._built_in:
@@ -155,7 +157,7 @@ class Scheduler(beat.Scheduler):
         try:
             is_due, next_s = self.is_due(entry)
             now = entry.default_now()
-            # sending the task would leave the entry due
+            # Some schedules are due again immediately after a run, so limit their rate.
             if is_due and entry.schedule.is_due(now)[0]:
                 return _pace(entry, now, next_s or 0)
         except Exception:  # noqa: BLE001 - a faulty schedule must not stop the other entries
@@ -164,13 +166,13 @@ class Scheduler(beat.Scheduler):
         return is_due, inf if next_s is None else next_s
 
     def _connect(self, connections: ExitStack) -> Any:
-        """Return a producer on a new connection, or None if the broker is unreachable.
+        """Return a producer on a new broker connection, or None if the broker is unreachable.
 
-        A process that cannot reach the broker must not claim a task, so that another process can
-        send it. An existing connection is no proof, because it can appear open after the broker has
+        A process that cannot reach the broker must leave due tasks to other beat processes. The
+        check uses a new connection, because an old connection can appear open after the broker has
         failed.
         """
-        connection = self.connection  # this object remembers which of several broker URLs worked
+        connection = self.connection  # reuse the object, which remembers the working broker URL
         connections.callback(connection.release)
         try:
             connection.ensure_connection(
@@ -191,11 +193,12 @@ class Scheduler(beat.Scheduler):
 
 
 def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
-    """Rate-limit an entry that is due regardless of its last run. Return (is due, seconds to wait).
+    """Limit the rate of a schedule entry that is due again immediately after each run.
 
-    A custom schedule is sent every `pause_s` seconds. A crontab is sent once per matching minute:
-    it is always due during the repeated hour at the end of daylight saving time, when Celery's own
-    scheduler sends the task continuously.
+    Return whether to send the task now, and the seconds until the next check. A custom schedule is
+    sent every `pause_s` seconds, and a crontab once per matching minute. Without this limit, a
+    crontab task would be sent continuously during the repeated hour at the end of daylight saving
+    time.
     """
     since_s, schedule = now.timestamp() - entry.last_run_at.timestamp(), entry.schedule
     if not isinstance(schedule, crontab):
@@ -206,8 +209,8 @@ def _pace(entry: Any, now: datetime, pause_s: float) -> tuple[bool, float]:
 
 
 def _set_last_run(entry: Any, last: datetime) -> None:
-    """Set an entry's last run time, converted to the schedule's time zone. Celery 5.5 and 5.6
-    evaluate a crontab in the time zone of that value.
+    """Set an entry's last run time, converted to the schedule's time zone. The conversion is needed
+    because Celery 5.5 and 5.6 evaluate a crontab in the time zone of the last run time.
     """
     zone = entry.default_now().tzinfo
     entry.last_run_at = last if zone is None else last.astimezone(zone)

@@ -44,7 +44,9 @@ State = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A key and the entry that was read from it, or None if the key did not exist."""
+    """A key and its entry as last read from the store. The entry is None if the key did not
+    exist.
+    """
 
     key: str
     entry: Entry | None
@@ -83,7 +85,7 @@ class Record:
 
     @property
     def state(self) -> State:
-        """The scheduler's state of the job; empty if there is none."""
+        """The scheduler's stored state for the job, or an empty dictionary if nothing is stored."""
         state: State = json.loads(self.state_key.text or "{}")
         return state
 
@@ -107,30 +109,37 @@ class Claim:
     before: Record
     at: datetime
     request_id: Identity | None = None
-    """The request ID of the claim's transaction. Set only if that transaction's outcome is
-    unknown.
+    """The request ID of the transaction that reserved the run. It is set only if the transaction's
+    outcome is unknown.
     """
 
 
 class Schedule:
-    """The job records of one schedule. Methods raise KvraftError on an outage; callers retry."""
+    """Reads and writes the job records of one schedule in the store.
+
+    During an outage, the methods raise KvraftError, and the caller must retry.
+    """
 
     def __init__(self, name: str, endpoints: str | None = None) -> None:
         self.name, self._endpoints = name, endpoints
         self._state_prefix = f"{STATE_PREFIX}{quote(name, safe='')}/"
         self._unused: list[Claim] = []
-        """Claims with an unknown outcome. Their jobs did not start, so they must be withdrawn."""
+        """Runs that this process may have reserved, but did not start because the reservation's
+        outcome was unknown. These reservations must be undone.
+        """
         self._withdrawing = Lock()
         self.is_unavailable = False
 
     @property
     def kv(self) -> Client:
-        """The shared client of this process."""
+        """The kvraft client that this process shares between its integrations."""
         return shared.runs(self._endpoints).kv
 
     def read(self, job: str, now: datetime) -> Record:
-        """Return the record of a job; warn if its last run is later than `now`."""
-        self._withdraw_unused()  # a leftover claim would make a due run appear to be done
+        """Return a job's record from the store. Log a warning if its last run is in the future."""
+        # Undo reservations with an unknown outcome first, because they would make a due run appear
+        # to be done.
+        self._withdraw_unused()
         keys = f"{LAST_PREFIX}{self.name}/{job}", self._state_prefix + job
         record = Record(job, *(Stored(key, self.kv.get(key)) for key in keys))
         if record.last is not None and record.last.timestamp() > now.timestamp() + CLOCKS_S:
@@ -152,15 +161,16 @@ class Schedule:
     def write(
         self, record: Record, *, last: datetime | None = None, state: State | None = None
     ) -> bool:
-        """Update a record without claiming a run. Return False if the record changed since it was
-        read.
+        """Update a job's record without reserving a run. Return False if the record has changed
+        since it was read.
         """
         return self.kv.txn(when=record.is_unchanged(), then=record.changes(last, state)).succeeded
 
     def claim(self, record: Record, at: datetime, state: State | None = None) -> Claim | None:
-        """Claim the run for the time `at`. Return None if another process has changed the record.
+        """Reserve a job's run for this process. Return None if another process was first.
 
-        If the outcome is unknown, the next `read` withdraws the claim, so the run is due again.
+        If the transaction's outcome is unknown, the next `read` undoes the reservation, so that the
+        run is due again.
         """
         run = shared.runs(self._endpoints).prepare(f"{self.name}/{record.job}", at.isoformat())
         claim = Claim(run, record, at)
@@ -182,11 +192,13 @@ class Schedule:
         return claim if won else None
 
     def withdraw(self, claim: Claim) -> None:
-        """Give up a claim whose job was not started, so that another process can run it."""
+        """Undo the reservation of a run that was not started, so that another process can run
+        it.
+        """
         run, before = claim.run, claim.before
         if claim.request_id is not None:
             with suppress(SessionExpired):
-                # ensures that a delayed claim cannot be applied later
+                # Asking for the outcome makes the store reject the transaction if it arrives late.
                 self.kv.outcome(claim.request_id)
         restore = operations.txn(
             when=value(before.last_key.key) == claim.at.isoformat(),
@@ -197,19 +209,18 @@ class Schedule:
         run.discard()
 
     def _withdraw_unused(self) -> None:
-        """Withdraw the claims whose outcome was unknown."""
         with self._withdrawing:
             for claim in list(self._unused):
                 self.withdraw(claim)
                 self._unused.remove(claim)
 
     def begin(self, job: str, at: datetime) -> Run:
-        """Write the run record for an earlier fire time of a batch that is already claimed."""
+        """Record the start of a catch-up run. The job's latest due run must already be reserved."""
         run = shared.runs(self._endpoints).prepare(f"{self.name}/{job}", at.isoformat())
         try:
             self.kv.put(run.marker, run.mark.text)
         except KvraftError as error:
-            # The claim already excludes other processes, so the job can run without its record.
+            # This process has already reserved the run, so the job is safe to run unrecorded.
             _LOG.warning(
                 "could not write the run record %r; the job runs anyway: %s", run.marker, error
             )

@@ -22,7 +22,9 @@ from kvraft_client.requests import Data, as_prefix
 
 _LOG = logging.getLogger("kvraft_client")
 OUTAGE_S = 1.0
-"""Outages longer than this are reported. A leader election is usually shorter."""
+"""The cache counts as stale after an outage of this length. A leader election is usually
+shorter.
+"""
 RETRY_S = 1.0
 """Delay before retrying a failed watch. Without it, a node that rejects the watch immediately would
 cause a busy loop.
@@ -32,7 +34,7 @@ HEARTBEAT_S = 0.5
 STALL_S = 5.0
 """A watch thread that has not run for this long counts as stalled."""
 POLL_S = 1.0
-"""In the uWSGI master, which has no watch thread, cached values older than this are reloaded."""
+"""Maximum age of the cached values in a uWSGI master process, which polls instead of watching."""
 
 
 class Settings(Mapping[str, str]):
@@ -172,7 +174,9 @@ class Settings(Mapping[str, str]):
                 return copy
 
     def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
-        """Return the cache. Replace it first if it was inherited by a fork or no longer updates."""
+        """Return the settings cache. Create a new cache first if the current one was inherited from
+        a parent process or is no longer being updated.
+        """
         detect_fork()
         kind = _PolledCopy if is_uwsgi_master() else _WatchedCopy
         with _lock:
@@ -187,10 +191,14 @@ class _Copy:
     """A process's cached values and their freshness. Subclasses load the values."""
 
     def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
-        """Start with the values of the `previous` cache. They count as stale until reloaded."""
+        """Start with the values of the previous cache, which count as stale until they are
+        reloaded.
+        """
         self.prefix, self.pid = prefix, getpid()
         self.values: dict[str, str] = {} if previous is None else previous.values
-        """Replaced as a whole and never mutated, so that readers see a single revision."""
+        """The cached settings. Updates replace the whole dictionary, so readers see a single
+        revision.
+        """
         self.fresh_at: float = -inf if previous is None else previous.fresh_at
         self.is_cut_off = True
         self.watched_by = 0
@@ -213,7 +221,7 @@ class _Copy:
             _LOG.warning("the settings under %r are up to date again", self.prefix)
 
     def _failed(self, error: BaseException) -> None:
-        if not self.is_cut_off:  # the outage began at least OUTAGE_S before it was reported
+        if not self.is_cut_off:  # backdate the outage, which is detected only after a delay
             self.fresh_at = min(self.fresh_at, boot_time() - OUTAGE_S)
         self.is_cut_off, self._error = True, error
         if not self.has_warned:
@@ -227,7 +235,9 @@ class _Copy:
 
 
 class _PolledCopy(_Copy):
-    """The cache in the uWSGI master, which must not run threads. Reads reload outdated values."""
+    """The settings cache for a uWSGI master process, which must not start threads. A read reloads
+    the values if they are outdated.
+    """
 
     def __init__(self, previous: _Copy, kv: Client) -> None:
         super().__init__(previous.prefix, previous)
@@ -280,16 +290,17 @@ class _WatchedCopy(_Copy):
 
     @property
     def has_ended(self) -> bool:
-        """Whether the watch thread has exited and should be replaced. A thread that never loaded
-        the values is replaced only after RETRY_S.
+        """Whether the watch thread has exited and should be replaced. If the thread never loaded
+        the values, its replacement is delayed to avoid a busy loop.
         """
         is_due = self._served > 0 or boot_time() >= self._started_at + RETRY_S
         return self._is_thread_over and is_due
 
     def prepare(self) -> None:
-        """Wait for the first load. If older values exist, also stop waiting at the first failure.
+        """Block until the settings have been loaded.
 
-        All readers share one deadline, so an outage blocks a process only once.
+        If older cached values can be served instead, the wait ends as soon as loading fails. All
+        readers share one deadline, so an outage blocks a process only once.
         """
         with self._news:
             self._news.wait_for(
@@ -314,8 +325,8 @@ class _WatchedCopy(_Copy):
             self._interrupt()
 
     def _interrupt(self) -> int:
-        """Close the current watch, so that the thread reloads. Return the reload's sequence
-        number.
+        """Request a reload of the settings by closing the current watch. Return the sequence number
+        of that reload.
         """
         with self._news:
             self._requested += 1
@@ -353,7 +364,7 @@ class _WatchedCopy(_Copy):
 
     def _load(self, watch: Watch, request: int) -> None:
         values: dict[str, str] = {}
-        while watch.revision is None:  # until all existing entries have arrived
+        while watch.revision is None:  # the revision is set once all existing keys have arrived
             self._apply(next(watch), values)
         self._loaded(values)
         with self._news:
@@ -371,7 +382,8 @@ class _WatchedCopy(_Copy):
                 return
             if event is not None:
                 changes.append(event)
-                if (watch.revision or 0) < event.revision:  # more changes of this revision follow
+                # Publish the changes of one revision together, so wait for its remaining events.
+                if (watch.revision or 0) < event.revision:
                     continue
                 values = dict(self.values)
                 for each in changes:

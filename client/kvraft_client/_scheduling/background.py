@@ -9,7 +9,7 @@ from kvraft_client import shared
 from kvraft_client.forks import reset_in_child
 
 WAIT_S = 3.0
-"""Maximum time that a job thread, a shutdown or process exit waits for a background call."""
+"""Maximum time to wait for a background call to the store, after a job or during shutdown."""
 
 Result = TypeVar("Result")
 _pending: "set[Future[Any]]" = set()
@@ -36,8 +36,8 @@ def in_background(function: Callable[[], Result]) -> "Future[Result]":
 
 
 def _wait_for_pending() -> None:
-    """Wait for background calls before the shared client closes. Otherwise finished runs could go
-    unrecorded and be reported as crashed.
+    """At exit, wait for pending calls to the store before the client closes. Otherwise a finished
+    job might not be recorded as finished, and would be reported as crashed.
     """
     wait(_pending.copy(), WAIT_S)
 

@@ -34,7 +34,7 @@ def is_missed(job: Any, at: datetime, now: datetime) -> bool:
 
 
 class _OnTime:
-    """A job wrapper that disables APScheduler's misfire check, which the batch has already done."""
+    """Wraps a job so that APScheduler does not check again whether the job is too late to run."""
 
     misfire_grace_time = None
 
@@ -48,31 +48,34 @@ class _OnTime:
 
 @dataclass(eq=False)
 class Batch:
-    """Consecutive runs of a job that count as one instance for `max_instances`.
+    """The due runs of one job, which this process executes one after another.
 
-    A batch has several runs if `coalesce` is off, and no runs if it only carries events for the
-    scheduler's listeners.
+    The whole batch counts as one running instance toward APScheduler's `max_instances`. A batch has
+    several runs if the job's `coalesce` option is off. A batch without runs only reports missed or
+    skipped fire times to the scheduler's listeners.
     """
 
     max_instances: ClassVar[float] = inf
-    """Disables the check in `BaseExecutor.submit_job`. The dispatcher has already applied the job's
-    limit across all processes.
+    """No limit, which disables APScheduler's per-process check of concurrent job instances. The
+    job's real limit has already been enforced across all processes.
     """
     job: Any
     jobstore: str
     schedule: Schedule
     logger: logging.Logger
     claim: Claim | None = None
-    """The claim for the last fire time in `times`, which also covers the earlier fire times."""
+    """This process's exclusive right to run the job for the batch's fire times."""
     times: list[datetime] = field(default_factory=list)
     waited: timedelta = timedelta()
-    """The time spent waiting for the store, which does not count towards a misfire."""
+    """The time spent waiting for the store. This delay is ignored when deciding whether a run is
+    too late to start.
+    """
     events: list[Any] = field(default_factory=list)
     is_over: bool = False
 
     @property
     def id(self) -> str:
-        """The job's ID, for `BaseExecutor.submit_job`."""
+        """The job's ID. APScheduler reads this attribute, because the batch poses as a job."""
         return str(self.job.id)
 
     def miss(self, at: datetime) -> None:
@@ -118,8 +121,8 @@ class Batch:
         return self.events
 
     def _in_time(self) -> Iterator[datetime]:
-        """Yield the batch's fire times, skipping any that were missed while earlier runs
-        executed.
+        """Yield the batch's fire times. Skip a fire time if earlier runs have delayed it beyond the
+        job's misfire grace time.
         """
         for at in self.times:
             if at is self.times[0] or not is_missed(self.job, at, datetime.now(UTC) - self.waited):
@@ -130,7 +133,9 @@ class Batch:
                     self._end(self._begin(at), [])
 
     def _begin(self, at: datetime) -> Run | None:
-        """Return the run for a fire time, or None if an outage prevents creating its run record."""
+        """Record in the store that a run has started, and return the run. During an outage of the
+        store, the result may be None.
+        """
         assert self.claim is not None
         if at is self.times[-1]:
             return self.claim.run

@@ -20,38 +20,36 @@ from kvraft_client.errors import InvalidRequest, KvraftError
 from kvraft_client.schedules import RETRY_S, Record, Schedule
 
 PATIENCE = timedelta(minutes=4)
-"""Time spent waiting for the store or a free thread is not counted towards a misfire, up to this
-limit.
+"""A job that is delayed by a store outage or a full thread pool is not reported as missed, unless
+the delay exceeds its misfire grace time by more than this limit.
 """
 FAULT_PAUSE = timedelta(minutes=1)
 """Delay before retrying a job after a job-specific error, such as an exception in its trigger."""
 STALLED = timedelta(seconds=1)
-"""If the local scheduler is this late for a job, it is assumed to be stopped or hung, and this
-process does not claim the job.
+"""If the local APScheduler is this late in submitting a due job, it is assumed to be stopped or
+hung. This process then leaves the job to other processes.
 """
 AT_ONCE = 16
 """Maximum number of jobs whose store requests are in flight at the same time."""
 
 
 class Host(Protocol):
-    """The interface through which the dispatcher uses its executor."""
+    """The methods of the APScheduler executor that the job dispatcher calls."""
 
     def poll(self, key: tuple[str, str]) -> bool:
-        """Send the dispatcher a job's current state. Return False if APScheduler's job store
-        fails.
+        """Reload a job from APScheduler's job store, and pass its state to the dispatcher. Return
+        False if the job store fails.
         """
 
     def has_room(self, job: Any, ahead: int) -> bool:
-        """Return whether the executor has capacity for this job in addition to `ahead` other
-        jobs.
-        """
+        """Return whether the executor can start this job after starting `ahead` other jobs."""
 
     def launch(self, batch: Batch) -> bool:
-        """Start a batch of claimed runs. Return False if the executor has shut down."""
+        """Start executing the due runs of a job. Return False if the executor has shut down."""
 
 
 class Dispatcher:
-    """Claims and launches the due jobs of one executor.
+    """Competes with other processes for each due job, and starts the jobs that this process wins.
 
     The dispatcher runs on its own thread. Other threads use only its public attributes.
     """
@@ -62,16 +60,18 @@ class Dispatcher:
         self.stop_at = NEVER
         """The time of shutdown. Jobs that become due later are left to other processes."""
         self.due: list[Timeline] = []
-        """The jobs that were due at the start of the last `step`."""
+        """The jobs that were due at the start of the dispatcher's latest loop iteration."""
         self.answered_at = monotonic()
-        """The last time that `step` finished without an error from the store."""
+        """The last time that the dispatcher handled due jobs without an error from the store."""
         self._schedule, self._host, self._logger = schedule, host, logger
         self._timelines = Timelines()
         self._busy_since: datetime | None = None
-        """The start of the current period in which some job has always been due."""
+        """The time since which the backlog of due jobs has been non-empty, or None if it is
+        empty.
+        """
 
     def step(self) -> float:
-        """Handle some jobs that are due, and return the number of seconds until the next call."""
+        """Run one dispatcher iteration, and return the seconds to wait before the next one."""
         now = datetime.now(UTC)
         self._apply_notices()
         awake = [each for each in self._timelines if not self.is_paused or each.is_empty]
@@ -98,11 +98,13 @@ class Dispatcher:
             notice = self.notices.popleft()
             try:
                 self._timelines.apply(notice, is_paused=self.is_paused)
-            except Exception:  # a faulty trigger or repr must not stop the other jobs
+            except Exception:  # an error in one job's trigger must not stop the other jobs
                 self._logger.exception("Job %r cannot be scheduled", notice.key[1])
 
     def _select(self, now: datetime) -> list[Timeline]:
-        """Return the due jobs that can be handled now, with at most one job for each record."""
+        """Return the due jobs that can be handled now. If several jobs share a record in the store,
+        only the first job is considered.
+        """
         ready: list[Timeline] = []
         names = set()
         for timeline in self.due:
@@ -117,8 +119,9 @@ class Dispatcher:
     def _is_ready(self, timeline: Timeline, now: datetime, ahead: int) -> bool:
         if timeline.is_over:
             return True
-        # Two kinds of job do not need a free thread now. A job that only this process has must be
-        # queued here anyway. A job that has reached `max_instances` here will be skipped.
+        # Leave the job to other processes if no thread is free here, with two exceptions. A one-off
+        # job without an ID must be queued here, because no other process may have it. A job that
+        # has reached `max_instances` needs no thread, because its run will be skipped.
         own = sum(not each.is_over for each in timeline.batches.values())
         may_start = timeline.next <= now and own < timeline.job.max_instances
         if may_start and not timeline.is_private and not self._host.has_room(timeline.job, ahead):
@@ -169,14 +172,15 @@ class Dispatcher:
             return not (timeline.is_removed and is_stored) or self._schedule.write(
                 record, state=forgotten
             )
-        # A job that only just became due waits for the next step, which checks for a free thread.
+        # If the job became due only after it was selected, defer it to the next iteration, which
+        # checks that a thread is free.
         if was_due and timeline.next <= now:
             self._fire(timeline, record, now)
         return False
 
     def _follow(self, timeline: Timeline, record: Record, now: datetime) -> bool:
-        """Synchronize a job's timeline with its stored record. Return False if `record` is now
-        outdated and must be read again.
+        """Update a job's next fire time from its record in the store, and rewrite the record if it
+        is outdated. Return False if the caller must read the record again.
         """
         is_written = timeline.follow(record, now)
         if is_written:
@@ -195,8 +199,8 @@ class Dispatcher:
         return not is_written
 
     def _fire(self, timeline: Timeline, record: Record, now: datetime) -> None:
-        """Run a job's due fire times or report them as missed or skipped, unless another process
-        handles them first.
+        """Run a due job, or report its fire times as missed or skipped. Do nothing if another
+        process has handled these fire times first.
         """
         job = timeline.job
         times, following = timeline.fire_times(now)
@@ -224,8 +228,8 @@ class Dispatcher:
         following: datetime,
         running: list[str],
     ) -> bool:
-        """Store the next fire time and claim the batch. Return False if another process was
-        first.
+        """Atomically store the job's next fire time and reserve the due runs for this process.
+        Return False if another process changed the job's record first.
         """
         last = record.last_key.text
         if batch.times:
@@ -249,8 +253,8 @@ class Dispatcher:
         candidates = {*record.state.get("running", ()), record.last_key.text} - {None}
         found = []
         for at in sorted(candidates):
-            # For this process's own runs, use local state: after an outage, the run record may be
-            # outdated.
+            # Check this process's own runs in memory, because their records in the store may be
+            # outdated after an outage.
             own = timeline.batches.get(at)
             if self._schedule.is_running(timeline.name, at) if own is None else not own.is_over:
                 found.append(at)

@@ -51,7 +51,9 @@ def recurs(trigger: Any) -> bool:
 
 
 def can_share_record(trigger: Any, other: Any) -> bool:
-    """Return whether two triggers fire at different times, so that their jobs can share a name."""
+    """Return whether two jobs may use the same name in the store, which requires that their
+    triggers fire at different times.
+    """
     if not recurs(trigger) or not recurs(other):
         return describe(trigger) != describe(other)
     if isinstance(trigger, CronTrigger) and str(trigger.timezone) != str(other.timezone):

@@ -1,11 +1,12 @@
-"""Tracks which entries the beat processes of one Celery schedule have, and detects removed entries.
+"""Detects Celery schedule entries that have been removed from all beat processes.
 
 Celery's own scheduler forgets an entry when it starts without that entry. With several beat
-processes, another process may still have the entry. Each process therefore declares its entries in
-the store, with an expiry time. An entry counts as removed only after no process has declared it for
-some time while a process was running.
+processes, another process may still have the entry. Each process therefore registers its entries in
+the store, with an expiry time. An entry counts as removed only if no running process has registered
+it for several hours.
 
-The state of an entry is `{"task": NAME, "until": TIMESTAMP}`; `until` is null once it is removed.
+An entry is stored as `{"task": NAME, "until": TIMESTAMP}`, where `until` is the expiry time, or
+null for a removed entry.
 """
 
 import json
@@ -19,17 +20,19 @@ from kvraft_client.schedules import Record, Schedule
 
 _LOG = logging.getLogger("kvraft_client")
 RENEW_S = 3 * 3_600.0
-"""Interval at which a beat process renews the declarations of its entries."""
+"""Interval at which a Celery beat process registers its schedule entries in the store again."""
 DECLARED_S = 2 * RENEW_S
-"""Time until the declarations of a killed beat process expire."""
+"""Time until the registration of a schedule entry expires, unless its beat process renews it."""
 ABSENT_S = 6 * 3_600.0
-"""An entry counts as removed if no process declares it for this long while a beat process runs."""
+"""A schedule entry counts as removed once a running beat process has seen its registration stay
+expired for this long.
+"""
 BATCH = 25
 """Maximum number of entries that one transaction updates."""
 
 
 class Declared(NamedTuple):
-    """A schedule entry that this beat process has declared in the store."""
+    """A Celery schedule entry that this beat process has registered in the store."""
 
     job: str
     """The name of the entry's record in the store."""
@@ -37,19 +40,18 @@ class Declared(NamedTuple):
 
 
 class Roster:
-    """Declares the schedule entries of one beat process in the store."""
+    """Registers the schedule entries of one Celery beat process in the store."""
 
     def __init__(self, schedule: Schedule, started: datetime) -> None:
-        """`started` is the start time of the beat process."""
         self._schedule, self._started = schedule, started.timestamp()
         self.declared: dict[str, Declared] = {}
-        """The declared entries, by entry name."""
+        """The schedule entries that this process has registered in the store, by entry name."""
 
     def declare(self, name: str, task: str, since: datetime, now: datetime) -> datetime:
-        """Declare an entry in the store, and return its last run time.
+        """Register a schedule entry in the store, and return the entry's last run time.
 
-        For a new or restored entry, `since` is stored as the last run time, so that restarts do not
-        postpone the first run.
+        If the entry is new or was added again, the time `since` is stored as its last run time.
+        Otherwise every restart of the beat process would postpone the entry's first run.
         """
         while True:
             record, last = self._find(name, task, now)
@@ -63,7 +65,7 @@ class Roster:
                 return last
 
     def _find(self, name: str, task: str, now: datetime) -> tuple[Record, datetime | None]:
-        """Return the record of an entry and its last run time.
+        """Return a schedule entry's record in the store, and the entry's last run time.
 
         If another running beat process uses the same entry name for a different task, this entry
         permanently gets a separate record named `ENTRY (TASK)`.
@@ -87,10 +89,11 @@ class Roster:
         return own, common.last
 
     def renew(self, now: datetime, *, is_closing: bool = False) -> None:
-        """Renew this process's declarations, and mark entries that no process declares as removed.
+        """Extend the registration of this process's schedule entries, and detect removed entries.
 
-        With `is_closing`, expire this process's declarations instead, and also mark the entries
-        that no process declared during this process's lifetime. Last run times are never deleted.
+        At shutdown (`is_closing`), the registrations of this process expire immediately instead.
+        Entries that no process registered while this process ran are then marked as removed. The
+        last run time of a removed entry is kept.
         """
         own, found, changes = set(self.declared.values()), set(), []
         for job, stored in self._schedule.states():
@@ -109,5 +112,6 @@ class Roster:
         left = iter(changes)
         while batch := list(islice(left, BATCH)):
             self._schedule.kv.txn(then=batch)
-        # An entry whose record was deleted, or taken by another task, must be declared again.
+        # Forget entries whose record was deleted or now names another task, so that they are
+        # registered again.
         self.declared = {name: each for name, each in self.declared.items() if each.job in found}

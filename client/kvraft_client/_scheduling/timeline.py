@@ -27,12 +27,12 @@ from kvraft_client.schedules import CLOCKS_S, Record, State
 NEVER = datetime.max.replace(tzinfo=UTC)
 LONG_AGO = datetime.min.replace(tzinfo=UTC)
 REREAD = timedelta(hours=1)
-"""Interval at which a job's record is read while the job is not due, to notice manual repairs."""
+"""Interval at which an idle job's record is read again, in case an operator has edited it."""
 
 
 @dataclass(eq=False, slots=True)
 class Timeline:
-    """The fire times of one job with one trigger. Changing the trigger starts a new timeline."""
+    """Tracks the fire times of one APScheduler job until the job is changed, paused or removed."""
 
     key: tuple[str, str]
     """The alias of the APScheduler job store, and the job's ID."""
@@ -46,23 +46,23 @@ class Timeline:
     been stored yet.
     """
     submitted: datetime = LONG_AGO
-    """The latest fire time that this process's scheduler has submitted."""
+    """The latest fire time for which the local APScheduler has passed the job to the executor."""
     until: datetime | None = None
     """The time at which the job was changed, paused or removed. Later fire times are dropped."""
     is_removed: bool = False
     """Whether the application has removed the job."""
     batches: dict[str, Batch] = field(default_factory=dict)
-    """The job's recent batches in this process, by claimed fire time."""
+    """The job's recent executions in this process, keyed by their last fire time."""
     retry_at: datetime = LONG_AGO
     read_at: datetime | None = None
     name: str = field(init=False)
     trigger: Any = field(init=False)
     description: str = field(init=False)
     next: datetime = field(init=False)
-    """The next fire time that the processes agree on."""
+    """The job's next fire time, which all scheduler processes share through the store."""
     _zone: tzinfo | None = None
     _last: str | None = None
-    """The job's last run time when `next` was computed."""
+    """The job's last run time, as it was when the next fire time was computed."""
 
     def __post_init__(self) -> None:
         self.name, self.trigger = name_of(self.job), self.job.trigger
@@ -78,13 +78,13 @@ class Timeline:
 
     @property
     def is_over(self) -> bool:
-        """Whether the job has no fire times left in this timeline."""
+        """Whether no fire time is left, because the trigger has finished or the job was changed."""
         return self.next == NEVER or (self.until is not None and self.next > self.until)
 
     @property
     def is_private(self) -> bool:
-        """Whether this is a one-off job without an ID. Such a job is exempt from `max_instances`
-        across processes, because equal jobs may be unrelated.
+        """Whether this is a one-off job without an ID. `max_instances` is not enforced across
+        processes for such a job, because identical jobs in other processes may be unrelated.
         """
         return not self.recurs and not has_id(self.job)
 
@@ -114,18 +114,21 @@ class Timeline:
             self.next = stored = _parse(state["next"])
             self._last = state["last"]
         elif is_new and state:
-            self._last = last_text  # a changed trigger does not catch up on earlier times
-        # The stored last run time can change while the stored state does not: a 0.3.0 process or a
-        # process with a different trigger ran the job, or an operator deleted the key.
+            self._last = last_text  # after a trigger change, do not make up for past fire times
+        # The key with the last run time can change independently of the job's other stored state.
+        # This happens if a process with release 0.3.0 or with a different trigger runs the job, or
+        # if an operator deletes the key.
         has_moved, self._last = self._last != last_text, last_text
         if has_moved or (last is not None and last >= self.next):
             self.next = self.after(last, now)
         if self.requested is not None:
-            # Every process may request the same early run, which would run the job repeatedly. An
-            # earlier time is therefore accepted only if the job has never run.
+            # The application may request an early run, for example with `next_run_time=now`. If
+            # every process did so at startup, the job would run repeatedly. An earlier time is
+            # therefore accepted only if the job has never run.
             self.next = self.requested if last is None else max(self.next, self.requested)
-        # If processes have different triggers for the job, each process overwrites the other's
-        # state only once, at startup.
+        # If two processes have different triggers for the job, they must not overwrite each other's
+        # stored state forever. A process therefore replaces another trigger's state only on its
+        # first read.
         return (is_new or is_same) and (has_moved or self.next != stored)
 
     def fire_times(self, now: datetime) -> tuple[list[datetime], datetime]:
@@ -139,7 +142,7 @@ class Timeline:
         return [self.local(each) for each in times], at
 
     def advance(self, following: datetime, last: str | None) -> None:
-        """Record that all fire times before `following` have been handled."""
+        """Move the job's next fire time forward after its due runs have been handled."""
         self.next, self._last = following, last
 
     def state(self, following: datetime, last: str | None, running: list[str]) -> State | None:
@@ -155,7 +158,9 @@ class Timeline:
         }
 
     def after(self, previous: datetime | None, now: datetime) -> datetime:
-        """Return the trigger's fire time after `previous`, or its first fire time for None."""
+        """Return the trigger's next fire time after `previous`. If `previous` is None, return the
+        trigger's first fire time.
+        """
         if previous is None:
             return self._ask(None, now)
         # Before APScheduler 3.11.2, a cron trigger can return an earlier time during the repeated
@@ -171,17 +176,18 @@ class Timeline:
         given = previous and self.local(previous), self.local(now)
         at: datetime | None = self.trigger.get_next_fire_time(*given)
         if at is not None and isinstance(self.trigger, CronTrigger) and self.trigger.jitter:
-            # When daylight saving time ends, adding jitter loses `fold` and moves a time back by an
-            # hour. Recover `fold` from the same trigger without jitter.
+            # When daylight saving time ends, one local hour occurs twice. Adding jitter resets
+            # `datetime.fold`, which moves a time from the second occurrence to the first. Restore
+            # `fold` from a copy of the trigger that has no jitter.
             plain = copy(self.trigger)
             plain.jitter = None
             slot = plain.get_next_fire_time(*given)
             is_new = previous is None or slot.timestamp() > previous.timestamp()
-            at = at.replace(fold=slot.fold) if is_new else slot  # the same slot must not run twice
+            at = at.replace(fold=slot.fold) if is_new else slot  # never repeat a cron time
         return NEVER if at is None else at.astimezone(UTC)
 
     def local(self, at: datetime) -> datetime:
-        """Return a time in the trigger's time zone."""
+        """Convert a time to the trigger's time zone."""
         return at.astimezone(self._zone)
 
 

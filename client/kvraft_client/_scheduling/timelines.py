@@ -1,4 +1,4 @@
-"""The timelines of one APScheduler executor's jobs, updated from the scheduler's events."""
+"""Tracks the fire times of all jobs of an APScheduler executor, using the scheduler's events."""
 
 import logging
 from collections.abc import Iterator
@@ -20,17 +20,19 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Change(Enum):
-    """The scheduler event that caused a Notice."""
+    """The kind of APScheduler event that is reported to the job dispatcher."""
 
     ADDED = auto()
     MODIFIED = auto()
     REMOVED = auto()
     SUBMITTED = auto()
-    """The scheduler has found the job due."""
+    """APScheduler has passed the job to the executor, because the job is due."""
     SEEN = auto()
     """The scheduler has started, or has advanced the job's `next_run_time`."""
     POLLED = auto()
-    """The dispatcher polled the job, because a database job store can change without events."""
+    """The job was reloaded from its job store, which another process can change without an
+    event.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,36 +46,40 @@ class Notice:
     job: Any = None
     """The APScheduler job, or None if it was removed or belongs to another executor."""
     next_run_time: datetime | None = None
-    """The next fire time, or None if the job is paused or finished. For SUBMITTED, the first
-    submitted fire time.
+    """The job's next fire time, or None if the job is paused or finished. If the job was just
+    submitted to the executor, this is the earliest of its due fire times.
     """
     submitted: datetime = LONG_AGO
-    """The last fire time that the scheduler submitted."""
+    """The latest fire time for which APScheduler has passed the job to the executor."""
     is_final: bool = False
-    """Whether the local trigger has no later fire time. A stored fire time may still be due."""
+    """Whether the trigger in this process has finished. The store may still hold a due fire
+    time.
+    """
 
 
 class Timelines:
-    """The timelines of each job, oldest first. Changing a job closes its timeline and starts a new
-    one, so only the newest timeline can be open.
+    """The fire time trackers (`Timeline`) of each job, oldest first.
+
+    Changing a job closes its tracker and creates a new tracker. A closed tracker is kept until its
+    remaining due runs have been handled.
     """
 
     def __init__(self) -> None:
         self._by_key: dict[tuple[str, str], list[Timeline]] = {}
         self._by_name: dict[str, list[Timeline]] = {}
         self._paused: dict[tuple[str, str], Timeline] = {}
-        """The last timeline of each paused job, so that the job's removal can be recorded."""
+        """The last schedule of each paused job. It is kept so that a later removal of the job can
+        be recorded in the store.
+        """
 
     def __iter__(self) -> Iterator[Timeline]:
-        """Yield the oldest timeline of each job, whose due runs must precede those of newer
-        ones.
+        """Yield the oldest schedule of each job, because runs that were due before the job was
+        changed must be executed first.
         """
         return (timelines[0] for timelines in self._by_key.values())
 
     def apply(self, notice: Notice, *, is_paused: bool) -> None:
-        """Start, update or close a job's timeline. `is_paused` says whether the scheduler is
-        paused.
-        """
+        """Update the tracked fire times of a job after APScheduler has reported a change."""
         before = self._by_key.get(notice.key, [None])[-1]
         timeline = before if before is not None and before.until is None else None
         if timeline is not None and not _continues(timeline, notice):
@@ -91,7 +97,9 @@ class Timelines:
         if timeline is None:
             return
         timeline.job = notice.job
-        if notice.change is not Change.POLLED:  # a poll may arrive before the MODIFIED event
+        # A polled job may show a change whose modification event has not arrived yet. Keep the old
+        # fire time, so that the event is still recognized as a change.
+        if notice.change is not Change.POLLED:
             timeline.local_next = notice.next_run_time
         if notice.change is Change.SUBMITTED:
             timeline.submitted = notice.submitted
@@ -116,7 +124,7 @@ class Timelines:
 
     def _start(self, notice: Notice, before: Timeline | None) -> Timeline | None:
         if not recurs(notice.job.trigger) and notice.change is not Change.SUBMITTED:
-            return None  # a one-off job needs no timeline until the scheduler submits it
+            return None  # a one-off job is not tracked until it is due
         first = notice.next_run_time
         at = None if first is None else first.astimezone(UTC)
         is_replacement = notice.change is Change.ADDED and before is not None
@@ -134,7 +142,7 @@ class Timelines:
         return timeline
 
     def _namesakes(self, timeline: Timeline) -> list[Timeline]:
-        """Return the timelines of other jobs that have the same name in the store."""
+        """Return the active schedules of other jobs that have the same name in the store."""
         return [
             each
             for each in self._by_name.get(timeline.name, ())
@@ -149,14 +157,14 @@ def _remove(index: dict[Any, list[Timeline]], key: object, timeline: Timeline) -
 
 
 def _continues(timeline: Timeline, notice: Notice) -> bool:
-    """Return whether a job's name and fire times are unchanged, so that its timeline continues."""
+    """Return whether an event leaves a job's name and fire times unchanged."""
     job = notice.job
     if job is None or notice.change is Change.ADDED:
         return False
     if notice.next_run_time is None and timeline.local_next is not None:
         return False  # the job is paused
-    # Compare names only after an explicit modification. A derived name includes the job's
-    # arguments, whose printed form may change after each run.
+    # Compare job names only after an explicit modification. The name of a job without an ID
+    # includes its arguments, which may print differently after each run.
     if notice.change is Change.MODIFIED and (
         notice.next_run_time != timeline.local_next or name_of(job) != timeline.name
     ):

@@ -153,9 +153,7 @@ def _harmless_errors(retry: object) -> tuple[type[BaseException], ...]:
 def _wrapped(
     function: Callable[..., Any], plan: Callable[..., Plan], endpoints: str | None
 ) -> Callable[..., Any]:
-    """Wrap a function or coroutine so that each call runs under the Plan built from its
-    arguments.
-    """
+    """Wrap a function or coroutine so that it runs only once for each idempotency key."""
 
     @wraps(function)
     def call(*given: Any, **named: Any) -> Any:
@@ -192,7 +190,7 @@ def this_run() -> Running:
 
 
 class _Reader:
-    """Splits a call's arguments into the key's text, the key's objects and the other arguments."""
+    """Extracts the idempotency key from a call's arguments, and returns the other arguments too."""
 
     def __init__(
         self,
@@ -200,7 +198,9 @@ class _Reader:
         key: str | Sequence[str] | Callable[..., object],
         ignore: Sequence[str],
     ) -> None:
-        """Raise TypeError if `key` or `ignore` does not fit the function's signature."""
+        """Raise TypeError if the decorator's `key` or `ignore` option does not match the function's
+        parameters.
+        """
         if isgeneratorfunction(function) or isasyncgenfunction(function):
             raise TypeError(
                 f"cannot make {function.__qualname__} idempotent, because it is a generator and "

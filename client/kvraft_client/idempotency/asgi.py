@@ -40,8 +40,9 @@ error just afterwards. The wait is limited because background tasks may keep the
 running.
 """
 STREAM_ERROR_STEPS = 25
-"""Number of steps into which STREAM_ERROR_WAIT_S is divided. An error needs several event loop
-iterations to propagate, and a blocked loop could use up a single timeout in one iteration.
+"""The wait for a late application error is split into this many short waits. The error needs
+several event loop iterations to propagate, whereas a single long wait could expire within one
+iteration if the loop is blocked.
 """
 
 Scope = MutableMapping[str, Any]
@@ -148,7 +149,7 @@ class IdempotencyMiddleware:
         try:
             await connection.send(await self._respond(request, handler, connection))
             if handler.task is not None:
-                await handler.task  # background tasks run after the response
+                await handler.task  # wait for the application's background tasks to finish
         finally:
             if handler.task is not None:
                 handler.task.cancel()
@@ -156,7 +157,9 @@ class IdempotencyMiddleware:
     async def _respond(
         self, request: Request, handler: "_Handler", connection: "_Connection"
     ) -> Response:
-        """Return the response, without any part of its body that has been sent already."""
+        """Run the handler or replay the stored response, and return the part that is not yet
+        sent.
+        """
         response: Response | None = None
 
         async def handle() -> object:
@@ -172,7 +175,7 @@ class IdempotencyMiddleware:
             pass
         except IncompleteResponse as incomplete:
             if connection.has_started:
-                raise  # makes the ASGI server abort the connection
+                raise  # re-raising makes the ASGI server abort the partly sent response
             return incomplete.report(request)
         except KvraftError as error:
             if handler.task is not None or (refused := refusal(error)) is None:
@@ -215,7 +218,9 @@ class _Connection:
 
 
 class _Handler:
-    """One call of the ASGI application. Disconnects are hidden until the response is complete."""
+    """One call of the ASGI application, which is not told of a client disconnect until its response
+    is complete.
+    """
 
     def __init__(
         self, app: Application, scope: Scope, body: bytes, connection: _Connection
@@ -253,7 +258,8 @@ class _Handler:
         body, self._unread = self._unread, None
         if body is not None:
             return {"type": "http.request", "body": body, "more_body": False}
-        await self._complete.wait()  # Starlette and Django cancel the handler on a disconnect
+        # Delay the disconnect message, because Starlette and Django would cancel the handler.
+        await self._complete.wait()
         return await self._connection.receive()
 
     async def _send(self, message: Message) -> None:
@@ -271,11 +277,10 @@ class _Handler:
                 await self._connection.send(self._take_unsent(), more_body=True)
 
     def _can_send_early(self) -> bool:
-        """Return whether to stream a chunk now: the response is too large to store, and more
-        follows.
+        """Return whether to send buffered chunks now, because the response is too large to store.
 
-        The last chunk is held back, so that the client never gets a complete response before the
-        run is recorded.
+        The last chunk is always held back, so that the client never gets a complete response before
+        the request's outcome is recorded in the store.
         """
         if self._head is None or self.size <= ANSWER_MAX_BYTES:
             return False

@@ -1,8 +1,9 @@
 """Digests of keys and arguments, used to check that a call really is a retry of an earlier call.
 
-A run record is named after the text of its idempotency key, but different objects can have the same
-text: two customers with the same name, or any two masked secrets. A fingerprint in the record
-distinguishes such objects. All digests are the same in every process.
+A call's result is stored under the text of its idempotency key, but different objects can have the
+same text: two customers with the same name, or any two masked secrets. A digest of the objects (the
+fingerprint) is stored with the result to tell them apart. All digests are the same in every
+process.
 """
 
 import json
@@ -34,17 +35,17 @@ _PLAIN = (str, Number, Enum, type(None), *_BUFFERS, *_WITH_TEXT, *_ADDRESSES)
 _EXACT = Context(prec=MAX_PREC, Emax=MAX_EMAX, Emin=MIN_EMIN, traps=[])
 """A decimal context in which `normalize` removes trailing zeros without rounding."""
 _OBJECTS_MAX = 1_000
-"""Maximum number of objects reachable from a key. A larger graph probably includes application
-state, such as a client.
+"""Maximum number of objects that an idempotency key may refer to. A larger object graph probably
+includes unrelated application state, such as a database client.
 """
 
 
 def fingerprint_of(*parts: object) -> str:
-    """Return a digest of the objects in an idempotency key, for `Plan.fingerprint`.
+    """Return a digest that identifies the objects in an idempotency key.
 
-    The result is empty if all `parts` are plain values. A Django or SQLAlchemy model is identified
-    by its primary key, and a secret by its value. Any other object is identified by its class and
-    its `id`, or by all its attributes if it has no `id`.
+    The result is empty if the key has only plain values, such as strings and numbers. A Django or
+    SQLAlchemy model is identified by its primary key, and a secret by its value. Any other object
+    is identified by its class and its `id`, or by all its attributes if it has no `id`.
 
     Raises InvalidRequest if the state of an object cannot be read.
     """
@@ -69,7 +70,7 @@ def fingerprint_of(*parts: object) -> str:
 
 
 def _is_plain(value: Any) -> bool:
-    if type(value) in (tuple, list):  # a subclass may print only some of its items
+    if type(value) in (tuple, list):  # not subclasses, whose text may omit items
         return all(map(_is_plain, value))
     return isinstance(value, _PLAIN)
 
@@ -99,7 +100,7 @@ class _Content:
 
     def __init__(self) -> None:
         self.secrets: list[str] = []
-        """The digests of the secrets that were found."""
+        """The digests of the secrets, such as `SecretStr` objects, that the value contains."""
         self.sets: list[set[object] | frozenset[object]] = []
         self.has_decimals = False
         self._parents: list[int] = []
@@ -161,8 +162,8 @@ class _Content:
 
 
 class _KeyContent(_Content):
-    """Converts key objects to JSON data. An object with an ID is represented by that ID, so its
-    fingerprint survives updates.
+    """Converts the objects in an idempotency key to JSON data. An object that has an ID is
+    represented by that ID, so that its digest stays the same when its other attributes change.
     """
 
     _is_attribute = False
@@ -207,7 +208,7 @@ def _id_of(value: object) -> str:
 def _pickled_state(value: Any) -> object:
     """Return the state that `pickle` would save for an object, without cached properties."""
     try:
-        if type(value) is not value.__class__:  # copying a proxy returns the wrapped object
+        if type(value) is not value.__class__:  # unwrap a lazy proxy object by copying it
             value = copy(value)
         reduced = value.__reduce_ex__(4)
     except Exception as error:  # unpicklable classes raise many different exception types
@@ -227,7 +228,9 @@ def _pickled_state(value: Any) -> object:
 
 
 _Row = tuple[str, tuple[object, ...], dict[str, object]]
-"""An ORM row: its table, primary key and loaded columns. The columns identify an unsaved row."""
+"""An ORM object's table, primary key and column values. An unsaved object has no primary key, so
+its column values identify it.
+"""
 
 
 def _row_of(value: Any) -> _Row | None:
@@ -258,25 +261,28 @@ def _sqlalchemy_row(value: Any) -> _Row | None:
 
 
 def digests_of(key: Iterable[object], arguments: dict[str, Any]) -> Digests:
-    """Return the digests of a call, from the parts of its `key` and its other `arguments`.
+    """Return the digests of a call's idempotency key and of its other arguments.
 
-    Raises InvalidRequest as `fingerprint_of` does, and TypeError as `fingerprint` does.
+    Raises InvalidRequest if an object in the key cannot be read, and TypeError if another argument
+    cannot be converted to JSON.
     """
     request, objects, content = fingerprint(arguments), fingerprint_of(*key), _Content()
     try:
         values = content.of(arguments)
-    except (TypeError, RecursionError):  # a model has a field that only its own serializer can read
+    except (TypeError, RecursionError):  # some pydantic fields cannot be inspected
         return Digests(request, objects)
-    if content.secrets:  # `request` hashes only the masked form of secrets
+    # The hash of the arguments sees secrets only as asterisks, so add their digests here.
+    if content.secrets:
         objects = _digest([objects, *sorted(content.secrets)])
     can_print_differently = content.sets or content.has_decimals
     return Digests(request, objects, _digest(values) if can_print_differently else "")
 
 
 def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str, Any]) -> str:
-    """Return a call's fingerprint after the function ran, or "" if it still equals `initial`.
+    """Recompute a call's digest after the function ran. Return "" if the digest is unchanged.
 
-    The function may mutate an object in its key, and a retry may then pass the mutated object.
+    The function may modify an object in its idempotency key. A retry that passes the modified
+    object must still be recognized.
     """
     if not initial:
         return ""
@@ -288,7 +294,7 @@ def changed_fingerprint(initial: str, key: Iterable[object], arguments: dict[str
 
 
 def fingerprint(arguments: dict[str, Any]) -> str:
-    """Return the hash of a call's arguments, for `RunRecord.request`.
+    """Return the hash of a call's arguments, which detects reuse of a key with other arguments.
 
     Workers of release 0.3.0 compute the same hash, so the algorithm must never change.
 

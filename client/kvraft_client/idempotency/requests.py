@@ -22,7 +22,7 @@ KEY_MAX = 255
 BODY_MAX_BYTES = 16 << 20
 """Maximum size of a request body, which is read into memory before the handler starts."""
 NAME_MAX = 400
-"""Maximum bytes of method and path in a record's key. A longer path is replaced by its hash."""
+"""Maximum bytes of the HTTP method and path in a stored response's key. A longer path is hashed."""
 SAFE = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 NOTHING_DONE = frozenset({401, 403, 429, 503})
 """The default HTTP statuses that mean that a request had no effect and can be retried."""
@@ -31,7 +31,9 @@ Caller = str | Callable[[Any], object] | None
 """Identifies the caller: a header name, or a function of the ASGI scope or WSGI environment. None
 treats all clients as one caller."""
 Required = bool | Callable[[Any], bool]
-"""Whether a request needs a key, or a function of the scope or environment that decides it."""
+"""Whether requests must have an `Idempotency-Key`: a bool, or a function that decides for each
+request from its ASGI scope or WSGI environment.
+"""
 Headers = Mapping[str, list[str]]
 """The headers of a request by their lower-case names."""
 
@@ -70,7 +72,7 @@ class Request:
 
 
 class Refused(Exception):
-    """Raised to reject a request before the handler starts. No run record is written."""
+    """Raised to reject a request before the handler starts. Nothing is written to the store."""
 
     def __init__(self, status: int, detail: str) -> None:
         super().__init__(detail)
@@ -162,15 +164,17 @@ class Rules:
         return self._required(native) if callable(self._required) else self._required
 
     def plan(self, request: Request) -> Plan:
-        """Return the Plan for a request's run, which is identified by caller, method, path and key.
+        """Return the store key, request hash and options under which a request is executed once.
 
-        All releases must derive the same name, key and hash from a request.
+        The store key is derived from the caller, the method, the path and the `Idempotency-Key`.
+        This derivation must never change, because other releases read the same keys.
         """
         name = f"{request.method} {request.path}"
         if len(name.encode()) > NAME_MAX:
             name = f"{request.method} {sha256(request.path.encode()).hexdigest()}"
         if not request.has_key and not self._requires_key(request.native):
-            # With retry=True, handlers commit through this_run(), so every request needs a run.
+            # With retry=True, handlers write through this_run(), which must also work without an
+            # Idempotency-Key. Give such a request a random key.
             return Plan(name, f"no-key/{token_hex(16)}", "", repeat=True, keep=KEEP_MIN_S)
         keys = request.headers.get("idempotency-key", [])
         if len(keys) != 1 or not 0 < len(keys[0]) <= KEY_MAX:
@@ -192,7 +196,9 @@ class Rules:
         )
 
     def _caller_of(self, request: Request) -> tuple[str, str]:
-        """Return the caller's text and fingerprint. Raises InvalidRequest for an unknown caller."""
+        """Return the text and the digest that identify the HTTP client. Raises InvalidRequest if
+        the client cannot be identified.
+        """
         if self._caller is None:
             return "", ""
         try:
@@ -216,10 +222,10 @@ class Rules:
             raise
 
     def result(self, request: Request, response: Response, size: int) -> object:
-        """Return the value to store in the run record for a response with a body of `size` bytes.
+        """Return the value to store for a response, so that the response can be replayed.
 
-        Raises IncompleteResponse if the body is truncated, and NotDone or Failed for an error
-        status.
+        Raises IncompleteResponse if the body is truncated, NotDone if the status allows a retry,
+        and Failed for any other server error status.
         """
         if size < (announced := response.announced_size or 0):
             raise IncompleteResponse(
@@ -254,6 +260,8 @@ _BOUNDARY = re.compile(r'multipart/.*boundary="?([^";,]+)', re.IGNORECASE)
 
 
 def _without_boundary(body: bytes, content_type: str) -> bytes:
-    """Remove the boundary from a multipart body, because clients pick a new one for each retry."""
+    """Remove the boundary from a multipart body before it is hashed, because clients pick a new
+    boundary for each retry.
+    """
     found = _BOUNDARY.match(content_type)
     return body if found is None else body.replace(b"--" + found[1].encode("latin-1"), b"")

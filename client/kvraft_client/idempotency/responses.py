@@ -1,4 +1,6 @@
-"""HTTP responses of the idempotency middleware: their stored form, replays and problem reports."""
+"""Stores and replays the idempotency middleware's HTTP responses, and builds its error
+responses.
+"""
 
 import gzip
 import json
@@ -62,11 +64,11 @@ class Response:
 
 
 def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] | Unkept:
-    """Return a response as JSON for the run record, in a format that release 0.3.0 can read."""
+    """Convert a response to JSON for the store, in a format that release 0.3.0 can read."""
     forms = [{"base64": b64encode(response.body).decode()}]
     with suppress(UnicodeDecodeError):
         forms.insert(0, {"text": response.body.decode()})
-    for content in forms:  # with JSON escapes, the text form can be longer than the base64 form
+    for content in forms:  # fall back to base64 if JSON escapes make the text too large
         stored: dict[str, object] = {"status": response.status, "headers": response.headers}
         stored |= content
         if response.is_gzip and not accepts_gzip:
@@ -77,7 +79,9 @@ def stored_form(response: Response, *, accepts_gzip: bool) -> dict[str, object] 
 
 
 def replay(stored: Any, *, accepts_gzip: bool) -> Response:
-    """Return the response to a retry: the stored response, or the result set by `Runs.settle`."""
+    """Return the response to a retried request: the stored response, or the result that an operator
+    has set with `kvraft runs settle`.
+    """
     if stored is None:
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
     if not isinstance(stored, dict) or not {"status", "headers"} <= stored.keys():
@@ -86,7 +90,8 @@ def replay(stored: Any, *, accepts_gzip: bool) -> Response:
     body = b64decode(stored["base64"]) if text is None else text.encode()
     headers = (*map(tuple, stored["headers"]), ("Idempotent-Replayed", "true"))
     response = Response(stored["status"], headers, body)
-    if len(body) < (response.announced_size or 0):  # version 0.3 stored truncated responses
+    # Release 0.3.0 may have stored a truncated response, which must not be replayed.
+    if len(body) < (response.announced_size or 0):
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
     if response.is_gzip and not accepts_gzip and not stored.get("always_gzip"):
         return _decompressed(response)
@@ -96,7 +101,8 @@ def replay(stored: Any, *, accepts_gzip: bool) -> Response:
 def _decompressed(response: Response) -> Response:
     try:
         body = gzip.decompress(response.body)
-    except (OSError, EOFError, zlib.error):  # version 0.3 stored truncated responses
+    # Release 0.3.0 may have stored a truncated response, which must not be replayed.
+    except (OSError, EOFError, zlib.error):
         return problem(HTTPStatus.CONFLICT, _NOT_KEPT)
     headers = (*response.without(_ABOUT_ENCODED_BODY).headers, ("Content-Length", str(len(body))))
     return Response(response.status, headers, body)
@@ -132,7 +138,7 @@ def refusal(error: KvraftError) -> Response | None:
 
 
 def problem(status: int, detail: str) -> Response:
-    """Return a problem report (RFC 9457)."""
+    """Return an error response in the `application/problem+json` format (RFC 9457)."""
     report = {"title": HTTPStatus(status).phrase, "status": status, "detail": detail}
     body = json.dumps(report).encode()
     headers = [("Content-Type", "application/problem+json"), ("Content-Length", str(len(body)))]

@@ -22,10 +22,10 @@ _LOG = logging.getLogger("kvraft_client")
 _MASK = "**********"
 """The text that pydantic serializes in place of a secret."""
 _REASON_MAX = 300
-"""Maximum length of the stored explanation of why a result was not kept."""
+"""Maximum length of the error text that is stored in place of a result that cannot be stored."""
 _NEEDS_UPGRADE = "reading it needs the return annotation and a release of kvraft after 0.3.0"
-"""Stored with typed results that release 0.3.0 cannot rebuild. A 0.3.0 worker then raises
-AnswerNotKept with this text, instead of returning the wrong type.
+"""An error text that is stored with results that release 0.3.0 cannot deserialize. A worker with
+that release then raises AnswerNotKept with this text, instead of returning the wrong type.
 """
 
 
@@ -33,16 +33,16 @@ class AnnotatedResults(JsonResults):
     """Stores and rebuilds the results of one idempotent function, using its return annotation."""
 
     def __init__(self, function: Callable[..., Any], *, typed: bool | None) -> None:
-        """`typed` is the `typed` argument of the `@idempotent` decorator."""
         self._function, self._typed = function, typed
         self._should_advise = typed is None
 
     @cached_property
     def _annotation(self) -> Any:
-        """The return type, or Any. It is resolved lazily, because its class may be defined later.
+        """The function's return annotation, or Any if there is no usable annotation.
 
-        Parameter annotations are not resolved, because their types are often imported only for type
-        checkers.
+        The annotation is resolved on first use, because it may name a class that is defined after
+        the function. Parameter annotations are not resolved, because their types are often imported
+        only for type checkers.
         """
         declared = signature(self._function).return_annotation
         if declared is Signature.empty:
@@ -71,7 +71,9 @@ class AnnotatedResults(JsonResults):
         return hasattr(self._annotation, "model_validate")
 
     def record(self, begun: RunRecord, result: Any) -> tuple[RunRecord, Any]:
-        """Return the record of a completed run, and the value to return to the first caller."""
+        """Return the record to store for a completed call, and the value to return to its
+        caller.
+        """
         try:
             return self._record(begun, result)
         except Exception as error:  # noqa: BLE001 - a validator's error must not fail a completed run
@@ -81,7 +83,8 @@ class AnnotatedResults(JsonResults):
         as_json = ended(begun, result)
         if as_json.lacks:
             return self._without_json_form(as_json, result), result
-        # convert the dict to the model, as FastAPI does
+        # The function returned a dict but is annotated with a model, so convert the dict as FastAPI
+        # does.
         if self._is_model and isinstance(result, dict):
             _check_json_form(result)
             model = load(self._annotation, as_json.answer)
@@ -93,8 +96,8 @@ class AnnotatedResults(JsonResults):
         return as_json, as_json.answer
 
     def _without_json_form(self, as_json: RunRecord, result: Any) -> RunRecord:
-        """Return the record for a result that is not JSON data, and must be rebuilt from its
-        type.
+        """Return the record to store for a result that is not plain JSON data, such as a
+        dataclass.
         """
         if self._annotation is Any:
             return as_json
@@ -102,16 +105,18 @@ class AnnotatedResults(JsonResults):
             done = self._verified(ended(replace(as_json, lacks=""), dump(result)), result)
         except TypeError:
             if is_model(result):
-                return as_json  # this record explains the failure more precisely
+                return as_json  # keep the earlier, more precise error message
             raise
         return replace(done, lacks=done.lacks or _NEEDS_UPGRADE)
 
     def _is_typed(self, result: object) -> bool:
-        """Return whether callers get the annotated type for a result that also has a JSON form."""
+        """Return whether a result is returned as its annotated type instead of as JSON data."""
         return bool(self._typed) or (self._is_model and is_model(result))
 
     def _verified(self, done: RunRecord, result: Any) -> RunRecord:
-        """Add the result's type to the record. Raises TypeError if the rebuilt result differs."""
+        """Check that deserializing the stored result reproduces the original, and record its type.
+        Raises TypeError if the two differ.
+        """
         if done.lacks:
             return done
         name = type(result).__name__
@@ -123,7 +128,9 @@ class AnnotatedResults(JsonResults):
         return replace(done, answer_type=name)
 
     def _advise(self, result: object) -> None:
-        """Warn once if the function is annotated to return models, but callers get dictionaries."""
+        """Warn once if the function returns pydantic models that callers receive as
+        dictionaries.
+        """
         if self._should_advise and self._annotation is not Any and any(map(is_model, walk(result))):
             self._should_advise = False
             _LOG.warning(
@@ -162,7 +169,9 @@ def _reason(error: Exception) -> str:
 
 
 def _check_json_form(value: Any) -> None:
-    """Raise TypeError if `value` contains a pydantic model that loses data as JSON."""
+    """Raise TypeError if `value` contains a pydantic model that would lose data if stored as
+    JSON.
+    """
     if not is_model(value):
         for each in (parts_of(value) or {}).values():
             _check_json_form(each)

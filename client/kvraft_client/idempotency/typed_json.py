@@ -75,8 +75,9 @@ def _as_key(data: object) -> str:
 def load(annotation: Any, data: Any, class_name: str = "") -> Any:
     """Rebuild a value of the annotated type from its JSON `data`.
 
-    `class_name` selects among the members of a union that all fit the data. Raises TypeError, or
-    the error of a constructor, if the data does not fit.
+    If the annotation is a union and several of its types match the data, the type named
+    `class_name` is used. Raises TypeError, or a constructor's error, if the data does not match the
+    annotation.
     """
     annotation = unwrapped(annotation)
     kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
@@ -103,8 +104,8 @@ def unwrapped(annotation: Any) -> Any:
 
 
 def _load_first(members: tuple[Any, ...], data: Any, class_name: str) -> Any:
-    """Load data as the best-fitting member of a union. Prefer the class named `class_name`, and
-    then a class that serializes back to the same data.
+    """Deserialize data as one type of a union. If several types match, prefer the type named
+    `class_name`, and otherwise a type that serializes back to the same data.
     """
     found = []
     for each in members:
@@ -142,7 +143,8 @@ def _load_scalar(kind: Any, data: Any) -> Any:
             return read(kind, data)
     if isinstance(data, kind) or (kind is float and isinstance(data, int)):
         return data
-    if kind is Decimal and isinstance(data, int):  # `sum` of an empty list of decimals is the int 0
+    # A function annotated with Decimal can return an int, such as `sum([])`.
+    if kind is Decimal and isinstance(data, int):
         return Decimal(data)
     raise TypeError(f"{type(data).__name__} data does not fit {kind.__name__}")
 
@@ -150,10 +152,10 @@ def _load_scalar(kind: Any, data: Any) -> Any:
 def _load_model(kind: Any, data: Any) -> Any:
     text = json.dumps(data)
     try:
-        # pass a copy, because validators may mutate it
+        # Pass a copy of the data, because the model's validators may modify their input.
         return kind.model_validate(json.loads(text))
     except ValueError:
-        # a strict model accepts conversions only from JSON text
+        # A strict pydantic model converts strings to types such as dates only when it parses JSON.
         return kind.model_validate_json(text)
 
 
@@ -167,7 +169,7 @@ def _load_dataclass(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any])
     }
     made = kind(**{each.name: values.pop(each.name) for each in present if each.init})
     for name, value in values.items():
-        object.__setattr__(made, name, value)  # the dataclass may be frozen
+        object.__setattr__(made, name, value)  # unlike `setattr`, works on frozen dataclasses
     return made
 
 
@@ -180,7 +182,7 @@ def _substituted(hint: Any, variables: dict[Any, Any]) -> Any:
 
 
 def _load_mapping(kind: Any, arguments: tuple[Any, ...], data: dict[str, Any]) -> Any:
-    hints = get_type_hints(kind)  # the field types, if `kind` is a TypedDict
+    hints = get_type_hints(kind)
     keys, values = arguments if arguments[1:] else (Any, Any)
     return kind(
         {_load_key(keys, key): load(hints.get(key, values), each) for key, each in data.items()}
@@ -251,6 +253,6 @@ def is_same(original: Any, rebuilt: Any) -> bool:
 
 
 def _class_of(value: object) -> type:
-    """Return the class without type arguments: pydantic makes `Page[Order]` a subclass."""
+    """Return a value's class, ignoring pydantic's type arguments: `Page` for a `Page[Order]`."""
     generic = getattr(value, "__pydantic_generic_metadata__", {})
     return generic.get("origin") or type(value)

@@ -130,7 +130,8 @@ def _read_request(environ: Environment) -> Request:
     """Read the whole request, and put its body back into the environment for the application."""
     body = _read_body(environ)
     environ |= {"wsgi.input": BytesIO(body), "CONTENT_LENGTH": str(len(body))}
-    environ.pop("HTTP_TRANSFER_ENCODING", None)  # with this header, Werkzeug ignores CONTENT_LENGTH
+    # Remove Transfer-Encoding, because Werkzeug would otherwise ignore the content length.
+    environ.pop("HTTP_TRANSFER_ENCODING", None)
     headers = {
         name.removeprefix("HTTP_").replace("_", "-").lower(): [value]
         for name, value in environ.items()
@@ -177,7 +178,8 @@ def _collect_response(app: Application, environ: Environment) -> Response:
 
     def start(status: str, headers: list[tuple[str, str]], exc_info: Any = None) -> Any:
         nonlocal head
-        if exc_info and any(written):  # PEP 3333: an error page cannot replace a started body
+        # PEP 3333 requires re-raising the error if part of the response body was already written.
+        if exc_info and any(written):
             raise exc_info[1].with_traceback(exc_info[2])
         head = status, headers
         return written.append

@@ -10,7 +10,7 @@ from kvraft_client.operations import Operation
 from kvraft_client.requests import as_bytes
 
 PAUSE_MIN_S, PAUSE_MAX_S = 1.0, 86_400.0
-"""Bounds of the retry pause. The pause is a key's TTL, and every store accepts this range."""
+"""Bounds of the retry delay. The delay is implemented as a key's TTL, so it must be a valid TTL."""
 ERROR_LENGTH_MAX = 1_000
 """Maximum length of the error text that is stored with a dead letter."""
 
@@ -24,17 +24,17 @@ class Layout:
     pause_s: float
 
     def key(self, state: str, item_id: str, attempts: int) -> str:
-        """Return the key of an item that is "ready", "away" or "dead"."""
+        """Return an item's key for a state: "ready", "away" (in progress or delayed) or "dead"."""
         if not as_bytes("item_id", item_id) or "/" in item_id:
             raise InvalidRequest(f"item_id must be non-empty and contain no '/', not {item_id!r}")
         return f"{self.prefix}/{state}/{item_id}/{attempts}"
 
     def held(self, item_id: str) -> str:
-        """Return the key that exists while a worker has the item, or while it is paused."""
+        """Return the key that exists while an item is being processed or is waiting for a retry."""
         return f"{self.prefix}/held/{item_id}"
 
     def error(self, item_id: str) -> str:
-        """Return the key of a dead item's last error."""
+        """Return the key that stores the last error of an item in the dead-letter list."""
         return f"{self.prefix}/errors/{item_id}"
 
     def remove(self, item_id: str, attempt: int) -> list[Operation]:
@@ -43,7 +43,7 @@ class Layout:
         return [operations.delete(away), operations.delete(self.held(item_id))]
 
     def pause(self, item_id: str, attempt: int) -> list[Operation]:
-        """Return the operations that pause an item after a failed attempt."""
+        """Return the operations that delay an item's retry after a failed attempt."""
         pause_s = min(self.pause_s * 2 ** min(attempt - 1, 17), PAUSE_MAX_S)
         return [operations.put(self.held(item_id), b"", ttl=pause_s)]
 

@@ -1,4 +1,4 @@
-"""The SQL statements of a fenced row, in each parameter style of the DB-API (PEP 249)."""
+"""Builds the SQL statements for a row that stores a fencing token, for any DB-API driver."""
 # ruff: noqa: S608 - only validated identifiers are formatted into the statements
 
 import re
@@ -35,7 +35,9 @@ class Database(Protocol):
 
 
 class RowStatements:
-    """Builds the statements for one row. Names are validated, and values are always parameters."""
+    """Builds the SQL statements for one row. To prevent SQL injection, table and column names are
+    validated, and values are passed as parameters.
+    """
 
     def __init__(self, table: str, key: Mapping[str, object], column: str, paramstyle: str) -> None:
         """Validate the arguments, which are those of `FencedRow`."""
@@ -51,23 +53,29 @@ class RowStatements:
         self.label = f"row {self._key} of {table}" if key else f"the row of {table}"
 
     def claim(self, token: int) -> Statement:
-        """Return the UPDATE that stores the token, unless the row has a larger one."""
+        """Return the UPDATE that stores a fencing token in the row, unless the row has a newer
+        token.
+        """
         where = self._where(f"({self._column} IS NULL OR {self._column} <= ?)")
         text = f"UPDATE {self._table} SET {self._column} = ?{where}"
         return self._bind(text, token, *self._key.values(), token)
 
     def read(self, columns: Sequence[str], token: int) -> Statement:
-        """Return the SELECT that reads columns while the row has the token."""
+        """Return the SELECT that reads columns only if the row still has the given fencing
+        token.
+        """
         names, where = ", ".join(map(_identifier, columns)), self._where(f"{self._column} = ?")
         return self._bind(f"SELECT {names} FROM {self._table}{where}", *self._key.values(), token)
 
     def read_token(self) -> Statement:
-        """Return the SELECT that reads the row's token."""
+        """Return the SELECT that reads the fencing token stored in the row."""
         text = f"SELECT {self._column} FROM {self._table}{self._where()}"
         return self._bind(text, *self._key.values())
 
     def update(self, values: Mapping[str, object], token: int) -> Statement:
-        """Return the UPDATE that writes columns while the row has the token."""
+        """Return the UPDATE that writes columns only if the row still has the given fencing
+        token.
+        """
         if not values:
             raise InvalidRequest("there is nothing to write: pass column=value")
         if _unquoted(self._column) in map(_unquoted, values):
@@ -77,7 +85,7 @@ class RowStatements:
         return self._bind(text, *values.values(), *self._key.values(), token)
 
     def ambiguous(self, count: int) -> InvalidRequest:
-        """Return the error for a key that matches `count` rows."""
+        """Return the error for a row key that matches more than one row."""
         return InvalidRequest(
             f"key {self._key} matches {count} rows of {self._table}: pass a unique key"
         )

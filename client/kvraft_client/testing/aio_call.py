@@ -80,5 +80,5 @@ class AioCall(ABC):
 
     async def _only(self) -> Any:
         message = await self.read()
-        await self.read()  # fetches the final status
+        await self.read()  # reading past the last message raises the call's error, if any
         return message

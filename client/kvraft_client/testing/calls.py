@@ -56,8 +56,10 @@ class Line:
         opened: Callable[[Any], object],
         ended: Callable[[BaseException | None], object],
     ) -> None:
-        """The callbacks run on the store's thread: `heard` receives each response message, `opened`
-        the initial metadata, and `ended` the final error or None.
+        """Set the call's callbacks, which run on the store's thread.
+
+        `heard` receives each response message, and `opened` receives the initial metadata. `ended`
+        receives the call's error, or None on success.
         """
         self.channel, self._store, self._path = channel, channel.store, path
         self._heard, self._opened, self._tell_end = heard, opened, ended
@@ -66,11 +68,11 @@ class Line:
         self._is_over = False
 
     def begin(self, timeout_s: float | None, metadata: Any) -> bool:
-        """Start the call. Return False if the store is unreachable; the caller must then not
-        send.
+        """Start the call. Return False if the store is unreachable, in which case the caller must
+        not send any message.
         """
         if self.channel.is_closed:
-            raise ValueError("the channel is closed")  # gRPC raises the same error
+            raise ValueError("the channel is closed")  # same error as a real gRPC channel
         if self._store.is_cut:
             self._is_over = True
             self._tell_end(
@@ -85,7 +87,7 @@ class Line:
         self._store.soon(lambda: None if self._served is None else self._served.came(data))
 
     def stop(self, why: BaseException) -> None:
-        """Abort the call from the client's side with the error `why`."""
+        """Abort the call from the client's side with the given error."""
         self._store.soon(lambda: self.end(why))
 
     def _serve(self, timeout_s: float | None, metadata: Any) -> None:
@@ -106,7 +108,9 @@ class Line:
         self.end(None if end is None else CallFailed(end.code, end.details, end.trailer))
 
     def end(self, why: BaseException | None) -> None:
-        """Finish the call with the error `why`, or None for success. Runs on the store's thread."""
+        """Finish the call with an error, or successfully if there is none. Runs on the store's
+        thread.
+        """
         if not self._is_over:
             self._is_over = True
             self._store.lines.discard(self)
@@ -123,7 +127,7 @@ class Channel:
         self.is_closed = False
 
     def end_calls(self, why: BaseException) -> None:
-        """Close the channel, and fail its calls with the error `why`."""
+        """Close the channel, and fail all its open calls with the given error."""
         self.is_closed = True
 
         def end() -> None:
@@ -172,7 +176,7 @@ class ThreadCall:
     def __next__(self) -> Any:
         came = self._came.get()
         if isinstance(came, BaseException):
-            self._came.put(came)  # later reads must raise the same error
+            self._came.put(came)  # requeue the error, so that later reads raise it too
             raise came
         return self._decode(came)
 
@@ -211,7 +215,7 @@ class _Begin:
 
 
 class ThreadChannel(Channel):
-    """A channel for `Client`."""
+    """A simulated gRPC channel that connects the synchronous client to an in-memory store."""
 
     def unary_unary(self, path: str, encode: Codec, decode: Codec) -> _Begin:
         """Return a callable that starts calls of the RPC method `path`."""
@@ -231,7 +235,7 @@ class TaskCall(AioCall):
     """A call of the asyncio client."""
 
     def __init__(self, channel: Channel, path: str, encode: Codec, decode: Codec) -> None:
-        """Must be called on the client's event loop."""
+        """Create the call. The constructor must run on the client's event loop."""
         loop = asyncio.get_running_loop()
         super().__init__(loop, encode, decode)
         self._metadata: asyncio.Future[Any] = loop.create_future()
@@ -256,7 +260,7 @@ class TaskCall(AioCall):
             self._metadata.set_result(metadata)
 
     def ended(self, why: BaseException | None) -> None:
-        """Finish the call with the error `why`, or successfully if `why` is None."""
+        """Finish the call with the given error, or successfully if the error is None."""
         self._opened(())
         super().ended(why)
 
@@ -275,7 +279,7 @@ class TaskCall(AioCall):
 
 
 class TaskChannel(Channel):
-    """A channel for `AsyncClient`."""
+    """A simulated gRPC channel that connects the asyncio client to an in-memory store."""
 
     def unary_unary(self, path: str, encode: Codec, decode: Codec) -> Callable[..., TaskCall]:
         """Return a function that starts calls of a method."""
@@ -285,7 +289,7 @@ class TaskChannel(Channel):
         ) -> TaskCall:
             call = TaskCall(self, path, encode, decode)
             if call.line.begin(timeout, metadata) and request is not None:
-                _send_all(call.send, request)  # otherwise the caller streams requests with `write`
+                _send_all(call.send, request)
             return call
 
         return begin

@@ -12,10 +12,10 @@ from kvraft_client.testing.memory import NETWORK, RETRY, MemoryStore, stand_ins
 
 @contextmanager
 def isolated(store: MemoryStore, replaced: Iterable[str]) -> Iterator[None]:
-    """Redirect an application's clients to `store` for the duration of a block.
+    """Redirect an application's clients to a test's in-memory store during a `with` block.
 
-    `replaced` holds values of `KVRAFT_ENDPOINTS`. Clients of those endpoints, and clients of the
-    stores of earlier tests, use `store`. Cached settings and the shared clients are reset.
+    The redirection applies to clients of the endpoints listed in `replaced`, and to clients of
+    earlier tests' stores. Cached settings and the process-wide shared clients are reset.
     """
     addresses = {each for text in replaced for each in SEPARATOR.split(text)} - {MEMORY}
 

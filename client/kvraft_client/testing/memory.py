@@ -241,7 +241,7 @@ RETRY = RetrySettings(rounds_free=0, rounds_per_s=0.0)
 
 
 def settings_for(config: ClientConfig) -> ClientConfig:
-    """Return the configuration for a `memory:` endpoint: the store's address and its clock."""
+    """Return the client configuration for a `memory:` endpoint, which uses the store's clock."""
     config = replace(config, memory=NETWORK)
     if redirected(config).redirect:
         return config
@@ -251,12 +251,12 @@ def settings_for(config: ClientConfig) -> ClientConfig:
 
 
 def channel(address: str) -> grpc.Channel:
-    """Return a channel for `Client`."""
+    """Return a simulated gRPC channel to the in-memory store, for the synchronous client."""
     return cast("grpc.Channel", ThreadChannel(MemoryStore.at(address)))
 
 
 def aio_channel(address: str) -> grpc.aio.Channel:
-    """Return a channel for `AsyncClient`."""
+    """Return a simulated gRPC channel to the in-memory store, for the asyncio client."""
     return cast("grpc.aio.Channel", TaskChannel(MemoryStore.at(address)))
 
 

@@ -1,1 +1,3 @@
-"""The source of both forms; `scripts/generate_sync_client.py` writes `_sync` from it."""
+"""The recipes' implementation. `scripts/generate_sync_client.py` generates `_sync` from
+`_async`.
+"""

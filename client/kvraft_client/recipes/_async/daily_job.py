@@ -55,6 +55,6 @@ class AsyncDailyJob:
                 if begun:
                     check_has_run(work, await work(job))
         except LockTimeout:
-            if begun:  # `work` itself timed out on another lock
+            if begun:  # the timeout came from a lock inside the job, not from the job's own lock
                 raise
         return job.ran

@@ -1,4 +1,4 @@
-"""Fencing for a row in an SQL database: claim the row, then read it, then write it."""
+"""Protects a row in an SQL database against writes by a lock holder that has lost its lock."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -155,7 +155,7 @@ class AsyncFencedRow:
         return await self._superseded(fence, stored)
 
     async def _superseded(self, fence: Fence, stored: int) -> KvraftError:
-        """Return the error for a row whose token is larger than this holder's."""
+        """Return the error for a row that already has a newer lock holder's fencing token."""
         label = self._sql.label
         if await self._is_held(fence):
             return InvalidRequest(
@@ -170,8 +170,8 @@ class AsyncFencedRow:
         )
 
     async def _is_held(self, fence: Fence) -> bool:
-        """Return whether the lock is still held. Return False during an outage, so that the caller
-        still reports the rejected write as StaleFence.
+        """Return whether the lock is still held. If the store is unreachable, return False instead
+        of raising, so that the rejected write is still reported as StaleFence.
         """
         try:
             return await self._kv.check_fence(*fence)

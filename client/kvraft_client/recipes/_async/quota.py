@@ -1,4 +1,6 @@
-"""A quota shared by regions: each spends its own share, and draws chunks from a common pool."""
+"""A quota that several regions share. Each region spends its own share, and refills that share from
+a common pool.
+"""
 
 from kvraft_client import actions, operations
 from kvraft_client._async.client import AsyncClient
