@@ -30,7 +30,7 @@ RETRY_INTERVAL_S = 0.25
 
 
 class Stop(Protocol):
-    """An event that stops a worker loop, such as a `threading.Event` or an `asyncio.Event`."""
+    """An event that stops a worker loop, which may be any object with an `is_set` method."""
 
     def is_set(self) -> bool:
         """Return whether the loop should stop."""

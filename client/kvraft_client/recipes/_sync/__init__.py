@@ -1,2 +1,4 @@
 # Generated from _async/__init__.py by scripts/generate_sync_client.py: do not edit.
-"""The sync twin of `_async`, generated."""
+"""The recipes' implementation. `scripts/generate_sync_client.py` generates `_sync` from
+`_async`.
+"""

@@ -5,5 +5,7 @@ from kvraft_client._sync.client import Client
 
 
 def now(kv: Client) -> float:
-    """Return the client's monotonic time in seconds, which `MemoryStore.advance` moves too."""
+    """Return the client's monotonic time in seconds. Tests can advance it with
+    `MemoryStore.advance`.
+    """
     return kv._caller.now()  # noqa: SLF001 - the same package

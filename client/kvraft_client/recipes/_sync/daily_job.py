@@ -29,9 +29,7 @@ class DailyJob:
             failure.
     """
 
-    def __init__(
-        self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False
-    ) -> None:
+    def __init__(self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False) -> None:
         self._kv, self._name, self._ttl, self._retry = kv, name, ttl, retry
 
     def run(self, day: str, work: Work) -> bool:
@@ -56,6 +54,6 @@ class DailyJob:
                 if begun:
                     check_has_run(work, work(job))
         except LockTimeout:
-            if begun:  # `work` itself timed out on another lock
+            if begun:  # the timeout came from a lock inside the job, not from the job's own lock
                 raise
         return job.ran

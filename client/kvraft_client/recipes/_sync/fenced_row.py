@@ -1,5 +1,5 @@
 # Generated from _async/fenced_row.py by scripts/generate_sync_client.py: do not edit.
-"""Fencing for a row in an SQL database: claim the row, then read it, then write it."""
+"""Protects a row in an SQL database against writes by a lock holder that has lost its lock."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -156,7 +156,7 @@ class FencedRow:
         return self._superseded(fence, stored)
 
     def _superseded(self, fence: Fence, stored: int) -> KvraftError:
-        """Return the error for a row whose token is larger than this holder's."""
+        """Return the error for a row that already has a newer lock holder's fencing token."""
         label = self._sql.label
         if self._is_held(fence):
             return InvalidRequest(
@@ -171,8 +171,8 @@ class FencedRow:
         )
 
     def _is_held(self, fence: Fence) -> bool:
-        """Return whether the lock is still held. Return False during an outage, so that the caller
-        still reports the rejected write as StaleFence.
+        """Return whether the lock is still held. If the store is unreachable, return False instead
+        of raising, so that the rejected write is still reported as StaleFence.
         """
         try:
             return self._kv.check_fence(*fence)

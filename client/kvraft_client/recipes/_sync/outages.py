@@ -1,5 +1,5 @@
 # Generated from _async/outages.py by scripts/generate_sync_client.py: do not edit.
-"""Retries of a queue worker while the store is unavailable."""
+"""Retry logic that lets a queue worker continue after an outage of the store."""
 
 import logging
 from collections.abc import Callable
@@ -31,17 +31,16 @@ RETRY_INTERVAL_S = 0.25
 
 
 class Stop(Protocol):
-    """An event that stops a worker loop. The loop only polls `is_set`, so any event class works."""
+    """An event that stops a worker loop, which may be any object with an `is_set` method."""
 
     def is_set(self) -> bool:
         """Return whether the loop should stop."""
 
 
 class Outages:
-    """The outage policy of one worker: either retry until stopped, or raise errors immediately."""
+    """Decides whether a queue worker retries during an outage of the store, or raises the error."""
 
     def __init__(self, prefix: str, *, retries: bool, stop: Stop | None = None) -> None:
-        """`prefix` identifies the queue in log messages."""
         self._prefix, self._retries, self._stop = prefix, retries, stop
         self._is_down = False
 

@@ -26,13 +26,15 @@ from .queue_attempt import Attempt
 Handle = Callable[[bytes], object]
 """A handler that receives an item's body. It may return operations to apply in the store."""
 HandleItem = Callable[[QueueItem], object]
-"""A handler that receives a QueueItem, which has the item's ID, body, attempt number and fence."""
+"""A handler that receives a QueueItem: the item's ID, body, attempt number and fencing token."""
 PAGE = 32
 """Number of ready items that a worker lists at a time."""
 SWEEP_INTERVAL_S = 1.0
-"""Interval at which a worker checks for items whose retry pause or worker lease has expired."""
+"""Interval at which a worker looks for items to requeue, because their retry delay has passed or
+their worker's lease has expired.
+"""
 STOP_INTERVAL_S = 0.1
-"""Interval at which an idle worker checks its stop event. The check is local."""
+"""Interval at which an idle worker checks its stop event. The check sends no request."""
 
 
 class Queue:
@@ -75,7 +77,7 @@ class Queue:
         self._kv, self._prefix, self._ttl = kv, prefix, ttl
         self._layout = Layout(prefix, tries, pause_s)
         self._candidates: deque[bytes] = deque()
-        """Keys of items that were ready when last listed. Another worker may have taken them."""
+        """Cached keys of ready items. Another worker may have taken an item since it was listed."""
         self._swept_at = -inf
 
     def item(self, body: bytes, item_id: str | None = None) -> Operation:
@@ -184,7 +186,7 @@ class Queue:
             KvraftError: A call to the store failed. Use `run` to retry during outages.
         """
         _check_handler(handle, with_item=with_item)
-        # Requeue paused items even if the last sweep was recent: a pause may just have expired.
+        # Always look for items to requeue first, because a retry delay may have just expired.
         if not (self._has_candidates() or self._sweep()):
             return 0
         outages = Outages(self._prefix, retries=False)
@@ -240,7 +242,7 @@ class Queue:
         *,
         with_item: bool,
     ) -> int:
-        """Process ready items under one lease; return how many were completed."""
+        """Process items until none is ready, and return the number of completed items."""
         if not self._has_candidates():
             return 0
         done = 0
@@ -274,7 +276,7 @@ class Queue:
         return False
 
     def _has_candidates(self) -> bool:
-        """Return whether any item was recently ready, without listing the whole queue."""
+        """Return whether the queue appears to have a ready item, using cached keys if possible."""
         self._sweep_if_due()
         return bool(self._candidates) or self._list_candidates()
 
@@ -288,7 +290,8 @@ class Queue:
         return found
 
     def _pop_candidate(self) -> bytes | None:
-        with suppress(IndexError):  # a worker that shares this object emptied the deque
+        # another worker that shares this object may have emptied the list
+        with suppress(IndexError):
             return self._candidates.popleft()
         return None
 
@@ -302,8 +305,8 @@ class Queue:
         return not is_recent and self._sweep()
 
     def _sweep(self) -> bool:
-        """Requeue items whose retry pause or worker lease has expired. Return whether any item
-        became ready.
+        """Requeue items whose retry delay has passed or whose worker's lease has expired. Return
+        whether any item became ready.
         """
         self._swept_at, layout = now(self._kv), self._layout
         away = [each.key for each in self._kv.list(f"{self._prefix}/away/", keys_only=True)]

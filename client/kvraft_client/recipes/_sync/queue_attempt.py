@@ -27,10 +27,7 @@ _LOG = logging.getLogger("kvraft_client")
 class Attempt:
     """One worker's attempt to process a queue item."""
 
-    def __init__(
-        self, kv: Client, layout: Layout, outages: Outages, ready: Entry
-    ) -> None:
-        """`ready` is the item's entry under `PREFIX/ready/`."""
+    def __init__(self, kv: Client, layout: Layout, outages: Outages, ready: Entry) -> None:
         self._kv, self._layout, self._outages, self._ready = kv, layout, outages, ready
         self._item_id, earlier = parse_key(ready.key)
         self._number = earlier + 1
@@ -60,10 +57,10 @@ class Attempt:
         return self._process(handle, self._ready.value)
 
     def process_item(self, handle: Callable[[QueueItem], object], lease: Lease) -> bool:
-        """Call the handler with a QueueItem; return whether this attempt completed the item.
+        """Call the handler with a QueueItem, and return whether this attempt completed the item.
 
-        The item's fence comes from a lock on the worker's lease, so the fence becomes invalid when
-        the worker loses the item.
+        The QueueItem carries the fencing token of a lock that is attached to the worker's lease.
+        The token therefore becomes invalid when the worker loses the item.
         """
         # Wait for the lock, because the previous attempt may not have released it yet.
         lock = self._kv.lock(self._held, lease=lease, wait=lease.ttl)
@@ -116,10 +113,10 @@ class Attempt:
         self._commit([*self._layout.remove(self._item_id, self._number), restore])
 
     def _commit(self, changes: list[Operation]) -> bool:
-        """Apply `changes` if this attempt still owns the item, and return whether they were
-        applied.
+        """Apply operations if this attempt still owns the item; return whether they applied.
 
-        The changes overwrite or delete the ownership key, so a retry cannot apply them twice.
+        The operations overwrite or delete the key that marks the item's owner, so a retry cannot
+        apply them twice.
         """
         is_owner = value(self._held) == self._attempt_id
         commit = partial(self._kv.txn, when=is_owner, then=changes)

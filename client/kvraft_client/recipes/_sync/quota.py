@@ -1,5 +1,7 @@
 # Generated from _async/quota.py by scripts/generate_sync_client.py: do not edit.
-"""A quota shared by regions: each spends its own share, and draws chunks from a common pool."""
+"""A quota that several regions share. Each region spends its own share, and refills that share from
+a common pool.
+"""
 
 from kvraft_client import actions, operations
 from kvraft_client._sync.client import Client

@@ -15,8 +15,8 @@ from .clock import now
 BATCH_MAX = 200
 """Maximum number of permits in a batch. A transaction can have at most 256 operations."""
 CLOCK_MARGIN = 0.02
-"""Fraction by which `spend_within` is shortened to allow for clock drift: the client's clock and
-the store's clock may each be off by 1%.
+"""Safety margin for clock drift, as a fraction of the time in which prefetched permits may be
+spent. The client's clock and the store's clock may each be off by 1%.
 """
 
 
@@ -81,14 +81,18 @@ class RateLimiter:
         with self._lock:
             until = asked + self._spend_within
             if now(self._kv) >= until:
-                return False  # the response came too late for the permits to be spent safely
+                return False  # the permits expired before the store's response arrived
             if not self._left or now(self._kv) >= self._until:
                 self._left, self._until = 0, until
-            self._left += got - 1  # the new permits keep the deadline of any unspent older permits
+            # If older permits are still unspent, their earlier deadline also applies to the new
+            # permits.
+            self._left += got - 1
         return True
 
     def _lease(self) -> int:
-        """Take a whole batch of permits, or else a single permit. Return the number taken."""
+        """Request a batch of permits from the store, or a single permit if a whole batch is not
+        available. Return the number of permits granted.
+        """
         name = self._permits + uuid4().hex
         batch = [
             operations.put(f"{name}-{number}", b"", ttl=self._ttl) for number in range(self._batch)

@@ -105,7 +105,7 @@ class TokenPool:
             if len(self._seen) >= count:
                 return [self._seen.popleft() for _ in range(count)]
         start = f"{self._free}{crc32(order.encode()) % SHARDS:02x}"
-        behind = f"{self._free[:-1]}0"  # "0" is the character after "/"
+        behind = f"{self._free[:-1]}0"  # the end of the prefix: "0" follows "/" in ASCII
         fresh = self._listed(start, behind)
         if len(fresh) < PAGE:
             fresh += self._listed(self._free, start)

@@ -93,8 +93,9 @@ class WorkQueue:
         for key in keys:
             lock = self._kv.try_lock(self._items + key, ttl=self._ttl)
             if lock is not None:
-                # A `with` block would warn if the lock is lost. That warning is unnecessary here,
-                # because every write is fenced.
+                # Acquire the lock without a `with` block, which would warn if the lock is lost.
+                # Losing the lock is harmless here, because every write carries the lock's fencing
+                # token.
                 try:
                     done += self._do(key, handle, lock)
                 finally:
@@ -109,7 +110,7 @@ class WorkQueue:
             try:
                 result = self._kv.txn(when=exists(entry.key), then=removal, fence=lock)
             except LockLost:
-                break  # another worker continues from this item
+                break  # another worker will process the remaining items of this key
             done += result.succeeded
         return done
 
