@@ -29,7 +29,9 @@ class DailyJob:
             failure.
     """
 
-    def __init__(self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False) -> None:
+    def __init__(
+        self, kv: Client, name: str, *, ttl: float = 10.0, retry: bool = False
+    ) -> None:
         self._kv, self._name, self._ttl, self._retry = kv, name, ttl, retry
 
     def run(self, day: str, work: Work) -> bool:

@@ -27,7 +27,9 @@ _LOG = logging.getLogger("kvraft_client")
 class Attempt:
     """One worker's attempt to process a queue item."""
 
-    def __init__(self, kv: Client, layout: Layout, outages: Outages, ready: Entry) -> None:
+    def __init__(
+        self, kv: Client, layout: Layout, outages: Outages, ready: Entry
+    ) -> None:
         self._kv, self._layout, self._outages, self._ready = kv, layout, outages, ready
         self._item_id, earlier = parse_key(ready.key)
         self._number = earlier + 1
