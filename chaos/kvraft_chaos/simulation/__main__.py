@@ -29,7 +29,7 @@ detects it; the random seeds only show how often random faults expose the bug.
 TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""
 PASSED, FAILED, NOT_REPEATED = 0, 1, 3
-"""Exit statuses. Status 2 means an invalid command line."""
+"""Exit statuses of the simulator. In addition, status 2 means an invalid command line."""
 
 
 def seeds_of(text: str) -> range:
@@ -126,7 +126,7 @@ def _add_modes(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_what_happens(parser: argparse.ArgumentParser) -> None:
-    """Add the options that select other clients or faults than the random defaults."""
+    """Add the options that replace the default random workload or the default random faults."""
     parser.add_argument(
         "--workload",
         choices=(*WORKLOADS, OPERATORS, DAMAGE, MEMBERS),
@@ -157,7 +157,7 @@ def _add_what_happens(parser: argparse.ArgumentParser) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Run the simulator with the given command line, and return the exit status."""
     options = _arguments(arguments)
-    # The injected bugs make PySyncObj log errors.
+    # Silence PySyncObj's logger, because the deliberately injected bugs make it log errors.
     logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)
     # Lost leases are expected in a simulation, so suppress the client's warnings.
     logging.getLogger("kvraft_client").addHandler(logging.NullHandler())
@@ -245,7 +245,9 @@ def _campaign(options: argparse.Namespace) -> int:
 
 
 def _schedule_finding(name: str) -> str:
-    """Run the mutant's scripted test, and describe the violation that it finds (empty if none)."""
+    """Run the scripted test that must detect an injected bug. Return the test's name and the
+    violation that it found, or an empty string if the test missed the bug.
+    """
     mutant = MUTANTS[name]
     found = mutant.finding in found_by_schedule(mutant)
     return f"{mutant.schedule}: {mutant.finding}" if found else ""

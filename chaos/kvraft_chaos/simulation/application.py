@@ -1,5 +1,5 @@
-"""The two applications that a simulated node can run on top of Raft: a minimal ledger, or the real
-replica and state machine.
+"""The two state machines that a simulated node can run on top of Raft: a minimal key-value store
+for tests (the ledger), or the real kvraft state machine.
 """
 
 import importlib
@@ -53,10 +53,12 @@ BLOCK_BYTES = 400
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """The command of a log entry."""
+    """A command for the minimal test state machine, as stored in a Raft log entry."""
 
     kind: str
-    """The command type: "write", "cas", "bootstrap" or "disk"."""
+    """The command type: "write", "cas" (compare-and-set), "bootstrap", or "disk" (which records the
+    IDs of members' data directories).
+    """
     identity: int = 0
     key: str = ""
     expected: str | None = None
@@ -113,7 +115,7 @@ class LedgerLoading:
 
 
 class Ledger:
-    """A minimal state machine of registers that implements the `Application` interface."""
+    """A minimal key-value state machine, used to test consensus without the real state machine."""
 
     def __init__(
         self,
@@ -150,12 +152,11 @@ class Ledger:
         self._joining: set[tuple[str, int]] = set()
 
     def connect(self, engine: Consensus) -> None:
-        """Connect the application to its consensus engine."""
         self._engine = engine
 
     def members_in(self, payload: memoryview) -> tuple[dict[str, int], tuple[()]] | None:
-        """Return the disk IDs that a log entry assigns to members, or None for other entries. The
-        ledger never adds or removes members.
+        """If a log entry records the IDs of members' data directories, return those IDs by member
+        name. Otherwise return None. The ledger never adds or removes members.
         """
         is_disk = bytes(payload[:7]) == b'["disk"'
         return (dict(decode(bytes(payload)).members), ()) if is_disk else None
@@ -190,7 +191,6 @@ class Ledger:
             self._engine.set_members(self.state.cluster_id, disks, self.version)
 
     def begin_load(self, source: SnapshotSource) -> LedgerLoading:
-        """Start loading a snapshot from `source`."""
         return LedgerLoading(source, self.slice_bytes)
 
     def adopt(self, loading: object, index: int) -> None:
@@ -203,7 +203,9 @@ class Ledger:
         self._tell_members()
 
     def on_leading(self, term: int) -> None:
-        """Record the term, and bootstrap a new cluster once the peers report their disk IDs."""
+        """Record the term in which this node became leader. If the cluster is new, bootstrap it
+        once the peers have reported the IDs of their data directories.
+        """
         assert self._engine is not None
         self.leading.append(term)
         self.led_at.append((term, self._engine.status().applied_index))
@@ -228,7 +230,9 @@ class Ledger:
         """Do nothing, because the consensus engine itself fails the pending proposals."""
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose a rejoining node's new disk ID, unless that proposal is already pending."""
+        """Propose a log entry that records the ID of a rejoining node's new data directory, unless
+        the same proposal is already pending.
+        """
         del command_version
         assert self._engine is not None
         self.join_requests += 1
@@ -243,7 +247,7 @@ class Ledger:
         self.propose(Command("disk", members=((name, disk_id),)), settled)
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Propose a log entry that rotates the members' disk IDs."""
+        """Propose a log entry that assigns new IDs to the members' data directories."""
         self.propose(Command("disk", members=tuple(sorted(disks.items()))), lambda _: None)
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
@@ -253,13 +257,14 @@ class Ledger:
         """Do nothing, because the ledger does not forward requests between nodes."""
 
     def propose(self, command: Command, done: ProposeDone) -> None:
-        """Propose a command on this node."""
         assert self._engine is not None
         self._engine.propose(command.encode(), done)
         self._wake()
 
     def barrier(self, done: BarrierDone) -> None:
-        """Request a read barrier on this node."""
+        """Request a read barrier, and call `done` when a linearizable read is safe or has
+        failed.
+        """
         assert self._engine is not None
         self._engine.read_barrier(done)
         self._wake()
@@ -394,7 +399,9 @@ PATIENCE = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Server limits, which a run lowers so that it reaches them within a few seconds."""
+    """The server's size and time limits. Simulations lower the limits so that a run reaches them
+    within a few seconds.
+    """
 
     apply: ApplyLimits = field(default_factory=ApplyLimits)
     replica: ReplicaLimits = field(default_factory=ReplicaLimits)
@@ -417,7 +424,9 @@ class Registers:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """A view of the real state machine with the same attributes as the ledger's state."""
+    """Exposes the real state machine through the same attributes as the minimal test state machine,
+    so that the checks work with both.
+    """
 
     history: list[int]
     registers: Registers
@@ -426,7 +435,9 @@ class View:
 
 
 class Store(Replica):
-    """The real replica and state machine, adapted to the interface of `Ledger`."""
+    """The real kvraft replica, wrapped in the same interface as the minimal test state machine
+    (`Ledger`).
+    """
 
     def __init__(
         self,
@@ -457,7 +468,7 @@ class Store(Replica):
         self.applied_from = 0
         self.leading: list[int] = []
         self.served: dict[str, object] = {}
-        """The open watch and lock streams of this process, by name."""
+        """The watch streams and lock streams that this process is serving to clients, by name."""
 
     @property
     def state(self) -> View:
@@ -512,7 +523,8 @@ class Store(Replica):
         """Record the term in which this node became leader."""
         super().on_leading(term)
         if self._leading and self._command_version < NEWEST_VERSION:
-            # Older releases never upgrade the cluster version.
+            # This node simulates an older release, which never upgrades the cluster's protocol
+            # version.
             self._leading.upgrades.poll_at = inf
         self.leading.append(term)
 
@@ -531,7 +543,7 @@ class Store(Replica):
         self.submit(asked, self.now() + PATIENCE, settled)
 
     def barrier(self, done: BarrierDone) -> None:
-        """Request a read barrier, as a linearizable client read does."""
+        """Request a read barrier, as the server does before it serves a linearizable read."""
 
         def settled(denied: Denied | None) -> None:
             done(None if denied is None else Failure.NO_QUORUM)

@@ -50,7 +50,7 @@ from kvraft.replica.batcher import AppliedBatch
 HASH_EVERY = 32
 """Interval, in log entries, at which every node hashes its whole state for comparison."""
 _NUMBERED = (Put, CompareAndSet)
-"""The write commands that carry a test operation ID as their value."""
+"""The write commands whose value is a unique number, by which the checks identify the write."""
 
 Report = Callable[[str, str], None]
 
@@ -77,15 +77,17 @@ class AppliedEntry:
     """The changes that the entry made to lock holders and waiters."""
     cluster_time_ms: int
     identities: int
-    """Number of writes with an operation ID in the log, up to and including this entry."""
+    """Number of uniquely numbered test writes in the log, up to and including this entry."""
 
 
 class AppliedLog:
-    """The cluster-wide record of applied entries. Replicas write it, and the checks read it."""
+    """A record of every log entry that any node has applied. The simulated nodes add the entries,
+    and the checks compare client responses with them.
+    """
 
     def __init__(self, report: Report, now: Callable[[], float], order: list[int]) -> None:
-        """Create an empty record. `order` is the list of applied operation IDs that the invariant
-        checker maintains.
+        """Create an empty record. `order` lists the IDs of all applied operations in order, and is
+        kept up to date by the invariant checker.
         """
         self.report = report
         self.now = now
@@ -107,7 +109,9 @@ class AppliedLog:
         self._identities = 0
 
     def moment(self) -> int:
-        """Return the next logical timestamp, which also orders simultaneous events."""
+        """Return the next value of a logical clock, which orders events even if they happen at the
+        same simulated time.
+        """
         self._moment += 2
         return self._moment
 
@@ -121,7 +125,9 @@ class AppliedLog:
     def write(
         self, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
     ) -> list[int]:
-        """Record an entry that is applied for the first time, and return its operation IDs."""
+        """Record a log entry when the first node applies it, and return the IDs of the test writes
+        that the entry contains.
+        """
         entry = self.entry(payload)
         identities = identities_of(entry)
         self._identities += len(identities)
@@ -158,7 +164,9 @@ class AppliedLog:
     def compare(
         self, name: str, index: int, payload: bytes, batch: AppliedBatch, machine: StateMachine
     ) -> None:
-        """Check that a node applied the same entry, with the same results, as the first node."""
+        """Check that a node's log entry and its results equal those of the first node that applied
+        the same index.
+        """
         applied = self.at[index]
         if payload != applied.payload:
             self.report("state-divergence", f"{name} applied another entry {index} than others")
@@ -210,7 +218,9 @@ class AppliedLog:
 
 
 def _is_repeated(command: Command, result: Result) -> bool:
-    """Whether a mutation was deduplicated or rejected because of its request ID."""
+    """Whether the server skipped a mutation because its request ID was a duplicate or was no longer
+    valid.
+    """
     if not isinstance(command, Request):
         return False
     if isinstance(result, Replayed):
@@ -223,7 +233,9 @@ def _is_repeated(command: Command, result: Result) -> bool:
 
 
 def identities_of(entry: Entry) -> list[int]:
-    """Return the operation IDs that an entry's writes carry as their values."""
+    """Return the IDs of the test writes in a log entry. Each such write stores its ID as its
+    value.
+    """
     return [int(each.value) for each in entry.commands if isinstance(each, _NUMBERED)]
 
 
@@ -250,13 +262,13 @@ class MutationTally:
     answered: list[Command] = field(default_factory=list)
     unknown: Counter[Command] = field(default_factory=Counter)
     refused: Counter[Command] = field(default_factory=Counter)
-    """Mutations whose clients were told that they had not been applied."""
+    """Counts the mutations that the server reported to the client as not applied."""
     open: dict[PendingMutation, None] = field(default_factory=dict)
     done: int = 0
 
     def begin(self, command: Command, moment: int | None = None) -> PendingMutation:
-        """Record that a client sends a mutation. For a retry, `moment` is the logical time of the
-        first attempt.
+        """Record that a client is sending a mutation. If the mutation is a retry, `moment` must be
+        the logical timestamp of the first attempt.
         """
         asked = PendingMutation(command, self.applied_log.moment() if moment is None else moment)
         self.open[asked] = None
@@ -285,7 +297,9 @@ class MutationTally:
                 self.fail(each, unknown=True)
 
     def check_read(self, what: str, index: int, asked: int) -> int:
-        """Check that a linearizable read at `index` is not stale, and return its revision."""
+        """Check that a linearizable read served at log index `index` is not stale, and return the
+        store's revision at that index.
+        """
         self.done += 1
         return self.applied_log.check_read(what, index, asked)
 
@@ -340,12 +354,16 @@ _NOTHING = (Refused, Unmet, Replayed)
 
 
 def bare(command: Command) -> Command:
-    """Strip the request ID from a command, if it has one."""
+    """Return the mutation inside a request, without the request ID, condition and fencing
+    tokens.
+    """
     return command.mutation if isinstance(command, Request) else command
 
 
 def first_told(result: Result) -> Result | None:
-    """Return a deduplicated request's original result, or None if it was too large to store."""
+    """Return the result of a request's first execution. For a deduplicated retry, this is the
+    result that the server stored, or None if that result was too large to store.
+    """
     if not isinstance(result, Replayed):
         return result
     return None if result.omitted else result.result

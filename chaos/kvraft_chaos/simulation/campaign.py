@@ -33,7 +33,9 @@ PATIENCE = 20.0
 SWEEP = 0.5
 """Interval between the invariant checks that compare several nodes, in seconds."""
 FINAL_IDENTITY = 1 << 40
-"""First operation ID of the final writes. It is higher than any ID that a client uses."""
+"""ID of the first write that checks the cluster after the faults have ended. It is higher than the
+ID of any client write.
+"""
 
 SMALL = Bounds(
     ApplyLimits(
@@ -55,10 +57,11 @@ SMALL = Bounds(
         watch_slice_revisions=8,
     ),
 )
-"""Server limits that are low enough for a short run to reach them all.
+"""Server limits, lowered so that even a short simulation reaches all of them.
 
-Idempotency keys must be retained longer than any retry can take to arrive. A client sends its last
-retry within 9.5 s, and a partitioned link drops messages after 10 s.
+The retention time of idempotency keys must still exceed the longest delay of a retry. That delay is
+19.5 s: a client sends its last retry within 9.5 s, and a partitioned link can hold the message for
+another 10 s.
 """
 
 
@@ -91,7 +94,9 @@ class Run:
     workload: str | None = None
     """Name of the client workload, or None for the default random mix of operations."""
     skipped: tuple[str, ...] = ()
-    """Faults from a real run's plan that the simulator cannot inject, each with the reason."""
+    """The faults that the simulator could not inject while replaying the fault plan of a test on
+    real processes, each with the reason.
+    """
     counts: Mapping[str, int] = field(default_factory=dict)
     """Counters of rare events, by name."""
 
@@ -106,8 +111,8 @@ class Run:
 
 
 def _draw_bounds(chance: Chance) -> Bounds:
-    """Choose random server limits. Some runs keep little watch history, and some allow many
-    uncommitted entries so that long log tails get truncated.
+    """Choose random server limits. A short history makes watches hit compacted revisions, and a
+    high limit on uncommitted entries makes new leaders truncate longer logs.
     """
     return Bounds(
         replace(SMALL.apply, history_revisions=chance.pick((10, 60))),

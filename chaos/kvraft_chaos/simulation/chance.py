@@ -13,11 +13,12 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 SHARES: Final = (0, 1, 1, 4)
-"""Random multipliers for option weights. On average, a run disables a quarter of the options and
-makes another quarter four times as frequent.
+"""The factors from which a run randomly picks to scale the weight of each fault or operation. On
+average, a quarter of the faults and operations are disabled, and another quarter become four times
+as frequent.
 """
 PIECE_BYTES: Final = 6
-"""Number of random bytes taken from one random float, which has 53 bits."""
+"""Number of random bytes to extract from each random float, which has 53 random bits."""
 
 
 class Chance:
@@ -49,7 +50,8 @@ class Chance:
         return options[int(self.random() * len(options))]
 
     def mix(self, weights: Mapping[str, int]) -> tuple[str, ...]:
-        """Return a tuple in which each option is repeated according to a randomly scaled weight.
+        """Scale each option's weight by a random factor, and return a tuple that repeats each
+        option as often as its scaled weight.
 
         With fixed weights, some combinations of options would almost never occur. Random scaling
         lets some runs concentrate on those combinations.

@@ -34,16 +34,16 @@ RESEND = 0.05
 GIVE_UP = 10.0
 """Seconds after which a partitioned link drops an undelivered message."""
 ANSWER_EARLY = (0.05, 0.1)
-"""Margin by which the server responds before the client's deadline: a number of seconds, or a
-fraction of the remaining time if that is smaller.
+"""The server times out a request slightly before the client's deadline. The margin is the first
+value (in seconds), or the second value times the request's timeout if that is smaller.
 """
 SILENCE = 7.0
 """Seconds that a client's keepalive pings need to detect a powered-off server."""
 LATE = 1.0
 """Grace period, in seconds, within which a running node must respond after a request's deadline."""
 LOOKS = 4
-"""Number of polls during the grace period for a late response. The period restarts if a poll finds
-the node paused.
+"""Number of times to poll for an overdue response before reporting that the node never responded.
+The count restarts whenever a poll finds the node paused.
 """
 SLOWEST = 1.02
 """Maximum factor by which a node's clock can be slower than a client's clock."""
@@ -83,7 +83,7 @@ class ClientLink:
     mute: bool = False
     """Whether the link is partitioned in one direction: requests arrive, but responses do not."""
     loss: float = 0.0
-    """Probability that the connection breaks before a response is delivered."""
+    """Probability that the connection breaks just before a response would be delivered."""
     process: Process | None = None
     """The node process that the client is connected to, or None if there is no connection."""
     calls: "list[Call[object]]" = field(default_factory=list)
@@ -133,11 +133,13 @@ class ClientNetwork:
             self.links[name, node] = ClientLink(name, node)
 
     def connected(self, client: str, node: str) -> bool:
-        """Whether the client considers itself connected."""
+        """Whether the client believes that it has an open connection to the node."""
         return self.links[client, node].process is not None
 
     def ask(self, client: str, node: str, serve: Serve[T], limit: float) -> Promise[T | NoAnswer]:
-        """Send a request, and return a promise that resolves within `limit` seconds."""
+        """Send a request, and return a future that receives the response, or a failure after at
+        most `limit` seconds.
+        """
         link = self.links[client, node]
         call = Call(link, serve, self._scheduler.now, limit)
         link.calls.append(call)  # type: ignore[arg-type]  # a link carries calls of every kind
@@ -155,8 +157,10 @@ class ClientNetwork:
             stream.broken()
 
     def on_process_end(self, node: str, silent: bool) -> None:  # noqa: FBT001 - a callback
-        """Reset the client connections of a node whose process has exited. After a power loss, no
-        TCP reset is sent, so only streams notice the failure, through keepalive timeouts.
+        """Reset the client connections of a node whose process has exited.
+
+        After a power loss, the node sends no TCP reset. In that case, only connections with an open
+        stream detect the failure, when their keepalive pings time out.
         """
         for (client, target), link in self.links.items():
             if target == node:
@@ -189,7 +193,9 @@ class ClientNetwork:
             self.reset(client, node)
 
     def _hold(self, call: Call[T], again: Callable[[], object]) -> None:
-        """Schedule a retransmission on a partitioned link, unless the message is too old."""
+        """Schedule a retransmission of a message that a partition has blocked. Drop the message
+        instead if the request was sent too long ago.
+        """
         if self._scheduler.now - call.sent_at < GIVE_UP:
             self._scheduler.after(RESEND, again)
 
@@ -273,7 +279,9 @@ class ClientNetwork:
 
 
 QUIET = 2.0
-"""Idle time, in seconds, after which the client probes an endpoint before sending a mutation."""
+"""If an endpoint has been idle for this many seconds, the client checks its status before sending a
+mutation to it.
+"""
 RESEND_S = 8.0
 """Seconds for which a client may retry with the same request ID. This is less than half of the
 server's retention time for idempotency keys.
@@ -281,18 +289,19 @@ server's retention time for idempotency keys.
 RETRY = RetrySettings(resend_s=RESEND_S)
 
 
-# These dataclasses are created for every call, and frozen ones are five times slower to create.
+# The following dataclasses are not frozen, because they are created for every call and frozen
+# dataclasses are five times slower to create.
 
 
 @dataclass(slots=True)
 class Reply(Generic[T]):
-    """A response value together with the standard response header."""
+    """A response, with the name, term and log index of the node that sent it."""
 
     value: T
     node: str
     term: int
     index: int
-    """Log index of the command's entry or, for a read, the node's applied index."""
+    """For a write, the log index of the write's entry. For a read, the node's applied index."""
 
 
 @dataclass(slots=True)
@@ -309,9 +318,9 @@ class Answered(Generic[T]):
 
     reply: Reply[T]
     sent_at: float
-    """Send time on the client's clock."""
+    """Time at which the request was sent, on the client's clock."""
     sent_true: float
-    """Send time in simulated seconds, without clock drift."""
+    """Time at which the request was sent, on the simulator's global clock, which does not drift."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,8 +425,8 @@ class ClientProcess:
             self._endpoints.answered(address, told.node, told.term, self.now())
             first = attempts.maybe_applied_at
             if attempts.effect is Effect.IDENTIFIED and first is not None:
-                # The response may be the stored result of an earlier attempt, so use that send
-                # time.
+                # The server may have deduplicated this retry and returned the result of an earlier
+                # attempt, so report the time at which that earlier attempt was sent.
                 sent_true -= (sent_at - first) / self.clock.rate
                 sent_at = first
             return Answered(told, sent_at, sent_true)
@@ -442,7 +451,9 @@ class ClientProcess:
         return attempts.failed(failure, self._endpoints, self.now(), self.chance.random)
 
     async def reach(self, attempts: Attempts) -> str | Failure:
-        """Choose an endpoint, and probe it first if its health or leadership is in doubt."""
+        """Choose the endpoint for the next attempt. If the client is unsure whether the endpoint is
+        healthy or is the leader, request the endpoint's status first.
+        """
         asked: set[str] = set()
         mutation = attempts.effect is not Effect.READ
         while True:
@@ -467,7 +478,7 @@ class ClientProcess:
 
 
 def application(node: SimulatedNode) -> Store:
-    """Return the real replica of a node."""
+    """Return the kvraft replica that a simulated node is running."""
     store = node.ledger
     assert isinstance(store, Store)
     return store
@@ -518,8 +529,8 @@ def _mutated(
 
 
 def identified(command: Request) -> Serve[CallResult[MutationResult]]:
-    """Return a request handler for a mutation that has a request ID. As in the real service, an
-    expired session or an overload is returned as an error.
+    """Return a request handler for a mutation that has a request ID. Like the real gRPC service,
+    the handler fails the call if the session has expired or the server is overloaded.
     """
     return lambda node, deadline, done: _mutate(command, node, deadline, done, _identified)
 
@@ -538,8 +549,8 @@ def _identified(
 
 
 def view(look: Callable[[StateMachine], T]) -> Serve[CallResult[T]]:
-    """Return a request handler for a linearizable read. `look` reads the state machine as soon as
-    the read barrier completes.
+    """Return a request handler for a linearizable read. The handler waits for a read barrier, and
+    then calls `look` to read from the state machine.
     """
     return lambda node, deadline, done: _view(look, node, deadline, done)
 
@@ -571,7 +582,7 @@ def _viewed(
 def hash_state(
     node: SimulatedNode, deadline: float, done: Answering[CallResult[list[StateHash]]]
 ) -> None:
-    """Ask a node for the state hashes of all nodes at one index."""
+    """Ask one node to collect every node's state hash, all computed at the same log index."""
     store = application(node)
 
     def settled(told: list[StateHash] | Denied) -> None:
@@ -587,7 +598,9 @@ _OF_THE_COPY: Mapping[Reason, StoreOutcome] = {
     Reason.SESSION_EXPIRED: StoreOutcome.UNKNOWN,
     Reason.OVERLOAD: StoreOutcome.NOT_APPLIED,
 }
-"""Rejections that apply to one attempt only; an earlier attempt may still have been applied."""
+"""Rejection reasons that describe only the current attempt of a request. An earlier attempt of the
+same request may still have been applied.
+"""
 
 _LOST_IN_TIME: Mapping[tuple[Reason, StoreOutcome], str] = {
     (Reason.DEADLINE, StoreOutcome.UNKNOWN): "UNKNOWN_RESULT",

@@ -37,8 +37,8 @@ class Clients:
     def __init__(
         self, world: World, seed: int, horizon: float, names: Sequence[str] = CLIENTS
     ) -> None:
-        """Prepare the clients listed in `names`. Even without clients, the store is compared with
-        the reference model.
+        """Prepare the clients listed in `names`. Even if `names` is empty, every applied log entry
+        is checked against the reference model of the store.
         """
         self._world = world
         self._names = names
@@ -74,7 +74,9 @@ class Clients:
 
     @property
     def undecided(self) -> int:
-        """Number of keys without a verdict. It is always 0, because these checks never time out."""
+        """Number of keys for which the consistency check was inconclusive. This is always 0,
+        because the checks for these clients never time out.
+        """
         return 0
 
     def prepare(self) -> None:
@@ -108,7 +110,7 @@ class Clients:
         self._start_locking(name)
 
     def _start_locking(self, name: str) -> None:
-        """Start a second process for the client, which runs its lock operations with a separate
+        """Start a second process that runs the client's lock operations. This process has its own
         random number stream.
         """
         world = self._world

@@ -25,14 +25,14 @@ SEGMENT_BYTES = 4_000
 
 @dataclass(slots=True)
 class LogSubject:
-    """Crash test of the write-ahead log. The test writes data records, and also term and vote
-    records, whose latest values are repeated at the start of each segment.
+    """Crash test of the write-ahead log. The test writes data, term and vote records. The log
+    repeats the latest term and vote at the start of each segment.
     """
 
     appended: dict[int, Record] = field(default_factory=dict)
     durable: int = 0
     dropped: int = 0
-    """Records below this sequence number may have been removed."""
+    """The log is allowed to have removed the records below this sequence number."""
 
     def copy(self) -> Self:
         return replace(self, appended=dict(self.appended))
@@ -54,8 +54,8 @@ class LogSubject:
         log.close()
 
     def open(self, disk: SimulatedDisk) -> WriteAheadLog:
-        """Open the log, and check that no durable record was lost. All recovered records count as
-        durable afterwards.
+        """Open the log, and check that no durable record was lost. Later checks expect every record
+        that was recovered here to be durable.
         """
         log = WriteAheadLog.open(disk, "n1/wal", segment_bytes=SEGMENT_BYTES, disk_id=77)
         found = list(log.recovered)
@@ -75,7 +75,7 @@ class LogSubject:
         return log
 
     def write(self, log: WriteAheadLog) -> None:
-        """Write the buffered records, which count as durable once the write returns."""
+        """Write the buffered records. Later checks expect these records to survive any crash."""
         batch = log.take()
         assert batch is not None
         for chunk in batch.chunks:
@@ -134,7 +134,9 @@ class SnapshotSubject:
 
 @dataclass(slots=True)
 class IdentitySubject:
-    """Crash test of the data directory and its identity file."""
+    """Crash test of the data directory and its identity file, which stores the node name, the
+    cluster ID and the directory's own ID.
+    """
 
     saved: DirectoryIdentity | None = None
     saving: DirectoryIdentity | None = None
@@ -163,7 +165,8 @@ class IdentitySubject:
             "n1", cluster_id=0, disk_id=disk.steps + 1, rejoining=False, origin=0
         )
         if self.saved is None and self.saving is None:
-            self.saving = fresh  # The new identity must be durable as soon as `open` returns.
+            # A newly created identity file must be durable as soon as `open` returns.
+            self.saving = fresh
         directory = DataDirectory.open(disk, "n1", "n1", rejoin=False, new_disk_id=fresh.disk_id)
         acceptable = [self.saved, self.saving]
         if self.saved is None:
@@ -186,26 +189,29 @@ LOSSES = (
     *(Loss.EVERYTHING, Loss.NOTHING),
     *(Loss.PREFIX,) * 3,
     *(Loss.SUBSET,) * 4,
-    *(None,) * 2,  # None chooses a random kind of loss for each file and directory.
+    # With None, each file and directory gets its own randomly chosen kind of data loss.
+    *(None,) * 2,
 )
-"""The kinds of power loss to simulate. Randomized kinds are listed several times."""
+"""The ways in which a simulated power loss drops unsynced data. The randomized ways are listed
+several times, because each attempt gives a different result.
+"""
 DEEPER = 0.02
-"""Fraction of crash states from which the workload resumes, at each recursion level."""
+"""Fraction of the crashed disks on which the workload is run again, to test repeated crashes."""
 
 
 class Subject(Protocol):
     """A storage component under test, with a record of the data that it has reported as durable."""
 
     def copy(self) -> Self:
-        """Return a copy of the current record of durable data."""
+        """Return a copy of this test's record of which data must survive a crash."""
 
     def check(self, disk: SimulatedDisk) -> None:
-        """Open the storage, and check that no durable data was lost. All recovered data counts as
-        durable afterwards.
+        """Open the storage, and check that no durable data was lost. Later checks expect all data
+        that was recovered here to be durable.
         """
 
     def work(self, disk: SimulatedDisk, chance: Chance) -> None:
-        """Run `check`, and then write more data."""
+        """Open the storage and check that no durable data was lost, and then write more data."""
 
 
 class Violation(AssertionError):  # noqa: N818 - it is a verdict on the code under test
@@ -222,7 +228,9 @@ class State:
 
 
 class Explorer:
-    """Enumerates crash states, and raises Violation for the first state that fails its check."""
+    """Enumerates the disk states that a crash can leave behind, and raises `Violation` if the
+    storage code does not recover correctly from one of them.
+    """
 
     def __init__(self, seed: int, *, deeper: float = DEEPER) -> None:
         self._chance = Chance(seed, "crash states")
@@ -230,8 +238,8 @@ class Explorer:
         self.states = 0
 
     def explore(self, subject: Subject, *, depth: int) -> None:
-        """Check all crash states of a workload that starts on an empty disk. Resume the workload
-        from some of those states, recursively up to `depth` levels.
+        """Run a workload on an empty disk, and check recovery from a crash at every I/O step.
+        Repeat the procedure on some of the crashed disks, up to `depth` levels deep.
         """
         self._explore(State(SimulatedDisk(), subject, "empty disk"), depth)
 
@@ -311,7 +319,9 @@ def _fails(
     fail: Callable[[Step], StorageError],
     chance: Chance,
 ) -> bool:
-    """Run the workload with an I/O error at step `number`, and return whether it got that far."""
+    """Run the workload with an I/O error injected at step `number`. Return False if the workload
+    finished without failing.
+    """
 
     def fail_at(step: Step) -> None:
         if step.number == number:

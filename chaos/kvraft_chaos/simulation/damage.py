@@ -1,9 +1,9 @@
 """Simulation runs that corrupt the files of running nodes, in addition to the usual faults.
 
-The nodes must repair themselves without an operator. Any number of disks can be corrupt at once. A
-node that exits before repairing its disk loses that disk, and the cluster tolerates only one lost
-disk at a time. When a second disk would be lost, the run checks that an operator could salvage the
-data from all directories, and then undoes the corruption.
+The nodes must repair their files without an operator, even if all disks are corrupt at once. A node
+that exits before finishing its repair has to discard its data, and the cluster tolerates this for
+only one node at a time. If a second node would have to discard its data, the run checks that an
+operator could salvage the data from all data directories, and then undoes the corruption.
 """
 
 from dataclasses import replace
@@ -26,16 +26,22 @@ from kvraft_chaos.simulation.world import World
 DAMAGE: Final = "damage"
 """The `--workload` name that selects runs with file corruption."""
 TIMING: Final = Timing(scrub_step_ms=20, scrub_pause_ms=400, repair_pause_ms=1_000)
-"""Shorter scrubbing intervals, in proportion to the simulator's smaller files."""
+"""Intervals for scrubbing (the background check of files for corruption). They are shorter than in
+production, because the simulator's files are smaller.
+"""
 KINDS: Final = ("rot", "hidden_rot", "bad_sector")
-"""Kinds of corruption: a flipped bit, a flipped bit hidden by the page cache, and a read error."""
+"""Kinds of corruption to inject: a flipped bit, a bit that is flipped on disk but still correct in
+the page cache, and a read error.
+"""
 BY_HAND: Final = ("bit_flip", "wipe_without_flag")
-"""Faults that are excluded from these runs because recovery needs an operator."""
+"""Faults that are not injected in file corruption runs, because a node cannot recover from them
+without an operator.
+"""
 PAUSE: Final = 3.0
 """Mean interval between two corruption faults, in seconds."""
 MARK_BYTES: Final = 58
-"""Size of the first record in the commit index file. Only that record is corrupted, because nodes
-never check or repair the padding after it.
+"""Size of the first record in the file that stores the commit index. The simulator corrupts only
+this record, because nodes never check or repair the padding after it.
 """
 COUNTED: Final = ("files_healed", "disks_set_aside", "salvages", "salvages_refused")
 SMALL_FILES: Final = (
@@ -45,7 +51,9 @@ SMALL_FILES: Final = (
 
 
 def draw_damage(seed: int, names: list[str], horizon: float) -> list[Fault]:
-    """Return the seed's usual fault plan, plus corruption of one or several disks at a time."""
+    """Return the seed's normal fault plan, extended with faults that corrupt files on one or
+    several nodes at a time.
+    """
     chance = Chance(seed, "damage")
     plan = [each for each in draw_plan(seed, names, horizon) if each.kind not in BY_HAND]
     time = chance.waiting_time(PAUSE)
@@ -71,7 +79,7 @@ def _has_set_aside(node: SimulatedNode) -> bool:
 
 
 class DamageNemesis(Nemesis):
-    """Injects the faults that `draw_damage` plans."""
+    """Injects file corruption into running nodes, in addition to the usual faults."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -116,8 +124,8 @@ class DamageNemesis(Nemesis):
             node.insert(node.disk)
 
     def _check_salvage(self) -> None:
-        """Check that salvaging all data directories recovers every committed entry, or fails with
-        an error.
+        """Check that the salvage tool, given all nodes' data directories, either recovers every
+        committed entry or fails with an error.
 
         An error is acceptable, because an entry may be corrupt on two nodes and missing on the
         third.
@@ -165,7 +173,8 @@ class DamageCampaign(Campaign):
 
     def _judge(self, clients: Clients | WorkloadClients) -> None:
         world = self._world
-        # Allow extra time, because scrubbing waits for all other I/O on a slow disk.
+        # Allow extra time for repairs, because the background check for corruption waits for all
+        # other I/O on a slow disk.
         end = world.now + PATIENCE
         while world.now < end and any(map(damaged_files, world.nodes.values())):
             world.run(0.5)

@@ -18,7 +18,9 @@ from kvraft_chaos.simulation.chance import Chance
 
 
 SECTOR_BYTES = 512
-"""Unit of atomic disk writes. The smallest common sector size is the hardest case for storage."""
+"""Number of bytes that the disk writes atomically. The simulator uses the smallest common sector
+size, because it allows the most kinds of torn writes.
+"""
 
 
 class Loss(Enum):
@@ -102,7 +104,9 @@ class FileNode:
         self.pending = [write for write in kept if write[1]]
 
     def _keep_sectors(self, chance: Chance) -> None:
-        """Revert each dirty sector, and the file size, to a random version since the last fsync."""
+        """Simulate a torn write: each unsynced sector keeps a random number of its pending writes,
+        and the file keeps one of the sizes that it has had since the last fsync.
+        """
         sizes = [len(self.durable)]
         versions: dict[int, list[tuple[int, bytes]]] = {}
         for offset, data in self.pending:
@@ -163,7 +167,9 @@ class DirectoryNode:
                 node.lose(chance, choose())
 
     def copy(self, copies: "dict[Node, Node]") -> "DirectoryNode":
-        """Return a deep copy. `copies` ensures that a file with two names is copied only once."""
+        """Return a deep copy of the directory. `copies` tracks the files that are already copied,
+        so that a file with two names is copied only once.
+        """
         twin = DirectoryNode()
         twin.cached = {name: _copy(node, copies) for name, node in self.cached.items()}
         twin.durable = {name: _copy(node, copies) for name, node in self.durable.items()}
@@ -232,7 +238,9 @@ class Step:
 
 
 class Crash(BaseException):
-    """A process crash during an I/O step. A write stores only its first `written` bytes."""
+    """Raised to simulate a process crash during an I/O step. If the step is a write, only the first
+    `written` bytes are stored.
+    """
 
     def __init__(self, written: int = 0) -> None:
         super().__init__(written)
@@ -260,12 +268,16 @@ class SimulatedDisk:
         self._locks.clear()
 
     def power_loss(self, chance: Chance, loss: Loss | None = None) -> None:
-        """Simulate a power loss. `loss` selects the unsynced data to drop (default: random)."""
+        """Simulate a power loss. `loss` selects which unsynced data is lost. By default, this is
+        chosen randomly for each file and directory.
+        """
         self.kill()
         self._root.lose(chance, lambda: loss or chance.pick(tuple(Loss)))
 
     def flip_bit(self, path: str, offset: int, bit: int, *, cached: bool = True) -> None:
-        """Flip a bit in a file. If `cached` is false, the page cache keeps the correct value."""
+        """Flip a bit in a file. If `cached` is false, the bit is flipped only on disk, and the page
+        cache keeps the correct value.
+        """
         self.damaged = True
         node = self._file(path)
         if offset < len(node.cached):
@@ -280,12 +292,16 @@ class SimulatedDisk:
         self._file(path).unreadable = offset
 
     def rotten(self) -> list[str]:
-        """Return the paths of corrupt files, except for files that the node has quarantined."""
+        """Return the paths of all corrupt files, except for files that the node has already moved
+        to its quarantine directory.
+        """
         files = _files(self._root, "") if self.damaged else ()
         return [path for path, node in files if node.rotten or node.unreadable is not None]
 
     def mend(self) -> None:
-        """Undo the corruption of all files that are not quarantined."""
+        """Undo the injected corruption, except in files that the node has moved to its quarantine
+        directory.
+        """
         for path in self.rotten():
             self._file(path).mend()
 
@@ -325,7 +341,9 @@ class SimulatedDisk:
                 depth + 1 < len(parts)
                 and parts[depth + 1] in self._resolve(parts[: depth + 1], DirectoryNode).cached
             ):
-                continue  # Only the deepest existing directory can still need an fsync.
+                # Skip the fsync for this path component, because only the deepest existing
+                # directory may not be durable yet.
+                continue
             self._step("sync_dir", "/".join(parts[:depth]))
             parent.sync()
 
@@ -557,7 +575,7 @@ class DiskSpeed:
     """Injected fault: while this flag is set, a new fsync never returns."""
 
     def draw(self, chance: Chance, bounds: tuple[float, float]) -> float:
-        """Return a random duration."""
+        """Return a random disk latency within `bounds`, plus any injected latency or stall."""
         seconds = chance.between(*bounds) + self.extra
         if self.stall and chance.happens(STALL_PROBABILITY):
             seconds += chance.between(0.05, self.stall)
@@ -589,7 +607,9 @@ class SimulatedWriter:
         self._results: deque[tuple[Callable[[object], None], object]] = deque()
 
     def kick(self) -> None:
-        """Write the buffered records now if the disk is idle, or else after the current batch."""
+        """Start writing the buffered log records. If a batch is already being written, the records
+        are written after that batch.
+        """
         if self._batch is not None:
             return
         self._batch = self._wal.take()
@@ -603,7 +623,9 @@ class SimulatedWriter:
             self._after(self._speed.draw(self._chance, self._speed.task), self._run_task)
 
     def crash(self, disk: SimulatedDisk) -> None:
-        """Simulate a process crash after a random number of the pending I/O steps."""
+        """Simulate a process crash in the middle of the pending writes, so that only a random
+        number of their I/O steps reach the disk.
+        """
         if self._batch is not None and self._chance.happens(0.6):
             batch = self._batch
             _half_done(disk, self._chance, lambda: self._wal.write(batch))
@@ -647,7 +669,7 @@ class SimulatedWriter:
 
 
 def crash_at(steps: int, written: int) -> Callable[[Step], None]:
-    """Return an `on_step` hook that crashes the process after `steps` more I/O steps."""
+    """Return a disk hook that crashes the process after `steps` more I/O steps."""
     left = steps
 
     def on_step(step: Step) -> None:

@@ -27,7 +27,9 @@ class SimulatedLoop:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._is_over = False
         self._backlog: list[asyncio.Handle] | None = None
-        """Callbacks that became due while the process was paused, or None if it is not paused."""
+        """Callbacks that became due while the process was paused. None while the process is
+        running.
+        """
 
     def time(self) -> float:
         return self._now()

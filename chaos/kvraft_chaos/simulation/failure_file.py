@@ -32,7 +32,9 @@ from kvraft_chaos.simulation.runs import run_seed
 T = TypeVar("T")
 
 RUNS_MAX = 60
-"""Maximum number of runs for minimizing a fault plan. A plan of 12 faults needs about 30."""
+"""Maximum number of simulation runs to spend on minimizing a fault plan. A plan of 12 faults needs
+about 30 runs.
+"""
 
 
 def ddmin(
@@ -90,9 +92,9 @@ class Failure:
     shrunk_trace: int
     """Checksum of all message deliveries under the minimized fault plan."""
     log: list[str]
-    """Log of the minimized run, up to the violation."""
+    """The log lines that precede the violation in the run with the minimized fault plan."""
     note: str = ""
-    """Description of the bug, added after the bug is fixed."""
+    """Description of the bug that caused the failure. A developer adds it after fixing the bug."""
     versions: dict[str, str] = field(default_factory=dict)
     workload: str | None = None
     """Name of the client workload, or None for the default random mix of operations."""
@@ -100,8 +102,8 @@ class Failure:
 
 @cache
 def versions() -> dict[str, str]:
-    """Return the versions that an exact replay depends on. `code` is a hash of the server and
-    simulator sources.
+    """Return the versions that an exact replay depends on: the Python and PySyncObj versions, and a
+    hash of the server and simulator source code.
     """
     digest = hashlib.sha256()
     for package in (kvraft, kvraft_chaos):
@@ -182,12 +184,16 @@ def replay(failure: Failure) -> list[Run]:
 
 
 def same_code(failure: Failure) -> bool:
-    """Whether the current code wrote the failure file, so that a replay must match exactly."""
+    """Whether the failure file was written by the current code. If so, a replay must reproduce the
+    recorded run exactly.
+    """
     return failure.versions == versions()
 
 
 def repeats(failure: Failure, runs: Sequence[Run]) -> bool:
-    """Whether both replayed runs have the trace checksums that the failure file recorded."""
+    """Whether the replays of the original and the minimized fault plan delivered exactly the
+    recorded messages, as shown by their checksums.
+    """
     return [run.trace for run in runs] == [failure.trace, failure.shrunk_trace]
 
 

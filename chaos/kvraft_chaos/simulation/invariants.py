@@ -14,7 +14,9 @@ from typing import Protocol
 MATCHING_WINDOW = 200
 """Number of recent entries that each log matching check compares between two nodes."""
 RETENTION_WINDOW = 8
-"""Number of recent committed entries whose replicas are counted in each periodic check."""
+"""Number of recently committed entries for which each periodic check verifies that enough nodes
+store them.
+"""
 
 
 class LogView(Protocol):
@@ -89,7 +91,7 @@ class Observed(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """The first violation of its kind in a run."""
+    """A failed check. A run records only the first violation of each kind."""
 
     kind: str
     time: float
@@ -98,7 +100,9 @@ class Violation:
 
 @dataclass(slots=True)
 class _Seen:
-    """The progress of the invariant checks for one node process."""
+    """Records how far the invariant checks have verified one node process: the last term that it
+    led, its commit index and its applied operations.
+    """
 
     term_led: int = 0
     commit: int = 0
@@ -115,9 +119,13 @@ class Invariants:
         self.leaders: dict[int, str] = {}
         self.committed: dict[int, tuple[int, bytes]] = {}
         self.committed_in: dict[int, int] = {}
-        """The term in which each entry was committed, which can be later than its own term."""
+        """The term in which each entry was committed, by log index. This term can be later than the
+        term in which the entry was created.
+        """
         self._voters: set[str] = set()
-        """The voters according to the node that committed the newest entry."""
+        """The set of voters, as known to the first node that committed the newest committed
+        entry.
+        """
         self.max_committed = 0
         self.order: list[int] = []
         """Operations in the order in which they were first applied."""
@@ -134,7 +142,7 @@ class Invariants:
         self._seen[name] = _Seen()
 
     def observe(self, node: Observed, nodes: Mapping[str, Observed]) -> None:
-        """Check a running node after one of its steps."""
+        """Check Raft's invariants on a running node after the node has handled an event."""
         seen, applied = self._seen[node.name], node.applied
         if node.leads and seen.term_led != node.term:
             seen.term_led = node.term
@@ -154,7 +162,9 @@ class Invariants:
                 return
 
     def sweep(self, nodes: Mapping[str, Observed]) -> None:
-        """Check log matching, and that recently committed entries are stored on enough nodes."""
+        """Check Raft's Log Matching property, and check that recently committed entries are stored
+        on enough nodes.
+        """
         for index in range(max(1, self.max_committed - RETENTION_WINDOW), self.max_committed + 1):
             self._retained(index, nodes)
         for one, other in combinations(nodes.values(), 2):
@@ -167,8 +177,8 @@ class Invariants:
             self.report("election-safety", f"term {term}: {other} and {node.name} both lead")
         for index in range(max(1, self.max_committed - 50), self.max_committed + 1):
             wanted = self.committed.get(index)
-            # A node may win an old term's election late, so its log only needs to contain the
-            # entries that were committed in earlier terms.
+            # Delayed votes can elect a node for an old term. That leader's log only needs to
+            # contain the entries that were committed before its term.
             if wanted is None or self.committed_in[index] >= term or index <= node.log.first_index:
                 continue
             entry = node.log.entry(index)
@@ -241,7 +251,9 @@ class Invariants:
 
 def _holds(node: Observed, index: int, wanted: tuple[int, bytes]) -> bool:
     if node.disk_lost:
-        return True  # Raft's guarantee assumes intact disks, so a lost disk is not a violation.
+        # Count a node with a lost or corrupt disk as storing the entry, because Raft's guarantee
+        # assumes intact disks.
+        return True
     log = node.log
     if index <= log.first_index:
         return True

@@ -1,7 +1,8 @@
-"""Checks that leases and lock waits never expire early, and expire late only within a bound.
+"""Checks that leases and lock wait timeouts never expire early, and never expire later than the
+documented bound.
 
-The reference model determines which leases expire, using cluster time. This module measures those
-expirations in true simulated time, independently of the nodes' clocks.
+The reference model decides which leases expire, based on the timestamps in the log. This module
+measures when they expire on the simulator's global clock, independently of the nodes' clocks.
 """
 
 from collections.abc import Callable, Mapping
@@ -26,19 +27,26 @@ from kvraft_client.policy.progress import LeaseClock, LeaseState
 SAMPLE = 0.1
 """Interval between availability samples, in seconds. Shorter outages can go unnoticed."""
 COMMIT = 0.25
-"""Seconds allowed for a commit on a healthy cluster: the slowest normal fsync plus two samples."""
+"""Seconds allowed for a commit on a healthy cluster. This covers the slowest normal fsync, plus two
+intervals of the availability sampling.
+"""
 TICK_MAX = 10.0
-"""The documented maximum interval between entry timestamps, in seconds."""
+"""Maximum interval, in seconds, at which the leader advances the cluster's clock by writing a
+timestamp to the log. The manual documents this value.
+"""
 
 
 class Availability:
-    """Accumulates the cluster's downtime, by which lease expiry is allowed to be late."""
+    """Measures the cluster's total downtime. A lease may expire late by as long as the cluster was
+    unavailable.
+    """
 
     def __init__(self, nodes: Mapping[str, SimulatedNode]) -> None:
         self._nodes = nodes
         self.excused = 0.0
-        """Total allowed delay since the run started, in seconds. A lease may expire late by the
-        amount that was added since its last renewal.
+        """Total seconds of unavailability since the run started, including an allowance for each
+        leader change. A lease may expire late by as much as this total has grown since the lease's
+        last renewal.
         """
         self._before = 0.0
         self._worked = False
@@ -68,7 +76,9 @@ class Availability:
         return newest if not newest.paused and newest.term in newest.ledger.leading else None
 
     def _stuck(self, leader: SimulatedNode) -> bool:
-        """Whether the leader's proposals are not being committed."""
+        """Whether the leader has uncommitted entries, and its commit index has not advanced since
+        the previous sample.
+        """
         return leader.log.last_index > leader.commit_index == self._commit
 
 
@@ -92,13 +102,15 @@ SLACK = 0.5
 
 @dataclass(slots=True)
 class Timed:
-    """A lease or lock wait that must expire within a time limit."""
+    """The timer of a lease or of a lock wait, which must expire within a time limit."""
 
     limit_ms: int
     begun: float
     """Simulated time at which the lease was last renewed, or the lock wait started."""
     excused: float
-    """The value of `Availability.excused` when the timer started."""
+    """The cluster's total downtime (`Availability.excused`) at the moment when the timer
+    started.
+    """
 
 
 @dataclass(slots=True)
@@ -112,7 +124,9 @@ class Ended:
 
 @dataclass(slots=True)
 class Holder:
-    """A client that relies on a lease, with the client's own view of the time."""
+    """A client that holds a lease, with the client's own clock and its estimate of the lease's
+    expiry.
+    """
 
     clock: LeaseClock
     now: Callable[[], float]
@@ -120,7 +134,9 @@ class Holder:
 
 @dataclass(slots=True)
 class Acked:
-    """A grant, renewal or write with a TTL that was acknowledged to a client."""
+    """An acknowledged request that started or renewed a lease: a lease grant, a keepalive, or a
+    write with a TTL.
+    """
 
     ttl_ms: int
     sent_true: float
@@ -136,7 +152,7 @@ class LeaseWatch:
     model: Model
     live: dict[int, tuple[Lease, Timed]] = field(default_factory=dict)
     waiting: dict[int, Timed] = field(default_factory=dict)
-    """The lock waits that have a timeout, by lock request ID."""
+    """The timers of the waiting lock requests that have a timeout, by lock request ID."""
     ended: dict[int, list[Ended]] = field(default_factory=dict)
     holders: dict[int, Holder] = field(default_factory=dict)
     acked: dict[int, list[Acked]] = field(default_factory=dict)
@@ -149,7 +165,9 @@ class LeaseWatch:
         self.acked.setdefault(lease_id, []).append(Acked(ttl_ms, sent_true, index))
 
     def on_applied(self, applied: AppliedEntry) -> None:
-        """Check the expirations in an entry, and start timers for new leases and lock waits."""
+        """Check that the leases and lock waits that expire in a log entry are not overdue, and
+        start timers for new leases and lock waits.
+        """
         for lease_id in self.model.expired:
             self.expired += 1
             self._check_end(lease_id, applied)
@@ -181,7 +199,9 @@ class LeaseWatch:
             self.applied_log.report("lease-lost-while-held", detail)
 
     def _check_late(self, kind: str, name: object, timed: Timed) -> None:
-        """Report a violation if a lease or lock wait has lasted longer than its bound allows."""
+        """Report a violation if a lease or a lock wait has outlasted its timeout by more than the
+        allowed delay.
+        """
         allowed = timed.limit_ms / 1000.0 / (1.0 - RATE_ERROR) + SLACK
         allowed += self.availability.excused - timed.excused
         lasted = self.applied_log.now() - timed.begun
@@ -201,7 +221,8 @@ class LeaseWatch:
             for acked in self.acked.get(lease_id, ()):
                 end = next((each for each in endings if each.index > acked.index), None)
                 earliest = acked.sent_true + acked.ttl_ms / 1000.0 * (1.0 - RATE_ERROR) - ROUNDING
-                # A different TTL means that a newer lease reused the ID of a revoked lease.
+                # Skip the check if the TTLs differ, because the expired lease is then a newer lease
+                # that reused the ID of a revoked lease.
                 if end is not None and end.ttl_ms == acked.ttl_ms and end.time < earliest:
                     detail = f"lease {lease_id} ended {end.time - acked.sent_true:.3f} s after the"
                     detail += f" sending of an acknowledged renewal of {acked.ttl_ms} ms"

@@ -19,7 +19,9 @@ from kvraft_chaos.simulation.workload_clients import WorkloadClients
 ALONE = 16.0
 """Duration of the phase in which only a majority of the nodes is healthy, in seconds."""
 LOOK = 0.25
-"""Interval, in seconds, for checking client progress and reapplying the minority's faults."""
+"""Interval, in seconds, at which the run checks that clients make progress and injects the faults
+into the faulty minority again.
+"""
 SLOW_SYNC = 1.5
 SLOW_LINK = (0.0, 1.2)
 
@@ -65,8 +67,8 @@ class LivenessCampaign(Campaign):
         return nodes[: (len(nodes) - 1) // 2]
 
     def _spoiler(self, node: SimulatedNode) -> Callable[[], None]:
-        """Return a function that injects a random fault into a node, and can be called again to
-        renew the fault.
+        """Choose a random fault for a node, and return a function that injects it. Calling the
+        function repeatedly keeps the fault in effect.
         """
         spoilers: dict[str, Callable[[], None]] = {
             "is down": partial(self._down, node),

@@ -56,14 +56,16 @@ from kvraft_client.policy.retry import Effect
 
 
 SILENCE_S = 2.5
-"""Seconds without a poll after which a client's connection counts as broken."""
+"""If a client does not poll its lock stream for this many seconds, the simulated server treats the
+connection as broken.
+"""
 
 News = AcquireResult | Refused | None
 """An update on the state of a lock request, or None if nothing has changed."""
 
 
 class ServedAcquisition:
-    """The server side of one lock acquisition stream."""
+    """The server side of the stream on which a client waits for a lock."""
 
     def __init__(self, node: SimulatedNode, name: str) -> None:
         self._node = node
@@ -74,7 +76,9 @@ class ServedAcquisition:
         self.waiter: Waiter | None = None
 
     def next(self, deadline: float, done: Answering[CallResult[News]]) -> None:
-        """Respond with the lock request's next update, or with None at the deadline."""
+        """Send the client the next state change of its lock request, or None if nothing changes
+        before the deadline.
+        """
         node, self._done = self._node, done
         self._asked += 1
         self.on_news()
@@ -85,7 +89,9 @@ class ServedAcquisition:
         node.after(node.process, SILENCE_S, partial(self._silent, self._asked))
 
     def on_news(self) -> None:
-        """Send the lock request's latest update, if the client is waiting for one."""
+        """Send the latest state of the lock request, if the state has changed and the client is
+        waiting for an update.
+        """
         waiter = self.waiter
         if waiter is None or self._done is None:
             return
@@ -206,7 +212,7 @@ class LockNotebook:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """One or several locks acquired together."""
+    """The locks that one lock request has acquired, with their fencing tokens and lease."""
 
     command: Acquire
     fences: tuple[Fence, ...]
@@ -229,7 +235,9 @@ class LockHolder:
         self._model, self._leases = watches
         self._kept: dict[int, None] = {}
         self._earlier = frozenset(notebook.open)
-        """Keys of lock requests from before the restart, whose lease start times are unknown."""
+        """Idempotency keys of the lock requests that were made before this client restarted. The
+        client no longer knows when the leases of those requests started.
+        """
         self._now: Callable[[], float] = process.now
 
     def crash(self) -> None:
@@ -281,8 +289,8 @@ class LockHolder:
     async def _ask_on_stream(
         self, command: Acquire, begun: float, until: float, policy: Acquisition
     ) -> AcquireResult | Refused | None:
-        """Follow a lock request on a stream until it is no longer queued. Return None if the stream
-        breaks or the wait times out.
+        """Send a lock request on a stream, and read updates until the request is no longer waiting
+        in the queue. Return None if the stream breaks or the wait times out.
         """
         serve, limit = acquiring(command), max(0.1, min(ATTEMPT_S, until - self._now()))
         came = await self.process.call(Effect.REPEATABLE, serve, limit)
@@ -305,7 +313,9 @@ class LockHolder:
         return said
 
     async def confirm(self, held: Held) -> bool:
-        """Confirm a lock grant. Return False if the server says that the lock is not held."""
+        """Tell the server that the client has received a lock grant. Return False if the server
+        responds that the client does not hold the lock.
+        """
         confirm = Confirm(held.command.key)
         sent = await self._sending.without_identity(confirm, Effect.REPEATABLE, ATTEMPT_S)
         if sent is None:
@@ -329,7 +339,6 @@ class LockHolder:
         return lease_id in self._kept
 
     def stop_renewing(self, lease_id: int) -> None:
-        """Stop renewing a lease."""
         self._kept.pop(lease_id, None)
         self._leases.holders.pop(lease_id, None)
 
@@ -390,7 +399,9 @@ class LockHolder:
             clock.ended()
 
     async def write(self, mutation: Mutation, fences: tuple[Fence, ...]) -> Sent | None:
-        """Send a write with fencing tokens, using a randomly chosen kind of request ID or none."""
+        """Send a write with fencing tokens. The write randomly uses a session, an idempotency key,
+        or no deduplication.
+        """
         chance = self.process.chance
         seconds = chance.between(0.5, 3.0)
         match chance.below(4):
@@ -427,19 +438,21 @@ COUNTER, COUNTER_LOCK = b"f/0", b"lock/f"
 GUARDED = (b"p/0", b"p/1")
 """Keys that can be written only while holding the lock of the same name."""
 GUARDS = (GuardPrefix(b"f/", COUNTER_LOCK), GuardPrefix(b"p/", per_key=True))
-"""The guarded prefixes, which stay the same for the whole run."""
+"""The key prefixes that can be written only while holding a lock. They stay the same for the whole
+run.
+"""
 TASKS = 2
 """Number of concurrent tasks per client. Each task is a separate lock owner."""
 PAUSE = (0.2, 1.5)
-"""Seconds between two actions of a task."""
+"""Minimum and maximum pause between two lock operations of a task, in seconds."""
 TTL_MS = (1_000, 3_000)
 WAIT_MS = (200, 2_500)
 PATIENCE = (0.5, 4.0)
-"""Range of client-side timeouts for a lock wait, in seconds. It is independent of the wait limit
-sent to the server.
+"""Range of timeouts, in seconds, after which the client stops waiting for a lock. This timeout is
+independent of the timeout that the client sends to the server.
 """
 HOLD = (0.0, 0.6)
-"""Seconds for which a lock is held."""
+"""Minimum and maximum time for which a client holds a lock, in seconds."""
 MIX: dict[str, int] = {
     "count": 7,
     "exclusive": 3,
@@ -454,15 +467,17 @@ MIX: dict[str, int] = {
     "borrowed": 1,
 }
 NO_OWNER, TRIES, SHARED_LEASE, STREAMED, FORGETFUL = 0.2, 0.15, 0.4, 0.5, 0.12
-"""Probabilities of lock request variants. A forgetful client never confirms or releases a lock."""
+"""Probabilities that a lock request has no owner name, does not wait, uses a shared lease, waits on
+a stream, or is never confirmed or released by its client.
+"""
 
 
 class Locking:
     """Runs the random lock operations of one client process."""
 
     def __init__(self, holder: LockHolder, life: int, kinds: Sequence[str]) -> None:
-        """Prepare the lock tasks. `life` is a unique process number, and `kinds` lists the action
-        names from `MIX` to choose from.
+        """Prepare the tasks that run lock operations. `life` is a number that is unique to this
+        client process, and `kinds` lists the operations to choose from.
         """
         self._holder = holder
         self._process = holder.process
@@ -484,7 +499,7 @@ class Locking:
             self._process.begin(self._work(f"{self._process.name}/{number}".encode()))
 
     def stop(self) -> None:
-        """Start no further actions."""
+        """Stop starting new lock operations."""
         self._stopped = True
 
     def crash(self) -> None:
@@ -501,7 +516,9 @@ class Locking:
             await self._doings[chance.pick(self._kinds)](owner)
 
     async def _guard(self) -> bool:
-        """Create the guarded prefixes before any client increments the counter."""
+        """Configure the key prefixes that require a lock for writing, and return whether this
+        succeeded. Clients must do this before they increment the shared counter.
+        """
         told = [await self._holder.write(each, ()) for each in GUARDS]
         return all(each is not None and isinstance(each.result, GuardResult) for each in told)
 
@@ -545,7 +562,9 @@ class Locking:
         await self._holder.acquire(command, 0.5, streamed=self._draw(STREAMED))
 
     async def _per_key(self, owner: bytes) -> None:
-        """Write a lock-guarded key, either alone or in a transaction with another guarded key."""
+        """Lock a key that requires its own lock for writing, and then modify the key. Some writes
+        are transactions that also write a second such key without holding its lock.
+        """
         key = self._chance.pick(GUARDED)
         held = await self._take((key,), owner)
         if held is None:
@@ -559,7 +578,9 @@ class Locking:
         await self._holder.write(Put(self._chance.pick((COUNTER, *GUARDED)), b"-1"), ())
 
     async def _stale(self, owner: bytes) -> None:
-        """Write with the token of a shared or released lock, which the server must reject."""
+        """Write with the fencing token of a shared lock or of an already released lock. The server
+        must reject the write.
+        """
         mode = self._chance.pick((LockMode.SHARED, LockMode.EXCLUSIVE))
         held = await self._take((COUNTER_LOCK,), owner, mode)
         if held is None:

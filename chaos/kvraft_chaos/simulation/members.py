@@ -33,22 +33,30 @@ MEMBERS: Final = "members"
 MACHINES: Final = 7
 COUNTED: Final = ("learners_added", "promotions", "removals", "moves", "removed_nodes_told")
 WITH_CLIENTS: Final = 16
-"""One in this many seeds runs the full client workload; the other seeds use a light load."""
+"""One in this many seeds runs the full client workload. The other seeds send only occasional reads
+and writes.
+"""
 PROBE_S: Final = 0.1
-"""Mean interval between requests of the light load, in seconds."""
+"""Mean interval between requests, in seconds, in runs that send only occasional reads and
+writes.
+"""
 LIGHT_HORIZON: Final = 12.0
-"""Duration of fault injection in runs with the light load, in seconds."""
+"""Duration of fault injection, in seconds, in runs that send only occasional reads and writes."""
 Change = Callable[[Configure], Configure | Refused]
 
 
 class Cluster:
-    """The operator's view of a simulated cluster: its machines and its recorded membership."""
+    """A simulated cluster as its operator sees it: the machines, and the membership that the Raft
+    log records.
+    """
 
     def __init__(self, world: World, first: Sequence[str]) -> None:
         """Configure the initial members in `first`. Other machines stay off until they join."""
         self.world = world
         self.in_use = set(first)
-        """The machines whose nodes are restarted after they exit."""
+        """Names of the machines that are in use. The simulator restarts their nodes after an
+        exit.
+        """
         self.listed = Configure(0, ())
         """The newest membership configuration that any node has applied."""
         self._first = tuple(first)
@@ -102,7 +110,9 @@ class Cluster:
         self.world.until(lambda: self.listed.generation)
 
     def join(self, name: str, member: str) -> str:
-        """Reset a machine to an empty disk, configure `--join`, and return its new address."""
+        """Prepare a machine to join the cluster through `member`: erase its disk, set `--join`, and
+        assign a new address. Return that address.
+        """
         node = self.world[name]
         self.world.wipe(name)
         node.peers, node.rejoin = (), True
@@ -111,7 +121,9 @@ class Cluster:
         return node.addresses.own
 
     def ask(self, at: str, change: Change) -> list[Answer | Denied | Refused]:
-        """Send one membership change request to a node. The returned list receives the outcome."""
+        """Send one membership change request to a node. Return an empty list, to which the outcome
+        is appended when the request completes.
+        """
         node, outcomes = self.world[at], list[Answer | Denied | Refused]()
 
         def submit() -> None:
@@ -136,7 +148,7 @@ class Cluster:
         return self.ask(at, partial(without, name=name, allow_single=True))
 
     def insist(self, ask: Callable[[str], object], done: Callable[[], object]) -> None:
-        """Repeat a request on the current leader until `done()` is true."""
+        """Send a request to the current leader repeatedly, until `done()` is true."""
         world = self.world
         end = world.now + PATIENCE
         while not done():
@@ -169,11 +181,15 @@ class MemberNemesis(Nemesis):
         super().__init__(world)
         self._cluster = cluster
         self._machines = dict(world.nodes)
-        """All machines, including non-members, which the final checks leave out."""
+        """All machines, including non-members. A separate copy is needed because the final checks
+        remove the non-members from the simulated cluster.
+        """
         self._chance = Chance(seed, "operator")
         self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
         self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
-        """Target cluster size, up to which the operator prefers adding members to removing them."""
+        """Target cluster size. Up to this size the operator mostly adds members, and above it the
+        operator mostly removes members.
+        """
         self._removed_at = float("-inf")
 
     # -- faults
@@ -202,7 +218,9 @@ class MemberNemesis(Nemesis):
             super()._start(node)
 
     def _may_lose_a_disk(self) -> bool:
-        """Whether a disk may be lost now: all members are healthy, and no removal is pending."""
+        """Whether the simulator may destroy a node's disk now. This requires at least three voters,
+        all members healthy, and no member removal in progress.
+        """
         nodes = [self._world[name] for name in self._cluster.members]
         is_quiet = self._world.now > self._removed_at + 2 * DEADLINE
         return (
@@ -222,11 +240,15 @@ class MemberNemesis(Nemesis):
         super()._rejoin(node)
 
     def _wipe_without_flag(self, fault: Fault) -> None:
-        """Wipe the disk and rejoin, because `--join` always implies `--rejoin`."""
+        """Erase the node's disk and let the node rejoin. These runs cannot test a restart without
+        `--rejoin`, because `--join` implies that flag.
+        """
         self._wipe_and_rejoin(fault)
 
     def _point_to_a_member(self, node: SimulatedNode) -> None:
-        """Set `--join` on a node, unless its `--peers` still has a voter's current address."""
+        """Set a node's `--join` option to a voter's address, unless its `--peers` option already
+        contains the current address of a voter.
+        """
         others = sorted(self._cluster.voters - {node.name})
         given = node.addresses.peers
         if others and not any(given.get(it) == self._world[it].addresses.own for it in others):
@@ -255,7 +277,9 @@ class MemberNemesis(Nemesis):
         return is_whole and cluster.is_recorded(cluster.voters)
 
     def _add(self) -> None:
-        """Add one or two members with empty or old disks. The nodes may start late or never."""
+        """Add one or two members, on machines that have an empty disk or old data. The new nodes
+        may start late or never.
+        """
         cluster, chance = self._cluster, self._chance
         free = [name for name in self._world.names if name not in cluster.members]
         names = chance.sample(free, min(len(free), chance.pick((1, 1, 2))))
@@ -282,7 +306,9 @@ class MemberNemesis(Nemesis):
             self._point_to_a_member(node)
 
     def _move_all_now_and_then(self) -> None:
-        """Occasionally restart all members at new addresses, with updated settings."""
+        """Occasionally restart all members at new addresses, and update their `--peers` and
+        `--join` options to match.
+        """
         world, chance = self._world, self._chance
         leader = world.leader()
         if leader is None or not self._is_settled() or chance.happens(0.6):
@@ -344,15 +370,17 @@ class Probe:
 
 
 class MembersCampaign(Campaign):
-    """A run with membership changes, under either the full client workload or a light load."""
+    """A simulation run with membership changes, under either the full client workload or occasional
+    reads and writes.
+    """
 
     def __init__(self, seed: int, switches: Switches, plan: list[Fault] | None = None) -> None:
         self._is_light = bool(seed % WITH_CLIENTS)
         horizon = LIGHT_HORIZON if self._is_light else None
         super().__init__(seed, MACHINES, switches, plan, MEMBERS, horizon=horizon)
         if self._is_light:
-            # Wait only for the operator's last request here; `_judge` waits for the cluster to
-            # recover.
+            # After the faults, wait only until the operator's last request has finished. The final
+            # checks wait separately for the cluster to recover.
             self._quiet = DEADLINE
         first = self._world.names[: Chance(seed, "size").pick((1, 3, 3, 3, 5))]
         self._cluster = Cluster(self._world, first)
@@ -411,14 +439,15 @@ class MembersCampaign(Campaign):
         return node.process is not None and bool(node.ledger.state.cluster_id)
 
     def _tidy_up(self) -> None:
-        """Remove learners that cannot join, and correct the `--join` address of empty members that
-        cannot reach a voter.
+        """Fix stuck members as an operator would. Remove learners that cannot join. If a member has
+        no data and knows no voter's address, restart it with `--join` set to the leader.
         """
         world, cluster = self._world, self._cluster
         leader = world.leader()
         for peer in cluster.listed.peers:
             node = world[peer.name]
-            # If `--join` is set, an empty node trusts only that address.
+            # A node without data that was started with `--join` trusts only the member at that
+            # address.
             join = node.addresses.join
             seeds = {join} if join else {*node.addresses.peers.values()}
             is_led = any(world[name].addresses.own in seeds for name in cluster.voters)

@@ -16,8 +16,8 @@ ALL = 1 << 20
 
 @dataclass(slots=True)
 class ModelWatch:
-    """Applies each log entry to the reference model. This listener must run first, because other
-    listeners read the model.
+    """Applies each log entry to the reference model of the store. It must be the first listener for
+    applied entries, because the other listeners read the updated model.
     """
 
     applied_log: AppliedLog
@@ -72,7 +72,9 @@ class ModelWatch:
             self.applied_log.report("wrong-tokens", detail)
 
     def check_state(self, machine: StateMachine) -> None:
-        """Compare the final state with the model, to detect changes that produced no event."""
+        """Compare the store's final state with the reference model, to detect incorrect changes
+        that produced no watch event.
+        """
         model = self.model
         entries = machine.page(b"", None, limit=ALL, max_bytes=1 << 40).entries
         leases = [each.lease_id for each in machine.list_leases(0, ALL)[0]]

@@ -99,7 +99,9 @@ _AMOUNT: dict[str, tuple[float, float]] = {
 PAUSES = (0.7, 1.2, 2.0)
 """Mean intervals between faults, in seconds. Each run picks one value, and faults may overlap."""
 AT_ONCE, AT_ONCE_SECONDS = 0.4, (0.001, 0.3)
-"""Probability that a fault closely follows the previous fault, and the gap's range in seconds."""
+"""Probability that a fault starts almost immediately after the previous fault, and the range of
+that short delay in seconds.
+"""
 SAME_NODE = 0.6
 """Probability that two closely spaced faults hit the same node."""
 
@@ -152,7 +154,9 @@ CURRENT = f"{SNAPSHOTS}/CURRENT"
 
 
 def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
-    """Return (path, length) for each file prefix in which the node must detect any corruption."""
+    """Return the parts of a node's files in which the node must detect any corruption. Each part is
+    a (path, length) pair, and starts at the beginning of the file.
+    """
     spots = []
     firsts = segment_names(disk.listdir(WAL))
     for first in firsts:
@@ -162,8 +166,8 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
             segment = read_segment(memoryview(disk.read(path)), path, first, disk_id)
             size = _proven(segment.starts, segment.durable)
         spots.append((path, size))
-    # Use only the snapshot that CURRENT names, because a restart deletes other snapshot files
-    # unread.
+    # Corrupt only the current snapshot, because a restarting node deletes all other snapshot files
+    # without reading them.
     current = disk.read(CURRENT) if disk.exists(CURRENT) else b""
     names = [name for name in disk.listdir(SNAPSHOTS) if name.endswith(SNAPSHOT)]
     used = [f"{SNAPSHOTS}/{name}" for name in names if name.encode() in current]
@@ -177,7 +181,9 @@ def _proven(starts: list[tuple[int, int]], durable: int) -> int:
 
 
 def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
-    """Flip a bit that the node must detect. Return its location, or None if no bit qualifies."""
+    """Flip a bit at a position where the node must detect the corruption. Return the file and
+    offset, or None if there is no such position.
+    """
     spots = guarded_spots(disk, disk_id)
     if not spots:
         return None
@@ -195,7 +201,9 @@ WHOLE_SECONDS = 3.0
 WHOLE_CLIENT_SECONDS = 4.0
 """A client fault longer than this many seconds affects the client's links to all nodes."""
 STOP_SECONDS = (1.0, 2.0)
-"""Shutdown timeouts for transferring leadership and finishing requests, as in the real server."""
+"""The two timeouts of a graceful shutdown, in seconds: for transferring leadership, and for
+finishing pending requests. The real server uses the same values.
+"""
 STOP_LOOK_SECONDS = 0.01
 AGAIN_SECONDS = 0.1
 """Downtime of a process that is restarted immediately, in seconds."""
@@ -360,7 +368,7 @@ class Nemesis:
         self._after(fault.seconds, partial(self._start, node))
 
     def _disk_full(self, fault: Fault) -> None:
-        """Fill a node's disk. The node must reject writes that need space, or stop."""
+        """Fill a node's disk. The node must then either reject writes that need space or exit."""
         disk = self._node(fault).disk
         disk.fill(left=int(fault.amount))
 
@@ -391,7 +399,9 @@ class Nemesis:
         self._after(fault.seconds, partial(self._rejoin, node))
 
     def _may_lose_a_disk(self) -> bool:
-        """Whether a disk may be lost now. The cluster tolerates only one lost disk at a time."""
+        """Whether the simulator may destroy a node's disk now. All nodes must be running members,
+        because the cluster tolerates only one lost disk at a time.
+        """
         nodes = self._world.nodes.values()
         return all(n.process is not None and n.process.is_member() for n in nodes)
 
@@ -405,15 +415,18 @@ class Nemesis:
         if self._may_lose_a_disk():
             node = self._node(fault)
             self._lose_disk(node)
-            node.rejoin = False  # Clear the flag, which an earlier fault may have set.
+            # An earlier fault may have set `--rejoin`, but this fault must start the node without
+            # it.
+            node.rejoin = False
             self._start(node)
             self._after(fault.seconds, partial(self._rejoin, node))
 
     def _rejoin_in_lag(self, fault: Fault) -> None:
-        """Let a node rejoin with an empty disk while the only up-to-date node is isolated.
+        """Make one node lag, and then let a second node rejoin with an empty disk while the
+        up-to-date nodes are partitioned from both.
 
-        The lagging node and the rejoining node are a numerical majority, but must not form a
-        quorum.
+        In a three-node cluster, the lagging node and the rejoining node are a majority, but they
+        must not form a quorum.
         """
         late, wiped = fault.nodes
         half = fault.seconds / 2
@@ -436,7 +449,9 @@ class Nemesis:
         node.wipe()
 
     def _rejoin(self, node: SimulatedNode) -> None:
-        """Restart a node with an empty directory and `--rejoin`, as its error message advises."""
+        """Restart a node with an empty data directory and `--rejoin`, as the server's error message
+        tells an operator to do.
+        """
         if node.process is not None:
             node.crash()
         node.wipe()

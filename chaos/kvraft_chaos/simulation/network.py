@@ -35,10 +35,11 @@ class NodeHost(Protocol):
         ...
 
     def address_of(self, target: str) -> str:
-        """Return the address at which this node dials `target`, or its listen address if `target`
-        is the node itself.
+        """Return the address that this node dials to reach `target`. If `target` is this node,
+        return its own listen address.
 
-        An uppercase address is an alias of the same address in lowercase.
+        To simulate host name aliases, an uppercase address reaches the same node as its lowercase
+        form.
         """
         ...
 
@@ -47,7 +48,7 @@ class NodeHost(Protocol):
         ...
 
     def reach(self) -> Reach:
-        """Return how this node currently responds to a connection attempt."""
+        """Return whether this node currently accepts, refuses or ignores connection attempts."""
         ...
 
     def engine(self) -> LinkListener:
@@ -61,7 +62,7 @@ class NodeHost(Protocol):
         ...
 
     def note(self, text: str) -> None:
-        """Add a line to the trace."""
+        """Add a line to the simulation's log."""
         ...
 
 
@@ -97,7 +98,7 @@ class NodeNetwork(Protocol):
         ...
 
     def close(self, name: str, peer: str) -> None:
-        """Close both connections with a peer."""
+        """Close the inbound and the outbound connection between a node and its peer."""
         ...
 
 
@@ -128,24 +129,32 @@ class Link:
 
 @dataclass(slots=True)
 class Connection:
-    """The state of one connection at both ends."""
+    """One simulated TCP connection, including the state of both of its ends."""
 
     link: Link
     flow: Flow
     address: str = ""
-    """The address that the source node dialed, or empty in runs without addresses."""
+    """The address that the source node dialed. It is empty if the simulation routes connections by
+    node name.
+    """
     sender: LinkSender = field(init=False)
     receiver: LinkReceiver = field(init=False)
     source_open: bool = True
     is_up: bool = False
-    """Whether the source node has completed the handshake and has not seen a close."""
+    """Whether the connecting node has completed the handshake and still considers the connection
+    open.
+    """
     target_open: bool = False
-    """Whether the target node has accepted the HELLO message and has not seen a close."""
+    """Whether the receiving node has accepted the handshake and still considers the connection
+    open.
+    """
     pipe: deque[bytes] = field(default_factory=deque)
     """Data in flight, in order."""
     pipe_bytes: int = 0
     last_due: float = 0.0
-    """Arrival time of the last data in flight. Later data must not arrive earlier."""
+    """Arrival time of the most recently sent chunk. Later chunks must not arrive before this time,
+    because TCP preserves order.
+    """
     busy_until: float = 0.0
     """Time at which a link with limited bandwidth finishes transmitting the data in flight."""
     stalled: int = 0
@@ -159,7 +168,7 @@ class Connection:
 
     @property
     def is_dialling(self) -> bool:
-        """Whether the source is still waiting for the handshake."""
+        """Whether the connecting node is still waiting for the response to its handshake."""
         return self.source_open and not self.is_up
 
     def next_departure(self, now: float, delay: float) -> float | None:
@@ -189,7 +198,9 @@ class Connection:
         self.stalled = 0
 
     def messages_in_flight(self) -> list[bytes]:
-        """Return the complete messages in flight. The next chunk must start a new message."""
+        """Return the complete messages in flight. The result is valid only if the receiver has not
+        already received part of the first message.
+        """
         reader = LinkReceiver(self.flow)
         reader.pieces = self.receiver.pieces
         return [message for data in self.pipe for message in reader.feed(data)]
@@ -338,11 +349,15 @@ class Network:
         self._accepted: dict[tuple[str, str], Connection] = {}
         """For each link, the connection that the target node has accepted."""
         self._waiting: dict[tuple[str, str], int] = {}
-        """The links that are in reconnect backoff, each with the serial number of its timer."""
+        """The links that are waiting to reconnect. Each maps to the serial number of its backoff
+        timer, so that outdated timers can be ignored.
+        """
         self._urgent: set[tuple[str, str]] = set()
         """The links that will skip their next reconnect backoff."""
         self._boots: dict[tuple[str, str], int] = {}
-        """The newest boot ID that each node has seen from each peer, by (node, peer)."""
+        """The latest boot ID (a random ID of each process start) that each node has seen from each
+        peer, by (node, peer).
+        """
         self._cuts: dict[tuple[str, str], int] = {}
         self._serial = 0
         self.streams = Streams(
@@ -375,7 +390,9 @@ class Network:
             self._dial(source, target)
 
     def _introduce(self, source: str) -> None:
-        """Request a HELLO message from the `--join` address, retrying as long as necessary."""
+        """Send a joining node's handshake to the member at its `--join` address, and repeat the
+        handshake for as long as the node keeps dialing that address.
+        """
         host = self.hosts[source]
         if not host.dials(ANY_MEMBER):
             return
@@ -405,7 +422,9 @@ class Network:
         self._scheduler.after(delay, lambda: host.post(arrive))
 
     def dial_now(self, source: str, target: str) -> None:
-        """Skip the current reconnect backoff, or the next one if the link is not in backoff."""
+        """Reconnect immediately if the link is waiting to reconnect. Otherwise, skip the link's
+        next backoff delay.
+        """
         key = (source, target)
         if key in self._waiting:
             self._dial(source, target)
@@ -450,15 +469,18 @@ class Network:
                 self._end(connection, by=name)
 
     def hang_up(self, source: str, target: str, by: str) -> None:
-        """Close the connection at node `by`, and notify the other end."""
+        """Close the connection from `source` to `target` on behalf of node `by`, and notify the
+        other node.
+        """
         for connection in self._both((source, target)):
             self._end(connection, by=by)
 
     def cut(self, source: str, target: str, *, noticed: bool = True) -> None:
-        """Partition a link in one direction. TCP closes the connection after `unacknowledged_ms`.
+        """Partition a link in one direction. The connection is reset if the partition outlasts the
+        TCP timeout for unacknowledged data.
 
-        If `noticed` is false, the data is stuck in a proxy that still acknowledges it, so the
-        connection never times out.
+        If `noticed` is false, the connection never times out, as if the data were stuck in a proxy
+        that still acknowledges it.
         """
         key = (source, target)
         self.links[key].cut = True
@@ -487,8 +509,8 @@ class Network:
             self._break(connection, keep)
 
     def deliver_old_hello(self, hello: Hello, target: str) -> None:
-        """Deliver a late HELLO message from a process that has already exited. A proxy or a paused
-        node can cause such a delay.
+        """Deliver a delayed handshake message from a process that has already exited. A proxy or a
+        paused node can cause such a delay.
         """
         connection = Connection(self.links[hello.name, target], self._flow)
 
@@ -538,7 +560,9 @@ class Network:
         return (source, target) in self._open
 
     def dialled(self, source: str, target: str) -> str:
-        """Return the address of the source's open or pending connection, or "" if there is none."""
+        """Return the address that `source` dialed for its current connection to `target`, or an
+        empty string if there is no such connection.
+        """
         connection = self._open.get((source, target))
         return "" if connection is None else connection.address
 
@@ -553,7 +577,9 @@ class Network:
         return [] if connection is None else connection.messages_in_flight()
 
     def _both(self, key: tuple[str, str]) -> list[Connection]:
-        """Return a link's connections. Its source and target may be using different connections."""
+        """Return the connections on a link. There can be two, because one node may still hold an
+        old connection while the other node already uses a new one.
+        """
         found = [each for each in (self._open.get(key), self._accepted.get(key)) if each]
         return found[:1] if len(found) == 2 and found[0] is found[1] else found
 
@@ -563,7 +589,8 @@ class Network:
             return
         target = self.hosts[link.target]
         reach = target.reach()
-        # The target has moved to another address.
+        # If the target node has moved to another address, the dialed address refuses or ignores the
+        # connection.
         if connection.address.lower() != target.address_of(link.target):
             reach = Reach.SILENT if self._chance.happens(0.5) else Reach.REFUSING
         if link.cut or reach is Reach.SILENT:  # Retry later, as TCP retransmits its SYN.
@@ -624,7 +651,9 @@ class Network:
         source.engine().on_outbound_up(link.target, answer, connection.address)
 
     def _boot_seen(self, name: str, peer: str, hello: Hello) -> None:
-        """Record a peer's boot ID, and close old connections if the peer has restarted."""
+        """Record the ID of a peer's current process. If the ID has changed, the peer has restarted,
+        so close the connections to its previous process.
+        """
         before = self._boots.get((name, peer))
         self._boots[name, peer] = hello.boot_id
         if before is None or before == hello.boot_id:
@@ -746,7 +775,9 @@ class Network:
 
 
 def _as_received(refusal: Problem, hello: Hello) -> Problem | None:
-    """Return a HELLO rejection as the dialing node decodes it, or None if no response is sent."""
+    """Encode and decode a handshake rejection, to return it as the connecting node would receive
+    it. Return None for a rejection that closes the connection without a response.
+    """
     if refusal.code is Code.NAME_CONTESTED:
         return None
     read = HelloReader(answer=True).feed(encode_refused(refusal, with_code=hello.reads_codes))

@@ -83,7 +83,9 @@ def _nobody() -> float:
 
 
 class _Nobody:
-    """A placeholder that fails if PySyncObj uses the clock or random source outside of a node."""
+    """A placeholder clock and random source, which fail if PySyncObj uses them while no simulated
+    node is executing.
+    """
 
     def __init__(self) -> None:
         self.local_time: Callable[[], float] = _nobody
@@ -127,7 +129,9 @@ class LiveLog:
     """The log of a running process."""
 
     def __init__(self, journal: Journal, stored_index: Callable[[], int] = lambda: 0) -> None:
-        """Wrap a journal. `stored_index` reads the last durable index directly from the disk."""
+        """Wrap a node's Raft log. `stored_index` is a function that reads the last durable log
+        index directly from the disk.
+        """
         self._journal = journal
         self._stored_index = stored_index
 
@@ -143,8 +147,8 @@ class LiveLog:
     def durable_index(self) -> int:
         """Index up to which the log would survive a power loss."""
         journal = self._journal
-        # While a repair is rewriting entries, the journal ignores their older copies on disk, so
-        # read the disk directly.
+        # While the node rewrites log entries to repair corruption, its durable index ignores the
+        # older copies that are still on disk. In that case, read the index from the disk.
         is_rewritten = journal._sequences[0] > journal.durable_sequence  # noqa: SLF001 - a check
         return max(journal.durable_index, self._stored_index() if is_rewritten else 0)
 
@@ -205,7 +209,7 @@ class Settings:
     """The settings of a run. The defaults have no randomness, which suits scripted tests."""
 
     timing: Timing = field(default_factory=lambda: Timing(scrub_pause_ms=3_600_000))
-    """Timeouts and intervals. By default, scrubbing is too infrequent to occur during a run."""
+    """Timeouts and intervals. The default postpones file corruption checks beyond a run's end."""
     flow: Flow = field(default_factory=lambda: Flow(snapshot_chunk_bytes=512))
     """Flow control limits. Snapshot chunks are tiny so that small snapshots need many chunks."""
     switches: Switches = field(default_factory=Switches)
@@ -214,12 +218,14 @@ class Settings:
     tick_delay: float = 0.0
     """Maximum delay between an event and the loop iteration that handles it, in seconds."""
     tick_jitter: float = 0.0
-    """Maximum random extension of the polling interval, as a fraction of `tick_ms`."""
+    """Maximum random delay that is added to the event loop's polling interval, as a fraction of
+    that interval.
+    """
     snapshot_every: int = 0
     """Number of log entries between snapshots; 0 disables automatic snapshots."""
     bounds: Bounds = WIDE
     replica: bool = False
-    """Whether nodes run the real replica and state machine instead of the minimal ledger."""
+    """Whether nodes run the real kvraft state machine instead of the minimal test state machine."""
     segment_bytes: int = 16 << 10
     """Size of a log segment. It is small so that short runs create several segments."""
 
@@ -231,7 +237,9 @@ class FatalError(BaseException):
 
 
 class StartsAgainError(BaseException):
-    """Raised when a node restarts its own process. The node's own code must not catch it."""
+    """Raised when a node restarts its own process. It derives from BaseException so that the node's
+    own code does not catch it.
+    """
 
 
 class _WatchedDisk(NodeDisk):
@@ -254,13 +262,13 @@ class _WatchedDisk(NodeDisk):
 
 
 class Process:
-    """One simulated node process, which also serves as the consensus engine's `Runtime`."""
+    """One simulated node process. It provides the consensus engine's clock and network."""
 
     def __init__(self, node: "SimulatedNode", settings: Settings) -> None:
         """Open the data directory, or raise StorageError or FatalError as a real node would."""
         self._node = node
         self.now = node.local_time
-        """Returns monotonic seconds. The clock's method is bound directly for speed."""
+        """Returns the node's monotonic time in seconds. The method is bound directly for speed."""
         self.random = node.random
         """Returns a uniform random number in [0, 1)."""
         self.wake = node.wake
@@ -275,7 +283,7 @@ class Process:
         self.events: list[str] = []
         """The log messages of this process."""
         self.book: dict[str, str] = {}
-        """The address at which this process dials each peer, if the run uses addresses."""
+        """The address at which this process dials each peer, unless it connects by node name."""
         chance = node.chance
         new_disk_id = chance.below(_ID_BITS) | 1
         self.directory = DataDirectory.open(
@@ -303,7 +311,9 @@ class Process:
         self.engine.start()
 
     def _stored_index(self) -> int:
-        """Return the last log index that would survive a power loss (0 on an undamaged disk)."""
+        """Return the last log index that would survive a power loss. Return 0 without reading the
+        disk if no corruption was ever injected.
+        """
         if not self._node.disk.damaged:
             return 0
         twin = self._node.disk.clone()
@@ -382,7 +392,7 @@ class Process:
         return self.engine
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - an interface
-        """Save the cluster ID and the rejoin flag in the identity file."""
+        """Save the cluster ID, and whether the node is rejoining, in the data directory."""
         mine = replace(self.directory.identity, cluster_id=cluster_id, rejoining=rejoining)
         self._save(lambda: self.directory.save_identity(mine))
 
@@ -396,7 +406,8 @@ class Process:
         try:
             action()
         except StorageError:
-            self.disk_failed = True  # After a disk failure, a fatal stop is not a violation.
+            # Record the disk failure, so that the resulting fatal error is not reported as a bug.
+            self.disk_failed = True
             raise
 
     def _after(self, seconds: float, action: Callable[[], None]) -> None:
@@ -404,13 +415,14 @@ class Process:
 
     def _snapshot_begun(self) -> None:
         self._node.shared.count("snapshots")
-        # Record the state hash, so that any node that loads this snapshot is compared with it.
+        # Record the hash of the state in this snapshot. Any node that later loads the snapshot must
+        # reach the same hash.
         if isinstance(self.ledger, Store):
             self.ledger.compare_state()
 
     # -- `Host`: the machine's disk and memory
     def free_disk_bytes(self) -> int:
-        """Return the free disk space in bytes. An unlimited disk skips the calculation."""
+        """Return the free disk space in bytes."""
         disk = self._node.disk
         limited = disk.capacity_bytes < UNLIMITED_BYTES
         return disk.free_bytes("/") if limited else UNLIMITED_BYTES
@@ -428,7 +440,6 @@ class Process:
         raise StartsAgainError
 
     def begin(self) -> None:
-        """Run the consensus engine's first tick."""
         self.engine.tick()
 
     def crash(self) -> None:
@@ -450,15 +461,15 @@ class Process:
         return self._network.send(self._node.name, peer, message, bulk=bulk)
 
     def _check(self, message: bytes) -> None:
-        """Report outgoing messages that violate the protocol, even if they are rarely harmful."""
+        """Report any outgoing message that violates the protocol, even if it causes no harm."""
         node, said = self._node, wire.decode(message)
         if isinstance(said, ReadAsk):
             if said.nonce in node.asked:
                 node.shared.invariants.report("asks-under-an-old-number", f"{node.name}: {said}")
             node.asked.add(said.nonce)
-        # A node that rejoins with a new disk must not vote or acknowledge yet. A node that has
-        # already rejoined is exempt, because its disk ID can be replaced while an acknowledgement
-        # waits for an fsync.
+        # A node with a new, empty disk must not vote or acknowledge entries until it has rejoined.
+        # The check skips a node that has already rejoined, because the cluster may invalidate its
+        # data directory's ID while an acknowledgement is still waiting for an fsync.
         is_outside = self.engine._membership.facts.must_join  # noqa: SLF001 - as `_inside`
         if isinstance(said, _COUNTING) and is_outside and not self._journal.vote.rejoined:
             node.shared.invariants.report("counts-too-early", f"{node.name}: {said}")
@@ -495,7 +506,7 @@ class Process:
         self._after(0.0, lambda: network.close(name, peer))
 
     def wake_in(self, seconds: float) -> None:
-        """Request a loop iteration now. Simulated work takes no time, so it needs no delay."""
+        """Request an event loop iteration without delay, because simulated work takes no time."""
         del seconds
         self.wake()
 
@@ -517,21 +528,17 @@ class Process:
         return {"fsyncs": self.wal.fsyncs}
 
     def open_backup(self) -> BackupReader:
-        """Open the current snapshot for a backup."""
         return Backup(self._store)
 
     @property
     def leads(self) -> bool:
-        """Whether the node considers itself the leader."""
         return self._inside.syncobj.state == LEADER
 
     @property
     def receives_snapshot(self) -> bool:
-        """Whether the node is receiving a snapshot from a peer."""
         return self.engine._receiver.incoming is not None  # noqa: SLF001 - as `_inside`
 
     def counted(self, counter: str) -> int:
-        """Return a counter of the consensus engine."""
         return self._inside.counters[counter]
 
     @property
@@ -550,7 +557,6 @@ class Process:
 
     @property
     def commit_index(self) -> int:
-        """The highest index that the node knows to be committed."""
         return self._inside.syncobj.commit
 
     def has_moved(self) -> bool:
@@ -573,7 +579,9 @@ class Process:
         self._inside.journal.on_cut = on_cut
 
     def is_member(self) -> bool:
-        """Whether the node has finished joining and its current disk ID is in the member table."""
+        """Whether the node has finished joining, and the cluster has recorded the ID of the node's
+        current data directory.
+        """
         voter = self.role is not Role.REJOINING
         return voter and self.engine.hello().is_disk(self.ledger.state.disks.get(self._node.name))
 
@@ -582,7 +590,9 @@ class Process:
 
 
 CLOCK_STEP = 1e-9
-"""Tolerance for comparing times, in seconds. It ensures that every wait advances the clock."""
+"""Tolerance for comparing times, in seconds. Without it, rounding errors could schedule a wait that
+is too short to advance the clock.
+"""
 
 
 @dataclass(slots=True)
@@ -628,26 +638,27 @@ class SimulatedNode:
         self.addresses = Addresses()
         """The node's configured addresses. Without them, connections are routed by node name."""
         self.cluster_name = ""
-        """The cluster name in the node's settings."""
         self.rejoin = False
         """Whether the node starts with `--rejoin`."""
         self.wiped = False
         """Whether the node lost its disk and has not yet become a voter again."""
         self.replaced = False
-        """Whether another process may have taken over this node's membership."""
+        """Whether a copy of this node may have replaced it as a member of the cluster."""
         self.command_version = NEWEST_VERSION
-        """The newest protocol version that the node supports after its next start."""
+        """The newest protocol version that the node will support when it next starts."""
         self.release: Release | None = None
-        """An older release whose state machine the node also runs after its next start."""
+        """An older release whose state machine the node runs beside the current one, to compare
+        results. A change takes effect when the node next starts.
+        """
         self.memory_limit = self.memory_used = 0
         """The simulated memory limit (0 if unknown) and memory usage, in bytes."""
         self.asked: set[int] = set()
         """IDs of all read index requests that this node has sent to leaders, across restarts."""
         self.own_restarts = 0
-        """Number of times that the node has restarted itself."""
         self.refusal: str | None = None
         """Why the last start failed, or why the last process stopped itself."""
-        # Node metadata on disk when `refusal` was set.
+        # The node's metadata, as read from disk when the node last refused to start or stopped
+        # itself.
         self._refused_with = NodeMetadata()
         settings = shared.settings
         self.switches = settings.switches
@@ -659,38 +670,32 @@ class SimulatedNode:
         self._ticked_at = 0.0
 
     def reach(self) -> Reach:
-        """Return how this node currently responds to a connection attempt."""
         if not self.powered:
             return Reach.SILENT
         return Reach.SERVING if self.process else Reach.REFUSING
 
     def dials(self, target: str) -> bool:
-        """Whether this node maintains a connection to `target`."""
         if self.addresses.own:
             return self.process is not None and target in self.process.book
         return target in self.peers
 
     def address_of(self, target: str) -> str:
-        """Return the address that this node dials for `target`, or its own listen address."""
         if target == self.name or self.process is None:
             return self.addresses.own
         return self.process.book.get(target, "")
 
     def resolve(self, target: str) -> str:
-        """Return `target` unchanged, because each name resolves to exactly one node here."""
+        """Return `target` unchanged, because each name normally resolves to exactly one node."""
         return target
 
     def engine(self) -> Consensus:
-        """Return the consensus engine of the running process."""
         assert self.process is not None
         return self.process.engine
 
     def note(self, text: str) -> None:
-        """Add a line to the trace."""
         self.shared.trace(f"{self.name} {text}")
 
     def post(self, action: Callable[[], object]) -> None:
-        """Run `action` on the node's event loop. A pause delays it, and a crash drops it."""
         if self.process is None:
             return
         if self.paused:
@@ -740,7 +745,9 @@ class SimulatedNode:
             self.run(process.turn.take)
 
     def _poll(self, process: Process) -> None:
-        """Run the periodic poll and schedule the next. A recent loop iteration counts as one."""
+        """Run the event loop's periodic poll, and schedule the next poll. If the loop has run
+        recently, only check the timers.
+        """
         if self.process is not process:
             return
         scheduler, pause = self._scheduler, self._poll_pause
@@ -751,7 +758,7 @@ class SimulatedNode:
             self._ticked_at, since = scheduler.now, 0.0
             self.run(process.turn.poll)
         else:
-            self.run(process.turn.check_timers)  # A full loop iteration ran recently.
+            self.run(process.turn.check_timers)
         jitter = 1.0 + self._poll_jitter * self.random()
         scheduler.after(pause * jitter - since, lambda: self._poll(process))
 
@@ -760,7 +767,7 @@ class SimulatedNode:
         return () if self.process is None else self.process.engine.status().problems
 
     def refused_by(self, peer: str | None) -> Code | None:
-        """Return the code with which `peer` rejects this node, or None if there is no rejection."""
+        """Return the error code with which `peer` rejected this node's connection, or None."""
         codes = {
             it.fields["refused_by"]: it.code for it in self.problems() if "refused_by" in it.fields
         }
@@ -831,7 +838,9 @@ class SimulatedNode:
         return True
 
     def _open(self) -> Process:
-        """Create the process. Like the real server, quarantine corrupt data if that is safe."""
+        """Create the node's process. If the data is corrupt, move it to a quarantine directory and
+        start empty, provided that the real server would consider this safe.
+        """
         try:
             return Process(self, self.shared.settings)
         except (DamagedFile, JournalError) as error:
@@ -850,7 +859,7 @@ class SimulatedNode:
         return Process(self, self.shared.settings)
 
     def _roll_call(self) -> dict[str, Hello]:
-        """Return the HELLO message of every node that is currently reachable."""
+        """Return the handshake message of every node that this node can currently reach."""
         network = self.shared.network
         return {
             name: node.engine().hello()
@@ -859,11 +868,14 @@ class SimulatedNode:
         }
 
     def crash(self, *, power: bool = False, keep: int = 0, loss: Loss | None = None) -> None:
-        """Kill the node's process. With `power`, also lose unsynced data and send no TCP resets.
+        """Kill the node's process.
 
-        The first `keep` chunks in flight on each connection are still delivered. By default,
-        pending disk writes partially complete, and a power loss drops random unsynced data. If
-        `loss` is given, pending writes are dropped, and `loss` selects the lost data.
+        Args:
+            power: Simulate a power loss, which also loses unsynced data and sends no TCP resets.
+            keep: Number of chunks in flight that each outgoing connection still delivers.
+            loss: Which unsynced data a power loss drops. If given, pending disk writes are not
+                started. By default, pending writes partially complete, and random unsynced data is
+                lost.
         """
         process, self.process = self.process, None
         self._backlog.clear()
@@ -875,7 +887,8 @@ class SimulatedNode:
             self.disk.power_loss(self.disk_chance, loss)
         else:
             self.disk.kill()
-        # Update the stored log first, because messages still in flight may let other nodes commit.
+        # Re-read this node's log from disk first. Its messages in flight may let other nodes commit
+        # entries, and the invariant checks then read this log.
         self._keep_stored()
         self.shared.network.node_down(self.name, silent=power, keep=keep)
         for told in self.shared.process_ended:
@@ -911,7 +924,6 @@ class SimulatedNode:
 
     @property
     def leads(self) -> bool:
-        """Whether the node considers itself the leader."""
         return self.process is not None and self.process.leads
 
     @property
@@ -925,7 +937,6 @@ class SimulatedNode:
 
     @property
     def commit_index(self) -> int:
-        """The highest index that the node knows to be committed."""
         return self.process.commit_index if self.process else 0
 
     @property
@@ -935,18 +946,19 @@ class SimulatedNode:
 
     @property
     def ledger(self) -> Ledger | Store:
-        """The application of the running process."""
+        """The running process's state machine: the minimal test ledger or the real replica."""
         assert self.process is not None, f"{self.name} is down"
         return self.process.ledger
 
     @property
     def applied(self) -> list[int]:
-        """The IDs of the operations that the node has applied."""
         return self.process.ledger.history if self.process else []
 
     @property
     def voters(self) -> set[str]:
-        """The voters in the log's newest configuration, computed independently of the engine."""
+        """The voters of the newest membership configuration in the node's log. They are computed
+        independently of the consensus engine, so that the two results can be compared.
+        """
         if self.process is None or not self.addresses.own:
             return set()
         assert isinstance(self.ledger, Store)

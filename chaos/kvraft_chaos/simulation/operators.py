@@ -47,7 +47,9 @@ from kvraft_chaos.simulation.world import World
 
 
 SEEDS_APART = 1 << 32
-"""Offset between machines' random seeds, so that nodes with the same name get different IDs."""
+"""Offset between the random seeds of different machines, so that two nodes with the same name
+generate different random IDs.
+"""
 
 
 class Names:
@@ -58,17 +60,21 @@ class Names:
         self._machines: dict[str, list[Machine]] = {}
         self._copies: Sequence[Machine] = ()
         self.have_met = False
-        """Whether a copied node and an original node have exchanged a HELLO message."""
+        """Whether any copied node has exchanged a handshake with any original node."""
         self.met_at = inf
 
     def share(self, machines: Sequence["Machine"], copies: Sequence["Machine"] = ()) -> None:
-        """Resolve each member name to all of the given machines that run a node of that name."""
+        """Replace the DNS records, so that each member name resolves to every given machine that
+        runs a node with that name.
+        """
         self._machines, self._copies, self.have_met = {}, copies, False
         for machine in (*machines, *copies):
             self._machines.setdefault(machine.node.name, []).append(machine)
 
     def hears(self, machine: "Machine", hello: Hello) -> None:
-        """Record a received HELLO message, to detect the first contact with a copied node."""
+        """Inspect a received handshake, to detect the first contact between a copied node and an
+        original node.
+        """
         if self._copies and not self.have_met:
             boots = {one.hello().boot_id for one in self._copies if one.node.process is not None}
             self.have_met = (machine in self._copies) is not (hello.boot_id in boots)
@@ -82,25 +88,35 @@ class Names:
 
 
 class Machine:
-    """Connects a node to the network, translating between member names and machine names.
+    """Connects a node to the simulated network, and translates between member names and machine
+    names.
 
-    Like the real transport, a machine reads only from the newest connection of each member name.
+    If several connections claim the same member name, the machine reads only from the newest
+    connection, as the real transport does.
     """
 
     def __init__(
         self, name: str, member: str, number: int, shared: ClusterEnvironment, names: Names
     ) -> None:
-        """Create machine `name` for the node `member`. `number` must be unique per machine."""
+        """Create a machine called `name` that runs the node called `member`. `number` selects the
+        random seed, and must be unique per machine.
+        """
         assert isinstance(shared.network, Network)
         self.name = name
         self._names = names
         self.network = shared.network
         self.addresses: Mapping[str, str] = {each: each for each in shared.members}
-        """The machine of each member name, according to this node's `--peers`."""
+        """Maps each member name to the machine that this node dials for it, as the `--peers` option
+        does.
+        """
         self._inbound: dict[str, tuple[str, int]] = {}
-        """The machine and boot ID of each member's accepted inbound connection."""
+        """For each member name, the machine and the process start ID (boot ID) of the accepted
+        inbound connection.
+        """
         self._outbound: dict[str, int] = {}
-        """The boot ID of the process that accepted each outbound connection, by member name."""
+        """For each member name, the start ID (boot ID) of the process that accepted this node's
+        outbound connection.
+        """
         environment = replace(shared, network=self, seed=shared.seed + SEEDS_APART * number)
         self.node = SimulatedNode(member, environment)
         self.network.hosts[name] = self
@@ -127,7 +143,9 @@ class Machine:
         return found.name
 
     def engine(self) -> "Machine":
-        """Return this machine, which translates names and forwards events to the engine."""
+        """Return this object as the receiver of network events. It translates machine names to
+        member names, and forwards the events to the consensus engine.
+        """
         return self
 
     def post(self, action: Callable[[], object]) -> None:
@@ -265,7 +283,7 @@ class Machine:
 
 
 OPERATORS = "operators"
-"""The value of `--workload` for these runs."""
+"""The `--workload` name that selects runs with operator mistakes."""
 SPARES = ("X1", "X2", "X3")
 OLD_COPIES = "old copies"
 KINDS = ("disks", "disks", "names", "copies", "neighbours", OLD_COPIES)
@@ -274,14 +292,18 @@ recovery from it needs a human decision.
 """
 EPISODES = 3
 RENEWAL_S = 0.2
-"""Seconds that members need to rotate their disk IDs after they detect a copied node."""
+"""Seconds that the members need to assign new IDs to their data directories after they detect a
+copy of a node.
+"""
 PATIENCE = 40.0
 """Seconds within which all nodes must serve again after a mistake is corrected."""
 RESTORED_INDEX = 2
 
 
 def draw_lean_settings(seed: int, switches: Switches) -> Settings:
-    """Return random settings with the minimal ledger, because these runs test only consensus."""
+    """Return random settings that use the minimal test state machine, because runs with operator
+    mistakes test only consensus.
+    """
     settings = draw_settings(seed, switches)
     return replace(settings, replica=False, snapshot_every=Chance(seed, "lean").pick((0, 15, 40)))
 
@@ -307,17 +329,20 @@ class Operators:
         self._spares: dict[str, Machine] = {}
         """The spare machines that currently run a node."""
         self._copied: dict[str, int] = {}
-        """The members' original disk IDs, recorded only while a copy of the cluster is running."""
+        """The ID that each member's data directory had when the cluster was copied. Empty unless a
+        copy of the cluster is running.
+        """
         self._astray: set[str] = set()
-        """Members that were unreachable when a copy of the cluster appeared. They may need an
-        operator's help, because a copy may have replaced them, or they may have joined the copied
+        """Members that were unreachable when a copy of the cluster started. Such a member may need
+        an operator's help, because its copy may have replaced it, or it may have joined the copied
         cluster.
         """
         self._retired: set[SimulatedNode] = set()
         self._set_up = len(world.names)
         """Number of machines created so far, used to give each machine its own random seed."""
         for name in SPARES:
-            # Register the machine with the network, although it runs no node yet.
+            # Register each spare machine with the network now, although the machine runs no node
+            # yet.
             self._spare(name, name)
         self._spares.clear()
         self._cluster_id = 0
@@ -397,7 +422,8 @@ class Operators:
             world.run(chance.between(0.0, 1.0))
             for node in self._nodes:
                 self._stop(node)
-            world.run(0.5)  # Wait for the delayed starts, so that those nodes are stopped too.
+            # Wait until all scheduled node starts have happened, and then stop those nodes too.
+            world.run(0.5)
             for node in self._nodes:
                 self._stop(node)
         self._start_all(self._nodes, chance.pick((0.1, 4.0)))
@@ -406,7 +432,9 @@ class Operators:
         self._cluster_id = self._nodes[0].ledger.state.cluster_id
 
     def _settles(self) -> bool:
-        """Wait until every node is a member and a write is acknowledged."""
+        """Wait until all nodes are voters with the same state, and the cluster acknowledges a
+        write. Report a violation and return False on timeout.
+        """
         world = self._world
         end = world.now + PATIENCE
         while world.now < end:
@@ -425,7 +453,9 @@ class Operators:
         return False
 
     def _follow_advice(self) -> None:
-        """Wipe and rejoin each node whose disk ID has been replaced in the member table."""
+        """Erase and rejoin each node whose data directory the cluster no longer accepts, as the
+        server's warning tells an operator to do.
+        """
         for node in self._nodes:
             told = node.refused_by(self._world.leader())
             replaced = told in (Code.DISK_MISMATCH, Code.HISTORY_MISMATCH)
@@ -443,7 +473,9 @@ class Operators:
                 self._start(node)
 
     def _is_apart(self, node: SimulatedNode) -> bool:
-        """Whether a node rejects the leader's history after joining the copied cluster."""
+        """Whether a node rejects the leader because their logs have diverged. This happens after
+        the node has joined a copy of the cluster.
+        """
         leader = self._world.leader()
         told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
         return told is Code.HISTORY_MISMATCH
@@ -497,14 +529,17 @@ class Operators:
         for node in self._nodes:
             self._start(node)
         if not (world.invariants.violations or self._is_undecided):
-            # Wait for the reconnect backoff of nodes that a copied node has rejected.
+            # While a copy of the cluster was running, it may have rejected connections from the
+            # original nodes. Wait until their reconnect backoff has expired.
             world.run(2.0 if self._copied else 0.0)
             self._settles()
         if self._copied:
             self._forget_copies()
 
     def _disturb(self) -> None:
-        """Randomly add a partition or a node restart while the mistake is in effect."""
+        """Randomly add a partition or a node restart while the operator's mistake is still
+        uncorrected.
+        """
         world, chance = self._world, self._chance
         if chance.happens(0.3):
             pair = chance.sample(world.names, 2)
@@ -517,8 +552,9 @@ class Operators:
             world.scheduler.after(chance.between(2.0, 4.0), partial(self._start, node))
 
     def _watch_places(self, cut: Sequence[SimulatedNode]) -> None:
-        """Stop checking a member that its copy replaces. This can happen if the member is
-        partitioned from the leader before it announces its new disk ID.
+        """Exclude a member from the invariant checks if the cluster accepts a copy of the member in
+        its place. This can happen if the member is partitioned from the leader before it can
+        announce the new ID of its data directory.
         """
         if not self._copied:
             return
@@ -547,8 +583,8 @@ class Operators:
         for node in chosen:
             self._stop(node)
         own = {node.name: node.disk for node in chosen}
-        # If every node started empty and without `--rejoin`, they would correctly bootstrap a new
-        # cluster.
+        # If all nodes get a new disk, at least one must use `--rejoin`. Otherwise the empty nodes
+        # would correctly bootstrap a new cluster.
         everyone = count == len(world.names)
         for number, node in enumerate(chosen):
             other = chosen[number - 1]
@@ -632,7 +668,8 @@ class Operators:
             for name in copied:
                 self._stop(world.nodes[name])
         own = {name: SPARES[number] for number, name in enumerate(copied)}
-        # Each peer address of the copied nodes points either to a copy or to the original node.
+        # In the `--peers` list of the copied nodes, each name randomly points to either the copy or
+        # the original node.
         kept = [name for name in copied if chance.happens(0.7)]
         addresses = {name: own[name] if name in kept else name for name in world.names}
         world.log.append(f"{world.now:9.4f} copies {own}, with --peers {addresses}")
@@ -650,8 +687,8 @@ class Operators:
         return lambda: None
 
     def _run_neighbours(self) -> Callable[[], None]:
-        """Run a copy of the cluster on the same network, where each name resolves to the original
-        node or its copy.
+        """Run a copy of the cluster on the same network as the original. Each member name then
+        resolves randomly to either the original node or its copy.
         """
         world, chance = self._world, self._chance
         away = chance.pick(world.names) if chance.happens(0.25) else ""
@@ -692,7 +729,9 @@ class Operators:
         return self._end_sharing
 
     def _restart_beside(self, copies: Mapping[str, SimulatedNode], how: str) -> None:
-        """Restart nodes while the copied cluster runs, either one at a time or all at once."""
+        """Restart the original nodes while a copy of the cluster is running. `how` selects no
+        restart, a rolling restart, or a simultaneous restart of all originals and copies.
+        """
         world, chance = self._world, self._chance
         world.log.append(f"{world.now:9.4f} restarts: {how}")
         if how == "in turn":
@@ -709,17 +748,21 @@ class Operators:
             self._start_all(everyone, 0.3)
 
     def _is_exposed(self, node: SimulatedNode) -> bool:
-        """Whether a node has had no chance to rotate the disk ID that it shares with its copy."""
+        """Whether a node may still share its data directory's ID with its copy because the node has
+        had no opportunity to replace that ID.
+        """
         if node.ledger.state.disks.get(node.name) != self._copied.get(node.name):
             return False
         links = self._world.network.links.values()
         is_cut = any(link.cut for link in links if node.name in (link.source, link.target))
-        # While a member is down, its copy is the only process with that name, so no duplicate is
-        # detected.
+        # While a member is down, its copy is the only process with that name. The cluster then
+        # detects no duplicate, and does not replace the IDs.
         return is_cut or bool(self._astray) or self._world.now - self._names.met_at < RENEWAL_S
 
     def _forget_copies(self) -> None:
-        """Wait until all members have reconnected, and then enable all checks for them again."""
+        """After the copied cluster has stopped, wait until all original members have reconnected,
+        and enable the invariant checks for all of them again.
+        """
         world = self._world
         pairs = list(permutations(world.names, 2))
         if not (world.invariants.violations or self._is_undecided):
@@ -742,10 +785,11 @@ class Operators:
 
     @property
     def _is_undecided(self) -> bool:
-        """Whether a human must decide between the original cluster and its copy.
+        """Whether only a human can decide if the original cluster or its copy has the valid data.
 
-        This happens if no majority was connected when the copy appeared. It also happens if a
-        member was down, and a diverged copy of that member connected first.
+        This happens if no majority of the original nodes was connected when the copy started. It
+        also happens if a member was down, and a diverged copy of that member connected before the
+        member did.
         """
         contradicted = any(node.is_diverged for node in self._nodes)
         return 2 * len(self._astray) > len(self._nodes) or (bool(self._astray) and contradicted)
@@ -762,11 +806,15 @@ class Operators:
             self._report("gave-up-committed", f"no disk has {sorted(missing)[:9]}")
 
     def _end_sharing(self) -> None:
-        """Resolve each member name to its original machine again."""
+        """Update the simulated DNS so that each member name resolves only to its original
+        machine.
+        """
         self._names.share([*self._machines.values()])
 
     def _write_there(self, nodes: dict[str, SimulatedNode]) -> None:
-        """Keep writing to the copied cluster. The original cluster must never see the writes."""
+        """Write to the copied cluster periodically. These writes must never appear in the original
+        cluster.
+        """
         if not self._spares:
             return
         for node in nodes.values():
@@ -777,10 +825,11 @@ class Operators:
         self._world.scheduler.after(0.05, partial(self._write_there, nodes))
 
     def _old_copies(self) -> None:
-        """Replace some disks with old copies, which nodes cannot detect until they contact a newer
-        disk.
+        """Replace some nodes' disks with old copies. The nodes cannot detect this rollback until
+        they contact a node with newer data.
 
-        After that contact, no node may serve without the newer data or discard it.
+        After that contact, no node may serve requests without the newer data, and no node may
+        discard the newer data.
         """
         world, chance = self._world, self._chance
         names = chance.sample(world.names, chance.integer(1, len(world.names) - 1))
@@ -790,7 +839,8 @@ class Operators:
         intact = [node for node in self._nodes if node.name not in names]
         settled = {node.name: list(node.applied) for node in intact}
         for node in self._nodes:
-            # Avoid a power loss, which could erase the newest record of the commit index.
+            # Stop the nodes without a power loss, which could lose the most recently saved commit
+            # index.
             self._stop(node, power=0.0)
         known = set(world.invariants.violations)
         for name, disk in old.items():
@@ -800,7 +850,8 @@ class Operators:
         self._start_all(intact, 0.2)
         world.run(12.0)
         for kind in set(world.invariants.violations) - known - {"assertion"}:
-            # Ignore violations of Raft's invariants, which assume that disks never lose data.
+            # Ignore the violations of Raft's invariants that this rollback caused, because Raft
+            # assumes that disks never lose data.
             del world.invariants.violations[kind]
         for node in intact:
             had, has = settled[node.name], history_on(node)
@@ -816,7 +867,7 @@ class Operators:
 
 
 def history_on(node: SimulatedNode) -> list[int]:
-    """Return the operations in the snapshot and the log on a node's disk."""
+    """Return the IDs of all writes that a node's disk contains, in its snapshot and in its log."""
     disk, history, log = node.disk.clone(), [], stored_log(node.disk, node.name)
     snapshot = SnapshotStore.open(disk, f"{DATA}/snapshots").current
     if snapshot is not None:
@@ -831,7 +882,9 @@ def history_on(node: SimulatedNode) -> list[int]:
 
 
 def _backup_of(node: SimulatedNode, origin: int) -> Callable[[str], SimulatedDisk]:
-    """Take a backup, and return a function that creates a disk from it as `--restore` would."""
+    """Take a backup of a node. Return a function that builds a new disk from the backup, as
+    `--restore` would.
+    """
     state = State(index=RESTORED_INDEX)
     if node.process is not None:
         state.history = list(node.applied)

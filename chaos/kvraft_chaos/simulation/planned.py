@@ -1,8 +1,8 @@
-"""Replays the fault plan of a real-process test (`plan.json`) in the simulator, with any seed.
+"""Replays in the simulator the fault plan (`plan.json`) of a test that ran on real processes.
 
 Each seed tries a different order of events, and any failure can be repeated exactly. The simulator
-cannot inject wall clock jumps, half-open links between nodes, or low bandwidth and slicing on
-client links. The result lists the faults that were skipped.
+cannot inject wall clock jumps or half-open links between nodes. It also cannot limit bandwidth or
+fragment data on client links. The result lists the faults that were skipped.
 """
 
 from dataclasses import dataclass, field, replace
@@ -25,7 +25,9 @@ LOOK = 0.05
 
 @dataclass(slots=True)
 class SimulatedTime:
-    """Replaces the stop event of a real run. Waiting on this object advances simulated time."""
+    """A stand-in for the stop event on which the fault injector sleeps between faults. Waiting on
+    this object advances simulated time instead of blocking.
+    """
 
     world: World
 
@@ -37,7 +39,7 @@ class SimulatedTime:
 
 @dataclass(slots=True)
 class Marks:
-    """The timeline of a run's phases and faults, in the same format as in a real run."""
+    """The timeline of a run's phases and faults, in the format that tests on real processes use."""
 
     world: World
     made: list[Mark] = field(default_factory=list)
@@ -52,7 +54,9 @@ class Marks:
 
 
 class PlannedCampaign(Campaign):
-    """A simulation run that executes a plan with the same fault classes as real-process tests."""
+    """A simulation run that executes a fault plan with the same fault injection code that tests on
+    real processes use.
+    """
 
     def __init__(self, plan: Plan, seed: int, switches: Switches) -> None:
         horizon = plan.duration_ms / 1_000
@@ -61,7 +65,9 @@ class PlannedCampaign(Campaign):
         self.marks = Marks(self._world)
 
     def run(self) -> Run:
-        """Run the simulation, and list the faults that could not be simulated in the result."""
+        """Run the simulation, and return its result with a list of the faults that the simulator
+        could not inject.
+        """
         run = super().run()
         skipped = {
             f"{mark.name}: {mark.detail.removeprefix(SKIPPED)}"

@@ -70,8 +70,8 @@ def figures(runs: Sequence[Run], wall_seconds: float, jobs: int = 1) -> dict[str
 
 
 def _trace(runs: Sequence[Run]) -> str:
-    """Return one checksum of the message deliveries in all runs. A refactoring that preserves
-    behaviour does not change it.
+    """Return a single checksum of all messages delivered in the given runs. A refactoring that
+    preserves behaviour does not change this checksum.
     """
     return f"{zlib.crc32(b''.join(run.trace.to_bytes(4) for run in runs)):08x}"
 
@@ -123,7 +123,9 @@ def mutants_json(verdicts: Sequence[Verdict]) -> dict[str, object]:
 
 
 def print_mutants(verdicts: Sequence[Verdict]) -> None:
-    """Print a table that shows whether each mutant was detected, and by which test or seed."""
+    """Print a table that shows whether each injected bug was detected, and by which test or
+    seed.
+    """
     table = Table(title="Mutants")
     table.add_column("mutant", overflow="fold")
     table.add_column("caught")

@@ -18,15 +18,18 @@ from kvraft_chaos.simulation.world import World
 REPLACING = (1.0, 12.0)
 """Start and end, in seconds, of the phase in which nodes are randomly upgraded and rolled back."""
 PAUSE = 1.5
-"""Mean interval between two version changes, in seconds."""
+"""Mean interval between two upgrades or rollbacks of a node, in seconds."""
 BACK = 0.3
-"""Probability that a version change is a rollback to the older release."""
+"""Probability that a node is rolled back to the older release instead of being upgraded."""
 ASK = 0.7
-"""Interval between attempts to change a cluster limit, which succeed only after the upgrade."""
+"""Interval, in seconds, between attempts to change the cluster's limit on the number of leases. The
+change succeeds only after all nodes are upgraded.
+"""
 
 
 class RollingUpgrade:
-    """Upgrades the nodes one at a time, while repeatedly trying to change a cluster limit.
+    """Upgrades the nodes one at a time. Meanwhile, it repeatedly sends a command that only the new
+    version supports (changing a cluster limit).
 
     One node stays on the old release until the end, so the other nodes can safely roll back until
     then.
@@ -37,7 +40,9 @@ class RollingUpgrade:
         self._chance = Chance(seed, "upgrade")
         self._last = self._chance.pick(world.names)
         self.changed = 0
-        """Number of successful limit changes."""
+        """Number of requests to change a cluster limit that have succeeded, which is possible only
+        after the upgrade.
+        """
         for node in world.nodes.values():
             node.release, node.command_version = release, FIRST_VERSION
 
@@ -62,7 +67,9 @@ class RollingUpgrade:
                 self._replace(node.name, None)
 
     def judge(self) -> None:
-        """Check that all nodes use the newest cluster version, and that a limit was changed."""
+        """Check that the upgrade completed: all nodes use the newest protocol version, and a
+        command that requires this version has succeeded.
+        """
         if not self.changed:
             self._world.invariants.report("not-upgraded", "no limit could be changed")
         for node in self._world.nodes.values():

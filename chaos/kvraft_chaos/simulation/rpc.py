@@ -46,7 +46,7 @@ class Grpc:
         )
 
     def served(self, node: SimulatedNode, process: Process) -> "ServedNode":
-        """Return the services of a node's process."""
+        """Return the gRPC services of a node's process, and create them on first use."""
         served = self._served.get(node.name)
         if served is None or served.process is not process:
             if served is not None:
@@ -69,7 +69,9 @@ class ServedNode:
 
 
 class _Lane:
-    """One direction of a call. Messages arrive in order, and a partition delays them."""
+    """One direction of a gRPC call's message stream. Messages arrive in order, and a partition
+    delays them.
+    """
 
     def __init__(
         self, world: Grpc, link: ClientLink, broken: Callable[[], None], *, answers: bool = False
@@ -78,7 +80,9 @@ class _Lane:
         self._queue: deque[tuple[float, Callable[[], object]]] = deque()
 
     def send(self, arrive: Callable[[], object]) -> None:
-        """Run a function at the other end after the link's delay."""
+        """Simulate sending a message: call `arrive` after the link's latency, once all earlier
+        messages have arrived.
+        """
         due = self._world.scheduler.now + self._world.network.delay(self._link)
         self._queue.append((due, arrive))
         if len(self._queue) == 1:
@@ -104,7 +108,7 @@ class _Lane:
 
 
 class SimulatedCall(AioCall):
-    """The client's end of a call."""
+    """The client side of a simulated gRPC call."""
 
     def __init__(
         self, channel: "SimulatedChannel", path: str, encode: Codec, decode: Codec
@@ -133,7 +137,8 @@ class SimulatedCall(AioCall):
         def arrive() -> None:
             node = self._world.nodes[self._link.node]
             if node.powered and self._process not in (None, node.process):
-                # The machine has restarted, so it resets the connection.
+                # The process that accepted this call has exited, so its machine resets the
+                # connection.
                 self._down.send(self.broken)
             else:
                 self._at_node(lambda served: served.came(data))
@@ -166,7 +171,8 @@ class SimulatedCall(AioCall):
         process, known = node.process, self._process
         if self.is_over:
             return
-        if not node.powered:  # The call hangs until the client's keepalive pings time out.
+        # The machine is off, so the call hangs until the client's keepalive pings time out.
+        if not node.powered:
             self._world.scheduler.after(SILENCE, self.broken)
             return
         if process is None or (known is not None and known is not process):
@@ -200,7 +206,7 @@ class SimulatedCall(AioCall):
 
 
 class _Served:
-    """The node's end of a call."""
+    """The server side of a simulated gRPC call."""
 
     def __init__(
         self, server: ServedNode, call: SimulatedCall, path: str, timeout_s: float | None
@@ -230,7 +236,9 @@ class SimulatedChannel:
         self.world, self.link, self.loop = world, link, loop
 
     def get_state(self) -> grpc.ChannelConnectivity:
-        """Return whether the client considers itself connected."""
+        """Return READY if the client believes that it is connected to the node, and IDLE
+        otherwise.
+        """
         stands = self.link.process is not None
         return grpc.ChannelConnectivity.READY if stands else grpc.ChannelConnectivity.IDLE
 

@@ -76,8 +76,8 @@ def _release(source: Path | None) -> Release | None:
 
 @contextmanager
 def _collected_once() -> Iterator[None]:
-    """Disable garbage collection during a run, and collect once afterwards. Little memory can be
-    freed earlier.
+    """Disable garbage collection during a simulation run, and collect once afterwards. Collecting
+    during the run would free little memory.
     """
     was_on = gc.isenabled()
     gc.disable()
@@ -101,7 +101,9 @@ def run_seeds(
     planned: Plan | None = None,
     liveness: bool = False,
 ) -> Generator[Run]:
-    """Run the seeds in `jobs` processes, and yield the results in order until closed."""
+    """Simulate the seeds in `jobs` worker processes, and yield the results in seed order. Closing
+    the generator cancels the remaining seeds.
+    """
     one = partial(run_seed, size=size, mutant=mutant, workload=workload)
     others = {"released": released, "planned": planned, "liveness": liveness}
     one = partial(one, **{name: value for name, value in others.items() if value})
@@ -132,35 +134,39 @@ def first_failing(
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of testing one mutant: which scripted test or random seed detected it."""
+    """The result of testing one injected bug (mutant): which scripted test or random seed detected
+    the bug.
+    """
 
     name: str
     mistake: str
     schedule: str
-    """Name of the scripted test that detected the mutant, or empty if none did."""
+    """Name of the scripted test that detected the injected bug, or empty if no scripted test
+    did.
+    """
     finding: str
     seeds: int
-    """Number of random seeds needed to detect the mutant, or 0 if no seed detected it."""
+    """Number of random seeds needed to detect the injected bug, or 0 if no seed detected it."""
     first_seed: int | None
     kind: str
-    """Kind of the first violation in the run that detected the mutant."""
+    """Kind of the first violation in the random run that detected the injected bug."""
 
     @property
     def caught(self) -> bool:
-        """Whether a scripted test or a random seed detected the mutant."""
+        """Whether a scripted test or a random seed detected the injected bug."""
         return bool(self.schedule or self.seeds)
 
     @property
     def by(self) -> str:
-        """A description of the scripted test and the seed that detected the mutant."""
+        """A description of the scripted test and the random seed that detected the injected bug."""
         parts = [f"schedule {self.schedule}: {self.finding}"] if self.schedule else []
         parts += [f"seed {self.first_seed}: {self.kind}"] if self.first_seed is not None else []
         return "; ".join(parts) or "nothing"
 
 
 def found_by_schedule(mutant: Mutant) -> set[str]:
-    """Run a mutant's scripted test with the bug injected, and return the violations. An exception
-    is reported under its class name.
+    """Inject a bug, run the scripted test that must detect it, and return the violations found. If
+    the test raises an exception, the exception's type is returned as the violation.
     """
     if not mutant.schedule:
         return set()
@@ -174,7 +180,9 @@ def found_by_schedule(mutant: Mutant) -> set[str]:
 
 
 def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
-    """Run a mutant's scripted test, and then random seeds until one detects the mutant."""
+    """Inject a bug and run its scripted test. Then run random seeds until one of them detects the
+    bug.
+    """
     mutant = MUTANTS[name]
     caught = mutant.finding in found_by_schedule(mutant) if mutant.schedule else False
     tried, run = first_failing(seeds, size=size, mutant=name)
@@ -192,7 +200,9 @@ def try_mutant(name: str, seeds: range, size: int = 3) -> Verdict:
 def try_mutants(
     names: list[str], seeds: range, *, size: int = 3, jobs: int = 1
 ) -> Iterator[Verdict]:
-    """Test several mutants, and yield their results in order."""
+    """Check whether the tests detect each of the named injected bugs, and yield the results in
+    order.
+    """
     one = partial(try_mutant, seeds=seeds, size=size)
     if jobs == 1:
         yield from map(one, names)

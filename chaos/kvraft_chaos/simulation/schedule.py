@@ -30,7 +30,9 @@ class Schedule:
     size: int = 3
     settings: Settings = field(default_factory=Settings)
     guards: Mapping[str, str] = field(default_factory=dict)
-    """The expected violation for each disabled safety check, or for several joined by "+"."""
+    """Maps the name of a safety check to the violation that the test must find when that check is
+    disabled. A key can also name several checks, joined by "+".
+    """
     seeds: tuple[int, ...] = (0,)
 
     def run(self, off: str = "", seed: int = 0) -> Findings:
@@ -52,7 +54,7 @@ def schedule(
     guards: Mapping[str, str] | None = None,
     seeds: tuple[int, ...] = (0,),
 ) -> Callable[[Script], Script]:
-    """Return a decorator that registers a function as a schedule."""
+    """Return a decorator that registers a function as a scripted simulator test (a schedule)."""
 
     def register(script: Script) -> Script:
         name = getattr(script, "__name__")  # noqa: B009 - a callable need not have one
@@ -64,7 +66,9 @@ def schedule(
 
 
 def findings(**bad: object) -> Findings:
-    """Return the names of the true arguments, each of which indicates a violation."""
+    """Return the violations that a test found: the names of the keyword arguments whose values are
+    true.
+    """
     return {name.replace("_", "-") for name, fact in bad.items() if fact}
 
 

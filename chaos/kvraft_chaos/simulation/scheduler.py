@@ -41,8 +41,8 @@ class Scheduler:
 
 
 READ_STEP = 1e-6
-"""Seconds by which each read advances a node's clock. PySyncObj has loops that would never finish
-if the clock stood still.
+"""Seconds by which a node's clock advances every time that it is read. PySyncObj has loops that
+would never finish if the clock stood still.
 """
 
 
@@ -64,7 +64,9 @@ class NodeClock:
         return (self._scheduler.now - self._zero) * self.rate + self.offset + self.steps
 
     def set_rate(self, rate: float) -> None:
-        """Change the clock's rate from now on, without a jump."""
+        """Change the speed at which the clock runs from now on, without changing its current
+        time.
+        """
         now = self._scheduler.now
         self.offset += (now - self._zero) * self.rate
         self._zero = now
@@ -83,7 +85,7 @@ T = TypeVar("T")
 
 
 class Promise(Generic[T]):
-    """A minimal future. Its value can be set once, and later attempts are ignored."""
+    """A minimal future. Only the first attempt to set its value has an effect."""
 
     __slots__ = ("_resume", "_value", "done")
 

@@ -1,8 +1,9 @@
-"""Sends a simulated client's mutations: in a session, with an idempotency key, or with no request
-ID.
+"""Sends a simulated client's mutations, which are deduplicated by session, by idempotency key, or
+not at all.
 
-The steps mirror `Mutations` in `kvraft_client`, and the real client's policy chooses request IDs,
-sessions and retries. The client later asks the server about mutations whose outcome is unknown.
+The code follows the same steps as the real client library, and uses that library's logic to choose
+request IDs, sessions and retries. If a mutation's outcome is unknown, the client later asks the
+server whether the mutation was applied.
 """
 
 from collections.abc import Callable
@@ -43,13 +44,19 @@ EXTRA_COPY = 0.08
 EXTRA_COPY_DELAY_S = 1.5
 """Delay of a late duplicate request, in seconds."""
 LATE_COPY = 0.5
-"""Probability that a duplicate of a mutation arrives after the client has resolved its outcome."""
+"""Probability that the client sends a duplicate of a mutation after it has asked the server for the
+mutation's final outcome.
+"""
 OTHER_REQUEST = 0.03
 """Probability that the client wrongly reuses a completed request's ID for a different mutation."""
 OPENING_S = 0.01
-"""Polling interval, in seconds, while another task is opening the session."""
+"""Interval, in seconds, at which a task checks whether another task has finished opening their
+shared session.
+"""
 CONTROL_S = 2.0
-"""Timeout, in seconds, for opening or closing a session and for resolving an outcome."""
+"""Timeout, in seconds, for opening or closing a session, and for asking the server whether a
+mutation was applied.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,19 +68,25 @@ class UnresolvedMutation:
     sent_true: float
     in_flight: bool = True
     doubtful: bool = False
-    """Whether an earlier attempt may have been applied, even if the next attempt is rejected."""
+    """Whether some attempt of this mutation may have been applied. If so, the rejection of a later
+    attempt does not prove that the mutation had no effect.
+    """
 
 
 @dataclass(slots=True)
 class Notebook:
-    """A client's unresolved requests, by idempotency key. This record survives a client crash."""
+    """A client's requests whose outcome is still unknown, by idempotency key. This record survives
+    a client crash.
+    """
 
     open: dict[bytes, UnresolvedMutation] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class Sent:
-    """A mutation's result, with the send time of the first attempt that may have been applied."""
+    """The result of a mutation, and the time at which the client sent the earliest attempt that may
+    have been applied.
+    """
 
     result: Result
     sent_at: float
@@ -109,14 +122,17 @@ class Sending:
         self._keys = 0
         self.notebook = notebook
         self.doubts: list[UnresolvedMutation] = []
-        """Session mutations with an unknown outcome. This list is lost when the process crashes."""
+        """Mutations that were sent in a session and whose outcome is unknown. This list is lost
+        when the client process crashes.
+        """
         self._asked: list[PendingMutation] = []
         for unresolved in notebook.open.values():
             unresolved.in_flight, unresolved.doubtful = False, True
 
     def crash(self) -> list[PendingMutation]:
-        """Return the pending mutations whose outcome a crash leaves unknown. Mutations with a saved
-        idempotency key are excluded, because they can be resolved after the restart.
+        """Return the pending mutations whose outcome will never be known because the client has
+        crashed. Mutations with a saved idempotency key are excluded, because the restarted client
+        can query their outcome.
         """
         kept = {id(unresolved.asked) for unresolved in self.notebook.open.values()}
         return [each for each in self._asked if not each.settled and id(each) not in kept]
@@ -160,7 +176,9 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Sent | None:
-        """Send a mutation in the current session. An unknown outcome is resolved later."""
+        """Send a mutation in the current session. If its outcome is unknown, remember the mutation
+        so that the client can query the outcome later.
+        """
         came = await self.next_in_session(mutation, condition, seconds, fences)
         if isinstance(came, UnresolvedMutation):
             self.doubts.append(came)
@@ -270,7 +288,9 @@ class Sending:
         seconds: float,
         fences: tuple[Fence, ...] = (),
     ) -> Sent | None:
-        """Send a mutation with a new idempotency key, after saving the key in case of a crash."""
+        """Send a mutation with a new idempotency key. The key is saved first, so that the client
+        can retry the mutation after a crash.
+        """
         assert not isinstance(mutation, LeaseGrant), "whoever holds a lease dies with its client"
         self._keys += 1
         key = f"{self._process.name}{self._task}/{self._now():.6f}/{self._keys}".encode()
@@ -294,7 +314,9 @@ class Sending:
         return self._tell(unresolved.asked, came)
 
     async def clear_up(self, seconds: float) -> None:
-        """Settle one mutation with an unknown outcome, by retrying it or querying its outcome."""
+        """Pick one mutation whose outcome is unknown, and either retry it or ask the server whether
+        it was applied.
+        """
         for key, unresolved in self.notebook.open.items():
             if not unresolved.in_flight:
                 in_time = self._now() - unresolved.sent_true + seconds < RESEND_S
@@ -309,7 +331,9 @@ class Sending:
             await self.resolve(self.doubts.pop(0))
 
     async def resolve(self, unresolved: UnresolvedMutation) -> Resolved | None:
-        """Query the final outcome of a session mutation. Return None if it remains unknown."""
+        """Ask the server whether a mutation that was sent in a session has been applied. Return
+        None if the outcome remains unknown.
+        """
         identity = unresolved.request.identity
         assert isinstance(identity, SessionRequestId)
         resolved = await self._resolve(unresolved, identity)
@@ -328,15 +352,17 @@ class Sending:
         applied = sent.result.result is not None or sent.result.omitted
         if self._process.chance.happens(LATE_COPY):
             self._process.begin(self._send_extra_copy(unresolved.request, 0.0, CONTROL_S))
-        # The server may have forgotten an old key, so "not applied" proves nothing about earlier
-        # attempts.
+        # The server may have expired an old idempotency key. For an old request, a response of "not
+        # applied" therefore does not rule out that an earlier attempt was applied.
         is_late = self._now() - unresolved.sent_true > RESEND_S
         self._tally.fail(unresolved.asked, unknown=applied or is_late)
         return None if is_late else sent.result
 
 
 def _sent(came: Answered[MutationResult]) -> Sent | None:
-    """Return the mutation's result, or None if the server could not store it for a retry."""
+    """Return the mutation's result. Return None if the response is a deduplicated retry whose
+    original result was too large for the server to store.
+    """
     told = came.reply.value
     result = first_told(told.result)
     if result is None:

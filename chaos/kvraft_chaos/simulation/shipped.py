@@ -36,7 +36,7 @@ class ShippedProcess:
         return self.loop.run(lambda: self.loop.create_task(work()))
 
     def client(self) -> AsyncClient:
-        """Return a client for the whole cluster."""
+        """Return a new client that is configured with the addresses of all nodes."""
         names = sorted(self._world.nodes)
         addresses = [f"{name}:1" for name in self.chance.sample(names, len(names))]
         return _Client(
@@ -55,8 +55,8 @@ class ShippedProcess:
 
 
 class _Client(AsyncClient):
-    """A client whose lock owner name comes from the seed. The default name contains the real host
-    name and process ID, which would make runs non-deterministic.
+    """A client whose default lock owner name is derived from the simulation's seed. The normal
+    default contains the real host name and process ID, which would make runs non-deterministic.
     """
 
     _owner = b""

@@ -27,7 +27,9 @@ class SimulatedLinks:
     """Applies Toxiproxy faults to simulated links. Implements the `Links` interface."""
 
     def __init__(self, world: World, machines: Mapping[str, str]) -> None:
-        """Wrap a simulated network. `machines` maps the plan's node names to simulated nodes."""
+        """Wrap a simulated network. `machines` maps the node names in a fault plan to the names of
+        the simulated nodes.
+        """
         self._world, self._machines = world, machines
         self._toxics: dict[str, dict[str, Toxic]] = defaultdict(dict)
         self._off: set[str] = set()
@@ -66,12 +68,14 @@ class SimulatedLinks:
         self._apply(name)
 
     def _silent(self, name: str, stream: str) -> bool:
-        """Whether the link would drop requests after adding a `timeout` toxic on `stream`."""
+        """Whether the link would drop requests, and not only responses, if a Toxiproxy `timeout`
+        fault were added in the direction `stream`.
+        """
         given = self._toxics[name].values()
         return stream == "upstream" or ("timeout", "upstream") in {each[:2] for each in given}
 
     def _reset_again(self, name: str, toxic: str, seconds: float) -> None:
-        """Reset the link's connections periodically until the toxic is removed."""
+        """Reset the link's connections periodically until the Toxiproxy fault is removed."""
 
         def reset() -> None:
             if toxic in self._toxics[name]:
@@ -161,7 +165,7 @@ class SimulatedCluster(Target):
         self.clients += clients
 
     def node(self, name: str) -> SimulatedNode:
-        """Return the simulated node."""
+        """Return the simulated node that has the given name in the fault plan."""
         return self._world.nodes[self._machines[name]]
 
     def leader(self) -> str | None:
@@ -210,4 +214,6 @@ def _snapshot(node: SimulatedNode) -> None:
 
 
 def _answered() -> None:
-    """Return immediately, because simulated time advances only between faults."""
+    """Stand in for waiting on a node's response. This function returns immediately, because
+    simulated time cannot advance while a fault is being injected.
+    """

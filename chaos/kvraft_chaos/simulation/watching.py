@@ -62,7 +62,9 @@ class ServedWatch:
         self.watcher: Watcher | None = None
 
     def next(self, deadline: float, done: Answering[CallResult[Next]]) -> None:
-        """Respond with the watch's next message, or with None at the deadline."""
+        """Send the client the watch's next message, or None if no message is available before the
+        deadline.
+        """
         node, self._done = self._node, done
         self._asked += 1
         self.on_news()
@@ -168,7 +170,9 @@ def _follow(
 
 @dataclass(slots=True)
 class Subscription:
-    """Checks the events of one logical watch, across reconnects, against the reference model."""
+    """Checks that one watch delivers exactly the events that the reference model expects, even if
+    the client reconnects.
+    """
 
     model: ModelWatch
     name: str
@@ -176,7 +180,9 @@ class Subscription:
     after: int
     """The watch must deliver all events after this revision."""
     message_bytes: int
-    """Maximum size of a watch message. A larger revision may be split across several messages."""
+    """Maximum size of a watch message, in bytes. If a revision's events exceed this size, they may
+    be split across several messages.
+    """
     events: int = 0
     _cursor: int = field(init=False)
     _wanted: list[Event] | None = None
@@ -190,7 +196,9 @@ class Subscription:
         )
 
     def received(self, changes: Sequence[Change], through: int) -> None:
-        """Check a watch response, which claims to complete all revisions up to `through`."""
+        """Check the events in a watch response. The response claims that all events up to revision
+        `through` have now been delivered.
+        """
         for change in changes:
             self._hand_out(change)
         self.events += len(changes)
@@ -204,7 +212,9 @@ class Subscription:
             self._report("watch-ahead", f"says {through}, {known} is the newest")
 
     def rewind(self) -> None:
-        """Go back to the last fully delivered revision, because the client crashed."""
+        """Expect the events of a partially delivered revision again, because the client crashed and
+        discarded them.
+        """
         self._part = 0
 
     def check_end(self, through: int) -> None:
@@ -268,7 +278,7 @@ SLOW_S = (0.3, 4.0)
 
 @dataclass(slots=True)
 class Bookmark:
-    """The state of a watch that survives a crash of the client."""
+    """The part of a client's watch state that survives a crash of the client."""
 
     spec: WatchSpec | None = None
     told: Subscription | None = None
@@ -278,7 +288,7 @@ class Bookmark:
 
 
 class ClientWatch:
-    """The watch of one client process."""
+    """Runs the watch of one simulated client process, and resumes the watch after failures."""
 
     def __init__(
         self, process: ClientProcess, model: ModelWatch, bookmark: Bookmark, bounds: Bounds
@@ -357,8 +367,8 @@ class ClientWatch:
         return None
 
     def _begin(self, begun: int, start: int | None) -> None:
-        """Set up the event check for a new watch. Without a start revision, the server's first
-        message determines where the check starts.
+        """Start checking the events of a new watch. If the watch has no start revision, checking
+        starts later, at the revision in the server's first message.
         """
         spec, size = self._bookmark.spec, self._bounds.replica.watch_message_bytes
         assert spec is not None
@@ -389,7 +399,9 @@ class ClientWatch:
         self._bookmark.told = Subscription(self._model, name, spec, message.revision, size)
 
     def _compacted(self) -> None:
-        """Check that the watch's revision really was compacted, and start a new watch."""
+        """Handle a watch that failed because its revision was compacted: check that the revision
+        really is compacted, and start a new watch.
+        """
         bookmark = self._bookmark
         assert bookmark.position is not None
         revision = bookmark.position.next_revision

@@ -53,11 +53,17 @@ from kvraft_client.policy.retry import Effect
 
 
 ANY_NODE = (0.1, 0.25, 0.7)
-"""Possible fractions of mutations that go to a random node, to test forwarding by followers."""
+"""Fraction of mutations that clients send to a random node, to test forwarding by followers. Each
+run picks one of these values.
+"""
 READ_ANYWHERE = (0.25, 0.7, 0.95)
-"""Possible fractions of reads that go to a random node, to test follower reads."""
+"""Fraction of reads that clients send to a random node, to test follower reads. Each run picks one
+of these values.
+"""
 LARGE = (0.0, 0.0, 0.02, 0.15)
-"""Possible fractions of large values, which exceed the size limits for batches and messages."""
+"""Fraction of writes that have a large value, to reach the size limits for batches and messages.
+Each run picks one of these values.
+"""
 LARGE_DIGITS = (100, 540)
 """Length range of large values. A transaction with four such values must fit in the smallest
 AppendEntries limit of any run.
@@ -92,7 +98,9 @@ MIX: dict[str, int] = {
     "describe": 2,
     "state_hash": 1,
 }
-"""Relative frequencies of the operations. Separate tasks also renew and revoke leases."""
+"""Relative frequency of each client operation. In addition to these operations, background tasks
+renew and revoke leases.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +108,9 @@ class ClientProfile:
     """The operation mix that the clients of one run use."""
 
     kinds: tuple[str, ...]
-    """Operation names from `MIX`, each repeated according to its weight."""
+    """The names of the client operations to choose from. Each name is repeated in proportion to its
+    frequency.
+    """
     any_node: float
     read_anywhere: float
     large: float
@@ -118,18 +128,22 @@ class Numbers:
     """Generates unique numeric values for writes."""
 
     def __init__(self, chance: Chance, large: float) -> None:
-        """Create a generator. `large` is the fraction of values padded with leading zeros."""
+        """Create a generator of values. `large` is the fraction of values that are made large by
+        padding them with leading zeros.
+        """
         self._chance = chance
         self._large = large
         self.last = 0
 
     def next(self) -> bytes:
-        """Return the next value."""
+        """Return the next unique number, encoded as bytes."""
         self.last += 1
         return str(self.last).encode()
 
     def value(self) -> bytes:
-        """Return the next value, which may be large."""
+        """Return the next unique number, occasionally padded with leading zeros to make a large
+        value.
+        """
         value = self.next()
         if self._large and self._chance.happens(self._large):
             return value.zfill(self._chance.integer(*LARGE_DIGITS))
@@ -145,13 +159,15 @@ KEYS = tuple(f"k{number:02}".encode() for number in range(12))
 BANK = b"acct/"
 ACCOUNTS = tuple(BANK + str(number).encode() for number in range(4))
 DEPOSIT = 100
-"""Opening balance of each account."""
+"""Opening balance of each account in the bank transfer workload."""
 COUNTERS = (b"c/0", b"c/1")
 WORDS, DOCUMENT, HIGHEST = b"a/0", b"j/0", b"h/0"
 FIRSTS = tuple(f"b/{number}".encode() for number in range(8))
-"""Write-once keys, which an invariant makes immutable."""
+"""Keys that can be written only once, because a constraint on the server makes them immutable."""
 AMOUNT = 60
-"""Maximum amount of a transfer. It exceeds half the opening balance, so many transfers fail."""
+"""Maximum amount of a transfer between two test accounts. It exceeds half the opening balance, so
+many transfers fail for lack of funds.
+"""
 
 Send = Callable[[Mutation, Condition | None], Awaitable[object]]
 
@@ -162,23 +178,31 @@ class Changes:
     def __init__(
         self, chance: Chance, numbers: Numbers, seen: Mapping[bytes, KeyValue | None], send: Send
     ) -> None:
-        """Create a generator. `seen` holds the client's newest known entry for each key."""
+        """Create a generator of writes. `seen` holds the latest value and revision that the client
+        has seen for each key.
+        """
         self._chance = chance
         self._numbers = numbers
         self._seen = seen
         self._send = send
         self._is_open = False
-        """Whether the accounts are funded and their invariants are set, so transfers can start."""
+        """Whether the test accounts are funded and protected against overdrafts, so that transfers
+        can start.
+        """
 
     async def open_bank(self) -> None:
-        """Fund the accounts, unless another client already has, and set their invariants."""
+        """Deposit the opening balances, unless another client has already done so. Then set the
+        server-side constraint that forbids negative balances.
+        """
         nobody = Clause(ACCOUNTS[0], Target.EXISTS, Operator.EQ, (False,))
         deposits = tuple(Put(key, str(DEPOSIT).encode()) for key in ACCOUNTS)
         funded = await self._send(Txn(nobody, deposits), None)
         self._is_open = await self.invariant() and funded is not None
 
     async def invariant(self) -> bool:
-        """Set two invariants: balances are never negative, and the `FIRSTS` keys are immutable."""
+        """Set two server-side constraints: account balances must not be negative, and the
+        write-once keys are immutable.
+        """
         told = await self._send(SetInvariant(BANK, is_prefix=True, minimum=0), None)
         await self._send(SetInvariant(b"b/", is_prefix=True, immutable=True), None)
         return told is not None
@@ -257,7 +281,9 @@ class Changes:
                 return Clause(key, Target.MOD_REVISION, Operator.EQ, (seen.mod_revision,))
 
     async def transfer(self) -> None:
-        """Transfer money between two accounts. A condition or an invariant rejects overdrafts."""
+        """Transfer money between two accounts. An overdraft is prevented either by the
+        transaction's condition or by the server-side constraint on balances.
+        """
         if not self._is_open:
             await self.open_bank()
             return
@@ -272,7 +298,8 @@ class Changes:
             case 0:
                 txn = Txn(None, (Txn(enough, moves, (Get(source),)),))
             case 1:
-                # The second update may violate the invariant.
+                # This transaction has no condition, so the withdrawal may violate the constraint on
+                # balances after the deposit has already been planned.
                 txn = Txn(None, (give, take, Get(source)))
             case _:
                 txn = Txn(enough, moves, (Get(source), Get(target)))
@@ -301,11 +328,13 @@ PAGE_BYTES = 1 << 20
 TIMEOUT = (0.5, 4.0)
 """Range of client call timeouts, in seconds."""
 BACK = 90
-"""Maximum age of a historical read, in revisions. Some of these revisions are already compacted."""
+"""Maximum number of revisions by which a historical read goes back. The limit is high enough that
+some reads hit compacted revisions.
+"""
 
 
 class Reads:
-    """The reads of one client process."""
+    """Sends the read requests of one client process, and checks their results."""
 
     def __init__(
         self,
@@ -316,8 +345,8 @@ class Reads:
         *,
         anywhere: float,
     ) -> None:
-        """Create a reader. `seen` collects the entries read, and `anywhere` is the fraction of
-        reads that go to a random node.
+        """Create a reader. Every entry that is read is stored in `seen`. `anywhere` is the fraction
+        of reads that are sent to a random node.
         """
         self._process = process
         self._chance = process.chance
@@ -357,7 +386,9 @@ class Reads:
             self._saw_page(start, came.reply.value, revision)
 
     def _saw_page(self, start: bytes, page: Page, revision: int) -> None:
-        """Check a page against the reference model, including that the omitted keys were absent."""
+        """Check a page of listed keys against the reference model. Also check that any key missing
+        from the page did not exist.
+        """
         found = {entry.key: entry for entry in page.entries}
         last = page.entries[-1].key if page.more else KEYS[-1]
         for key in KEYS:
@@ -366,7 +397,9 @@ class Reads:
                 self._model.check_read(key, revision, found.get(key))
 
     async def state_hash(self) -> None:
-        """Ask for the hashes of all nodes at one index."""
+        """Request every node's state hash at the same log index, and check that the hashes are
+        equal.
+        """
         came = await self._process.call(Effect.READ, hash_state, self._chance.between(*TIMEOUT))
         if isinstance(came, Answered):
             self._tally.done += 1
@@ -392,7 +425,9 @@ class Reads:
                 self._model.check_read(key, revision, found.get(key))
 
     def _before_now(self) -> int:
-        """Return a random past revision, which any node serving a linearizable read must have."""
+        """Return a random revision that is already committed, so any node that serves a
+        linearizable read must have reached it.
+        """
         return max(1, self._tally.applied_log.revision - self._chance.below(BACK))
 
     def _is_gone(self, value: object, revision: int) -> bool:
@@ -469,7 +504,7 @@ class Workload:
         self._sending = sending
         self._chance = process.chance
         self._seen: dict[bytes, KeyValue | None] = {}
-        """The newest known entry of each key."""
+        """The latest value and revision that this client has seen for each key."""
         self._changes = Changes(self._chance, self._identities, self._seen, self._change)
         self._reads = Reads(
             process,
@@ -509,7 +544,7 @@ class Workload:
             await self.process.sleep(chance.between(*PAUSE))
 
     def _operation(self, kind: str) -> Callable[[], Awaitable[object]]:
-        """Return the method that implements an operation name from `MIX`."""
+        """Return the method that implements the named client operation."""
         for owner, name in ((self, f"_{kind}"), (self._changes, kind), (self._reads, kind)):
             found = getattr(owner, name, None)
             if found is not None:
@@ -551,7 +586,9 @@ class Workload:
         effect: Effect,
         limit: float | None,
     ) -> Sent | None:
-        """Send a mutation in a session, with an idempotency key, or without a request ID."""
+        """Send a mutation, randomly choosing deduplication by session, by idempotency key, or no
+        deduplication.
+        """
         chance, sending = self._chance, self._sending
         timeout = chance.between(*TIMEOUT) if limit is None else limit
         drawn = chance.random()

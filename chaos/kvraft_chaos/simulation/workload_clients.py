@@ -26,7 +26,7 @@ from kvraft_chaos.workloads.perform import Performer
 from kvraft_chaos.workloads.script import Answer, Script
 
 PAUSE = (0.0, 0.08)
-"""Seconds between two calls of a client."""
+"""Minimum and maximum pause between two calls of a client, in seconds."""
 SETUP_SECONDS = 20.0
 """Timeout for the workload's setup, in seconds."""
 FINALS_SECONDS = 120.0
@@ -36,16 +36,18 @@ HEALED_SECONDS = 1.0
 
 
 WATCHED_REVISIONS = 64
-"""Number of revisions per batch when the final watch reads the whole history."""
+"""Number of revisions that a watch reads per batch. This matters at the end of a run, when a watch
+reads the whole key history.
+"""
 CHUNK_TIMES = 20
-"""Multiplier for the snapshot chunk size. These runs keep the whole history, so a snapshot transfer
-with the usual tiny chunks would take half a minute.
+"""Factor by which runs with a named workload enlarge snapshot chunks. Their snapshots contain the
+whole key history, and would take half a minute to transfer in the usual tiny chunks.
 """
 
 
 def with_history(small: Settings) -> Settings:
-    """Adapt a run's settings to a named workload. The final reads need the whole history, and the
-    lock checkers assume the default timeout for confirming a grant.
+    """Restore the default limits that a named workload depends on. Its final reads need the whole
+    key history, and its lock checks assume the default timeout for confirming a lock grant.
     """
     plain = ApplyLimits()
     apply = replace(
@@ -63,7 +65,9 @@ def with_history(small: Settings) -> Settings:
 
 
 class WorkloadClient:
-    """A client that resumes its workload script after a crash, without its locks and watches."""
+    """A simulated client that runs a workload script. After a crash, the client continues the
+    script, but has lost its locks and watches.
+    """
 
     def __init__(
         self, name: str, world: Grpc, seed: int, script: Script, recorder: Recorder
@@ -79,7 +83,7 @@ class WorkloadClient:
         world.network.add_client(name)
 
     def start(self) -> None:
-        """Start the script, or continue after a crash."""
+        """Start the client's workload script, or continue the script after a crash."""
         self._starts += 1
         chance = Chance(self._seed, f"player {self.name} {self._starts}")
         self._process = ShippedProcess(self.name, self._world, chance)
@@ -131,7 +135,9 @@ def _resumed(script: Script) -> Script:
 
 
 class WorkloadClients:
-    """The clients of a run with a named workload, with the same interface as `Clients`."""
+    """The simulated clients of a run with a named workload. This class has the same interface as
+    the default random clients (`Clients`).
+    """
 
     def __init__(self, world: World, seed: int, horizon: float, workload: str) -> None:
         self._world = world
@@ -146,7 +152,7 @@ class WorkloadClients:
         self.recorder = Recorder(now_ns=lambda: round(world.now * 1e9))
         self._grpc = Grpc(world.scheduler, world.front, world.nodes)
         self.undecided = 0
-        """Number of checks that gave up without a verdict."""
+        """Number of workload checks that were inconclusive."""
         self.findings: list[Finding] = []
         self._clients: dict[str, WorkloadClient] = {}
         self.crashes = 0
@@ -174,7 +180,7 @@ class WorkloadClients:
 
     @property
     def clients(self) -> list[WorkloadClient]:
-        """The clients that faults can pause."""
+        """The clients, exposed so that the fault injector can pause them."""
         return list(self._clients.values())
 
     def crash(self, name: str, seconds: float) -> None:

@@ -18,14 +18,16 @@ from kvraft_chaos.simulation.scheduler import Scheduler
 STEP = 0.005
 """Polling interval while waiting for a condition, in seconds."""
 TOLD_S = 0.05
-"""Seconds within which followers learn of a commit: twice `tell_commit_ms`, plus one poll and the
-network latency.
+"""Seconds within which followers learn of a commit. This covers twice the leader's delay in
+announcing commits, one event loop poll, and the network latency.
 """
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of one request, recorded as the arguments of each call to its callback."""
+    """The outcome of one request. Every call to the request's callback is recorded, so that tests
+    can detect duplicate responses.
+    """
 
     calls: list[object] = field(default_factory=list)
     value: str | None = None
@@ -58,7 +60,9 @@ class World:
         settings: Settings | None = None,
         spares: Sequence[str] = (),
     ) -> None:
-        """Create a cluster. `spares` names extra machines, which the caller sets up."""
+        """Create a cluster. `spares` lists extra machines that get network links, but whose nodes
+        the caller must create.
+        """
         self.settings = settings or Settings()
         self.names = [chr(ord("A") + i) for i in range(size)]
         self.scheduler = Scheduler()
@@ -72,7 +76,7 @@ class World:
             flow=self.settings.flow,
         )
         self.log: list[str] = []
-        """The readable log of the run."""
+        """The human-readable log of the simulation run."""
         self.nodes: dict[str, SimulatedNode] = {}
         self.shared = ClusterEnvironment(
             self.scheduler,
@@ -94,7 +98,7 @@ class World:
         self.shared.process_ended.append(self.front.on_process_end)
         self.acknowledged: list[int] = []
         self.identity = 0
-        """The ID of the last write proposed by `write`."""
+        """The ID of the most recent test write. Each write gets the next number."""
         self._patch = world_of_nodes()
 
     def __enter__(self) -> Self:
@@ -227,7 +231,7 @@ class World:
         self.nodes[name].wipe()
 
     def hold_timers(self, *names: str) -> None:
-        """Almost stop the clocks of these nodes, so that their timers do not expire."""
+        """Stop the clocks of the named nodes, so that their timers do not expire."""
         for name in names:
             self.nodes[name].clock.set_rate(0.0)
 
@@ -237,13 +241,12 @@ class World:
             self.nodes[name].clock.set_rate(1.0)
 
     def write(self, name: str, value: str | None = None, key: str = "k") -> Outcome:
-        """Propose a write on a node, using the next operation ID."""
+        """Propose a write on a node, and assign the write a new unique ID."""
         self.identity += 1
         wanted = value if value is not None else str(self.identity)
         return self.propose(name, Command("write", self.identity, key, value=wanted))
 
     def propose(self, name: str, command: Command) -> Outcome:
-        """Propose a command on a node."""
         outcome = Outcome()
 
         def done(result: Applied | Failure) -> None:
@@ -256,7 +259,7 @@ class World:
         return outcome
 
     def read(self, name: str, key: str = "k") -> Outcome:
-        """Read a register linearizably on a node."""
+        """Start a linearizable read of a key on a node."""
         outcome = Outcome()
         node = self.nodes[name]
 
@@ -275,8 +278,9 @@ class World:
         return list(self.invariants.violations)
 
     def lost(self, names: Iterable[str] | None = None) -> list[int]:
-        """Wait briefly, and return the acknowledged writes that are missing on any running node (or
-        on any node in `names`).
+        """Wait until followers have had time to learn of recent commits. Then return the
+        acknowledged writes that any running node lacks. If `names` is given, check only those
+        nodes.
         """
         self.run(TOLD_S)
         return self._missing(names)

@@ -51,7 +51,9 @@ from kvraft_chaos.simulation.schedules import SCHEDULES
 
 
 MATCHES, COMMIT = "_SyncObj__raftMatchIndex", "_SyncObj__raftCommitIndex"
-"""Private attributes of SyncObj, for which it has no accessor."""
+"""Names of PySyncObj's private attributes for the match indexes and the commit index. PySyncObj has
+no public accessor for them.
+"""
 
 
 @mutant("an_entry_of_an_old_term_is_committed_by_none", "truncates-committed")
@@ -64,7 +66,8 @@ def commit_of_an_old_term_by_count() -> Patch:
             machine = self._machine
             commit = max(self.commit, getattr(machine, MATCHES)[self._quorum])
             setattr(machine, COMMIT, commit)
-            # SyncObj also stores the commit index in the journal.
+            # Update the journal too, because PySyncObj keeps a second copy of the commit index
+            # there.
             self._journal.setRaftCommitIndex(commit)
         tick(self)
 
@@ -85,7 +88,7 @@ def commit_waits_for_the_leaders_disk() -> Patch:
 
 @mutant("a_leader_ends_before_it_has_stored_what_it_acknowledged", "JournalError")
 def recorded_as_committed_before_it_is_stored() -> Patch:
-    """Bug: the commit index file can name an entry that is not yet durable in the log."""
+    """Bug: a node persists a commit index that is beyond the durable end of its own log."""
 
     def newest(self: CommittedHistory) -> Committed | None:
         shared = self._shared
@@ -98,7 +101,7 @@ def recorded_as_committed_before_it_is_stored() -> Patch:
 
 @mutant("all_lose_power_before_they_have_new_identities", "keep-their-identities")
 def new_identities_forgotten_at_a_restart() -> Patch:
-    """Bug: a member that restarts during a disk ID rotation does not resume the rotation."""
+    """Bug: a node that restarts while data directory IDs are being replaced keeps its old ID."""
     begin = DiskIdRotation.__init__
 
     def forgets(self: DiskIdRotation, *args: Any) -> None:
@@ -122,7 +125,7 @@ def lost_entries_counted() -> Patch:
 
 @mutant("who_has_a_new_disk_votes_after_a_power_loss", "no-leader")
 def member_table_not_stored() -> Patch:
-    """Bug: the member table is kept only in memory, so a restart loses it."""
+    """Bug: the IDs of the members' data directories are not saved, so a restart loses them."""
 
     def keep(self: Journal, members: Members) -> None:
         self.members = members
@@ -178,7 +181,7 @@ def commit_beyond_the_common_log() -> Patch:
 
 @mutant("writes_held_during_a_failed_hand_over_are_answered", "unanswered")
 def held_write_forgotten() -> Patch:
-    """Bug: after a failed leadership transfer, the first write that was held back is lost."""
+    """Bug: the first write queued during a leadership transfer is lost if the transfer fails."""
     release = Proposals.release
 
     def without_the_first(self: Proposals) -> None:
@@ -213,7 +216,7 @@ def log_not_cut_after_snapshot_install() -> Patch:
 
 @mutant("a_snapshot_of_a_newer_term_survives_a_crash", "UntestedLibraryError")
 def snapshot_newer_than_the_vote_refused() -> Patch:
-    """Bug: a node refuses to start if its snapshot has a newer term than its stored vote."""
+    """Bug: a node refuses to start if its snapshot's term is newer than its persisted term."""
     align = Journal.align
 
     def keeps_its_term(self: Journal, index: int, term: int, *, keep_suffix: bool = True) -> None:
@@ -261,7 +264,7 @@ def sent_snapshot_not_pinned() -> Patch:
 
 @mutant("blocks_do_not_wait_for_the_loop", "assertion")
 def snapshot_file_known_late() -> Patch:
-    """Bug: the snapshot writer thread can need its file before the event loop has set it."""
+    """Bug: a snapshot's writer thread may use its file before the event loop stores the handle."""
 
     def begin(
         self: QueuedSnapshot, store: SnapshotStore, writer: Writer, index: int, term: int
@@ -278,7 +281,7 @@ def snapshot_file_known_late() -> Patch:
 
 @mutant("a_restart_does_not_go_back_in_the_member_table", "goes-back")
 def member_table_goes_back() -> Patch:
-    """Bug: a node that replays its log reverts to outdated member tables."""
+    """Bug: replaying the log restores outdated IDs of the members' data directories."""
     set_members = Membership.set_members
 
     def believes(self: Membership, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
@@ -291,7 +294,7 @@ def member_table_goes_back() -> Patch:
 
 @mutant("a_replaced_disk_elects_nobody", "elected-with-a-replaced-disk")
 def disk_counts_once_applied() -> Patch:
-    """Bug: a new disk ID takes effect when its entry is applied, instead of when appended."""
+    """Bug: a member's new data directory ID takes effect on apply instead of on log append."""
     return replaced(DiskTable, "current", property(lambda self: self.stored.disks))
 
 
@@ -321,7 +324,7 @@ def read_questions_numbered_from_one() -> Patch:
 
 @mutant("a_large_entry_that_nobody_else_has_gives_way", "stopped")
 def tail_behind_a_large_entry_unseen() -> Patch:
-    """Bug: SyncObj misses log entries after a large one when it checks for truncation."""
+    """Bug: PySyncObj's check for log truncation misses the entries that follow a large entry."""
     getitem = Journal.__getitem__
 
     def bounded(self: Journal, key: int | slice) -> Entry | list[Entry]:
@@ -348,7 +351,9 @@ TOGETHER = {
 
 
 def _told() -> dict[str, str]:
-    """Read the docstring of each safety check from the source code of `Switches`."""
+    """Return the description of each safety check, read from the docstrings in the source code of
+    the `Switches` class.
+    """
     (described,) = ast.parse(inspect.getsource(Switches)).body
     assert isinstance(described, ast.ClassDef)
     body = [node for node in described.body if not isinstance(node, ast.Expr)]
@@ -455,7 +460,7 @@ def failed_fsync_ignored() -> Patch:
 
 @mutant(SNAPSHOTS, BROKEN)
 def current_renamed_before_fsync() -> Patch:
-    """Bug: the CURRENT file is renamed into place before its content is fsynced."""
+    """Bug: the file that names the latest snapshot is renamed into place before it is fsynced."""
 
     def write_new(disk: Disk, path: str, data: bytes) -> None:
         if disk.exists(path):
@@ -469,7 +474,7 @@ def current_renamed_before_fsync() -> Patch:
 
 @mutant(SNAPSHOTS, BROKEN)
 def old_snapshot_removed_before_current_is_durable() -> Patch:
-    """Bug: the old snapshot is deleted before the new CURRENT file is durable."""
+    """Bug: the old snapshot is deleted before the pointer to the new snapshot is durable."""
 
     def replace_file(disk: Disk, directory: str, name: str, *, kind: int, payload: bytes) -> None:
         path = f"{directory}/{name}"

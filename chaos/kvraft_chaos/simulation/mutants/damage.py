@@ -13,7 +13,7 @@ from kvraft_chaos.simulation.mutants.registry import Patch, mutant, replaced
 
 @mutant("rot_that_the_page_cache_hides_is_healed", "damage-left")
 def scrub_reads_the_page_cache() -> Patch:
-    """Bug: the scrubber reads snapshots from the page cache instead of from the disk."""
+    """Bug: the periodic corruption check reads snapshots from the page cache, not the disk."""
 
     def cached(disk: Disk) -> Disk:
         return disk
@@ -46,7 +46,7 @@ def vote_healed_from_others() -> Patch:
 
 @mutant("two_damaged_directories_are_not_both_set_aside", "two-set-aside")
 def set_aside_while_another_rejoins() -> Patch:
-    """Bug: a node quarantines its corrupt data even if the other nodes have no data."""
+    """Bug: a node gives up its corrupt data to rejoin even if the other nodes have no data."""
 
     def answers(hello: Hello | None) -> str | None:
         return "does not respond" if hello is None else None

@@ -105,7 +105,7 @@ def cancel_of_the_unknown_forgotten() -> Patch:
 
 @mutant("a_late_copy_of_an_acquire_begins_nothing", "ghost")
 def ended_place_forgotten_at_once() -> Patch:
-    """Bug: finished lock requests are forgotten, so a late duplicate starts them again."""
+    """Bug: finished lock requests are forgotten, so a late duplicate acquires the lock again."""
 
     def forgets(
         _self: EndedLockRequests, _forget_ms: int, _place_id: int, _key: bytes, _ending: int
@@ -200,7 +200,7 @@ def fence_checked_against_any_lock() -> Patch:
 
 @mutant("a_shared_holder_passes_no_guard", "reader-writes")
 def shared_token_satisfies_a_guard() -> Patch:
-    """Bug: a shared lock is enough to write under a lock-guarded prefix."""
+    """Bug: a shared lock allows writes to a key prefix that requires an exclusive lock."""
 
     def of_any_mode(_places: LockRequests, fences: tuple[Fence, ...]) -> frozenset[bytes]:
         return frozenset(each.lock for each in fences)
@@ -210,7 +210,7 @@ def shared_token_satisfies_a_guard() -> Patch:
 
 @mutant("a_guard_holds_inside_a_transaction", "unguarded-inside")
 def guard_not_checked_in_a_transaction() -> Patch:
-    """Bug: writes inside a transaction bypass the check of lock-guarded prefixes."""
+    """Bug: a transaction can write to a lock-protected key prefix without holding the lock."""
 
     def unchecked(plan: Plan, txn: Txn) -> TxnResult | Refused:
         plan.guards = None

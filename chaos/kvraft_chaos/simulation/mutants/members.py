@@ -54,7 +54,7 @@ def two_changes_at_once() -> Patch:
 
 @mutant("a_disk_that_comes_back_is_a_change_too", "both-taken")
 def change_beside_a_new_disk() -> Patch:
-    """Bug: a membership change is proposed while a member's new disk ID is uncommitted."""
+    """Bug: a membership change is proposed while a node's rejoin entry is still uncommitted."""
 
     def may_change(self: Reconfiguration) -> bool:
         return not self._membership.is_configuring
@@ -64,7 +64,7 @@ def change_beside_a_new_disk() -> Patch:
 
 @mutant("a_disk_comes_back_during_a_change", "both-taken")
 def new_disk_beside_a_change() -> Patch:
-    """Bug: a member's new disk ID is proposed while a membership change is uncommitted."""
+    """Bug: a node's rejoin entry is proposed while a membership change is still uncommitted."""
     join = leadership.MemberProposer.join
 
     def regardless(self: leadership.MemberProposer, *given: Any) -> None:
@@ -77,7 +77,7 @@ def new_disk_beside_a_change() -> Patch:
 
 @mutant("the_leader_is_lost_while_it_removes_a_voter", "does-not-serve")
 def removed_node_gets_its_removal() -> Patch:
-    """Bug: the leader replicates to a removed voter until the removal is committed."""
+    """Bug: the leader keeps replicating to a voter while that voter's removal is uncommitted."""
     reconfigured = RaftEngine._reconfigured  # noqa: SLF001 - the bug is injected here
 
     def to_all(self: RaftEngine) -> None:
@@ -124,7 +124,7 @@ def snapshot_without_members() -> Patch:
 
 @mutant("the_first_node_restarts_alone_after_it_has_grown", "quorum-retention")
 def log_not_read_for_members() -> Patch:
-    """Bug: a restarted node ignores membership changes that are not known to be committed."""
+    """Bug: after a restart, a node ignores the uncommitted membership changes in its log."""
     build = Membership.__init__
 
     def without_log(self: Membership, *given: Any) -> None:
@@ -200,7 +200,7 @@ def moves_not_passed_on() -> Patch:
 
 @mutant("an_old_address_is_heard_during_the_dial_of_the_new_one", "address-lost")
 def connected_where_the_next_dial_goes() -> Patch:
-    """Bug: a new connection is attributed to the next address to dial, not the one dialed."""
+    """Bug: if a peer's address changes during a dial, the untried new address is recorded."""
     outbound_up = RaftEngine.on_outbound_up
 
     def at_next(self: RaftEngine, peer: str, ack: Hello, _: str) -> None:
@@ -239,11 +239,11 @@ def removed_disk_takes_its_name_back() -> Patch:
 
 @mutant("copies_at_new_addresses_leave_the_originals_alone", "original-dialled")
 def copies_dial_recorded_addresses() -> Patch:
-    """Bug: nodes dial the addresses in the log even if their settings moved every member."""
+    """Bug: nodes dial the addresses in the log even if all members are configured elsewhere."""
     return replaced(AddressBook, "is_elsewhere", lambda _: False)
 
 
 @mutant("a_learner_restarts_before_it_has_applied_anything", "never-joins")
 def early_dial_never_returned() -> Patch:
-    """Bug: a joining node never dials members that connected before it knew its cluster ID."""
+    """Bug: a joining node never dials back members that connected before it knew the cluster ID."""
     return replaced(PeerSet, "_dial_the_rest", _nothing)

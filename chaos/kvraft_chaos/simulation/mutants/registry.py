@@ -27,7 +27,9 @@ class Mutant:
 
     @property
     def switches(self) -> Switches:
-        """The safety check settings, with this mutant's checks disabled."""
+        """The settings that enable or disable each safety check, with the checks that this injected
+        bug removes turned off.
+        """
         return replace(Switches(), **dict.fromkeys(filter(None, self.off.split("+")), False))
 
 

@@ -57,7 +57,7 @@ LEASE = "a_lease_ends_in_time_and_takes_its_keys"
 
 @mutant(LEASE, "states-differ")
 def lease_expired_by_local_clock() -> Patch:
-    """Bug: each node expires leases by its own clock instead of by cluster time."""
+    """Bug: each node expires leases by its own clock instead of by the timestamps in the log."""
     apply = Replica.apply
 
     def by_own_clock(self: Replica, index: int, payload: bytes) -> AppliedBatch:
@@ -101,7 +101,7 @@ def keepalive_acknowledged_before_commit() -> Patch:
 
 @mutant("cluster_time_never_runs_backwards", "ran-backwards")
 def cluster_time_backwards_after_failover() -> Patch:
-    """Bug: a new leader restarts cluster time at zero, so cluster time can run backwards."""
+    """Bug: a new leader restarts log timestamps at zero, so the cluster's clock runs backwards."""
     start, apply = ClusterClock.__init__, StateMachine.apply
 
     def from_nothing(self: ClusterClock, _: int, now: float, step_max_ms: int) -> None:
@@ -175,7 +175,7 @@ def forwarded_and_lost_told_as_refused() -> Patch:
 
 @mutant("what_was_answered_is_answered_after_a_restart", "done-twice")
 def retry_record_missing_from_snapshots() -> Patch:
-    """Bug: snapshots omit stored results, so a retry after a restart is applied twice."""
+    """Bug: snapshots omit deduplication records, so a retry after a restart is applied twice."""
 
     def nothing(_: FrozenState) -> Iterator[bytes]:
         yield section(Section.SESSION_OUTCOMES, I64.pack(0))
@@ -202,7 +202,7 @@ def _record_unless(is_forgotten: type[Result]) -> Patch:
 
 @mutant("a_refusal_is_told_again", "done-after-all")
 def refusal_not_recorded() -> Patch:
-    """Bug: rejections are not stored, so a late duplicate of the request may be applied."""
+    """Bug: rejections are not recorded for deduplication, so a late duplicate may be applied."""
     return _record_unless(Refused)
 
 
@@ -359,7 +359,7 @@ def condition_on_the_state_before_the_entry() -> Patch:
 
 @mutant("an_invariant_holds_inside_a_transaction", "below-the-minimum")
 def invariant_not_checked_in_a_transaction() -> Patch:
-    """Bug: writes inside a transaction are not checked against invariants."""
+    """Bug: writes inside a transaction are not checked against user-defined value constraints."""
 
     def unchecked(plan: Plan, txn: Txn) -> TxnResult | Refused:
         plan.invariants = Invariants()
@@ -386,7 +386,7 @@ HASH = "a_state_hash_sees_who_asked_and_what_was"
 
 @mutant("every_node_forgets_the_same", "states-differ")
 def history_trimmed_by_local_clock() -> Patch:
-    """Bug: each node compacts its history by its own clock instead of by cluster time."""
+    """Bug: each node compacts key history by its own clock instead of by the log's timestamps."""
     apply, trim = Replica.apply, History.trim
     now_ms = [0]
 
@@ -472,7 +472,7 @@ def watch_skips_on_slow_consumer() -> Patch:
 
 @mutant("a_mark_of_progress_promises_what_was_handed_out", "mark-ahead")
 def progress_mark_ahead_of_delivery() -> Patch:
-    """Bug: a watch reports the node's revision as its progress, ahead of delivered events."""
+    """Bug: a watch reports progress up to the node's revision before delivering all events."""
     message = Watcher._message  # noqa: SLF001 - the bug is injected here
 
     def of_the_node(self: Watcher, changes: list[Change]) -> Message:
@@ -501,7 +501,7 @@ def watch_repeats_after_resume() -> Patch:
 
 @mutant("a_revision_in_parts_arrives_whole", "watch-gap")
 def watch_takes_a_part_for_the_whole() -> Patch:
-    """Bug: a watch client treats the first part of a split revision as the whole revision."""
+    """Bug: if a revision spans several watch messages, the client keeps only the first part."""
 
     def believes(self: WatchPosition, through: int, revisions: Sequence[int]) -> int:
         known = self.through or 0
@@ -539,7 +539,7 @@ def upgrade_without_the_last_node() -> Patch:
 
 @mutant(WAITS, "states-differ")
 def meaning_by_the_header_of_an_entry() -> Patch:
-    """Bug: followers apply entries with the newest version's semantics, unlike the leader."""
+    """Bug: followers apply entries by the newest protocol version, but the leader does not."""
     apply = Replica.apply
 
     def by_header(self: Replica, index: int, payload: bytes) -> AppliedBatch:
@@ -552,7 +552,7 @@ def meaning_by_the_header_of_an_entry() -> Patch:
 
 @mutant("an_upgrade_lets_no_disk_in", "another-disk")
 def version_noted_with_the_disk_of_a_hello() -> Patch:
-    """Bug: recording a member's version also records its unverified disk ID."""
+    """Bug: recording a member's version also records the unverified ID of its data directory."""
     submit = Replica._submit_own  # noqa: SLF001 - the bug is injected here
 
     def as_said(self: Replica, command: Bootstrap | MemberDisk | Upgrade, done: Done) -> None:

@@ -74,8 +74,8 @@ DEADLINE = 5.0
 TTL_MS = 1_000
 STEP = 0.01
 LATE = 0.5
-"""Seconds by which a lease may outlive its TTL under a stable leader: a quarter of the TTL (the
-expiry check interval), plus one commit and one loop iteration.
+"""Seconds by which a lease may outlive its TTL while the leader does not change. This covers the
+interval between expiry checks (a quarter of the TTL), one commit, and one event loop iteration.
 """
 
 
@@ -116,7 +116,9 @@ def answered(world: World, name: str, command: Command) -> Result:
 
 
 def restarted(world: World) -> str:
-    """Take snapshots on all nodes, kill and restart them all; return the new leader."""
+    """Take a snapshot on every node, kill and restart all nodes, and return the new leader's
+    name.
+    """
     # Let all followers apply the last commit, so that every snapshot is complete.
     world.run(TOLD_S)
     for name in world.names:
@@ -129,7 +131,9 @@ def restarted(world: World) -> str:
 
 
 def put(key: str, value: int, lease_id: int | None = None) -> PutCommand:
-    """Build a put command with a numeric value, which the invariant checks require."""
+    """Build a put command. The value must be numeric, because the invariant checks use it as the ID
+    of the write.
+    """
     return PutCommand(key.encode(), str(value).encode(), lease_id)
 
 
@@ -213,7 +217,9 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
 
 
 def digests(world: World) -> list[str]:
-    """Return all nodes' state hashes at the same index, without reporting a mismatch."""
+    """Return the state hashes of all nodes at the same log index. A mismatch is not reported as a
+    violation, so that the caller can evaluate it.
+    """
     told: list[list[StateHash] | Denied] = []
     node = replica(world, "A")
     world["A"].post(lambda: node.state_hash(node.now() + DEADLINE, told.append))
@@ -313,7 +319,7 @@ def said(mutation: Mutation, identity: RequestId = KEY) -> Request:
 
 
 def add(key: bytes, number: int) -> Update:
-    """Build an update that adds to a number."""
+    """Build a command that atomically adds `number` to a key's numeric value."""
     return Update(key, (Action(ActionKind.ADD, number),))
 
 

@@ -17,7 +17,9 @@ def a_copy_of_the_cluster_runs_under_the_same_names(world: World) -> Findings:
 
 
 class Copied(Operators):
-    """A cluster in which copies of some nodes are started."""
+    """Scripted scenarios in which nodes run on copies of a cluster's data directories, alongside
+    the original nodes.
+    """
 
     def __init__(self, seed: int, size: int, switches: Switches) -> None:
         """Create the original cluster, without any copies yet."""
@@ -40,8 +42,8 @@ class Copied(Operators):
         self._machines[name].addresses = {**self._machines[name].addresses, peer: machine}
 
     def each_node_finds_another_one_of_the_absent(self) -> Findings:
-        """A copy of A appears while C is down. Later, A connects to a copy of C, and B connects to
-        the real C. The two pairs must not both form a quorum.
+        """A copy of node A starts while node C is down. Later, A connects to a copy of C, and B
+        connects to the real C. The two pairs must not both form a quorum.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -77,8 +79,9 @@ class Copied(Operators):
             )
 
     def a_cut_off_member_finds_a_copy_of_the_leader(self) -> Findings:
-        """B is partitioned from its leader C, and connects to a copy of C whose cluster has already
-        diverged and rotated its disk IDs. B must not stop.
+        """Node B is partitioned from its leader C, and connects to a copy of C. The copy belongs to
+        a copied cluster that has already diverged and assigned new IDs to its data directories. B
+        must keep running.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -112,8 +115,9 @@ class Copied(Operators):
             )
 
     def a_second_copy_comes_after_a_lost_connection(self) -> Findings:
-        """C reconnects before it learns that its new disk ID was committed. A second copy must
-        still trigger another disk ID rotation.
+        """A copy of a node makes the cluster assign new IDs to all data directories. Node C
+        reconnects before it learns that its new ID was committed. When a second copy appears, the
+        cluster must still replace all IDs again, including C's.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -131,7 +135,9 @@ class Copied(Operators):
             return findings(keeps_its_identity=nodes["A"].ledger.state.disks["C"] == disks["C"])
 
     def _let_c_lose_its_place(self) -> None:
-        """Invalidate C's disk ID by briefly running a copy of A while C is down, then start C."""
+        """Make the cluster invalidate the ID of node C's data directory, by briefly running a copy
+        of node A while C is down. Then restart C.
+        """
         world, leader = self._world, self._world.nodes["A"]
         world.boot("A")
         world.crash("C")
@@ -142,8 +148,9 @@ class Copied(Operators):
         world.restart("C")
 
     def a_restart_does_not_go_back_in_the_member_table(self) -> Findings:
-        """C's disk ID was invalidated and then registered again. Replaying those log entries after
-        a restart must not restore the outdated member table.
+        """The cluster invalidates the ID of node C's data directory, and C then registers again.
+        When the nodes restart and replay those log entries, they must not return to the outdated
+        IDs.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -156,8 +163,9 @@ class Copied(Operators):
             return findings(goes_back=any(engine.hello().next_disk_id for engine in engines))
 
     def who_has_joined_again_votes_after_a_power_loss(self) -> Findings:
-        """C's disk ID was invalidated because of a copy. B crashes just as C registers a new ID,
-        and A and C must still elect a leader after a power loss.
+        """A copied node makes the cluster invalidate the ID of node C's data directory. Node B
+        crashes just as C registers a new ID. Nodes A and C must still elect a leader after a power
+        loss.
         """
         world = self._world
         with world:
@@ -165,13 +173,13 @@ class Copied(Operators):
             return write_without_the_third(world, "A", "C")
 
     def _end_before_its_log_has_the_new_identity(self) -> SimulatedNode:
-        """Make A rotate its disk ID and lose power before the rotation entry is in its own log.
-        Return the copy of C that triggered the rotation.
+        """Start a copy of node C, so that the cluster assigns new IDs to its data directories. Cut
+        node A's power before A has stored the log entry with the new IDs. Return the copy of C.
         """
         world, a = self._world, self._world.nodes["A"]
         world.boot("A")
         before = a.ledger.state.disks["A"]
-        a.speed.hangs = True  # Only log writes hang; other files can still be written.
+        a.speed.hangs = True  # Only A's log writes hang. A can still write its other files.
         copy = self._copy("C")["C"]
         copy.start()
         world.until(lambda: a.ledger.state.disks["A"] != before)
@@ -181,7 +189,9 @@ class Copied(Operators):
         return copy
 
     def a_member_ends_before_its_log_has_its_new_identity(self) -> Findings:
-        """A loses the log entry that rotated its disk ID. C then crashes, so B needs A's vote."""
+        """Node A loses the log entry that assigned a new ID to its data directory. Node C then
+        crashes, and node B must still be elected with A's vote.
+        """
         world, nodes = self._world, self._world.nodes
         with world:
             self._end_before_its_log_has_the_new_identity()
@@ -196,8 +206,8 @@ class Copied(Operators):
             )
 
     def a_member_without_the_new_identities_finds_a_copy(self) -> Findings:
-        """A loses the entry that rotated the disk IDs, and can reach only an outdated copy of C. A
-        and the copy must not form a quorum.
+        """Node A loses the log entry that assigned new IDs to the data directories, and can then
+        reach only an outdated copy of node C. A and the copy must not form a quorum.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -217,8 +227,9 @@ class Copied(Operators):
             )
 
     def a_member_is_cut_off_before_it_has_its_new_identity(self) -> Findings:
-        """A is partitioned during a disk ID rotation, after C has announced its new ID. A can then
-        reach only a copy of C, and must not form a quorum with it.
+        """Node A is partitioned while the cluster assigns new IDs to its data directories, after
+        node C has announced its new ID. A can then reach only a copy of C, and must not form a
+        quorum with that copy.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -258,8 +269,9 @@ class Copied(Operators):
             )
 
     def all_lose_power_before_they_have_new_identities(self) -> Findings:
-        """All nodes lose power during a disk ID rotation. They must finish the rotation after
-        restarting, because the copy that triggered it could return.
+        """All nodes lose power while they are assigning new IDs to their data directories, after
+        detecting a copied node. They must finish assigning the IDs after restarting, because the
+        copy could return.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -281,10 +293,11 @@ class Copied(Operators):
             )
 
     def a_copy_that_has_gone_on_leads_with_a_snapshot(self) -> Findings:
-        """A loses power after a disk ID rotation, and then connects to diverged copies of B and C.
+        """Node A loses power, and then connects to diverged copies of nodes B and C. A must not
+        replace its log with a snapshot from the copies.
 
-        The rotation is the only commit since the copying that A still remembers. A must not replace
-        its log with a snapshot from the copies.
+        Of the commits made since the copies were taken, A remembers only the entry that assigned
+        new IDs to the data directories.
         """
         world, nodes = self._world, self._world.nodes
         with world:
@@ -308,7 +321,8 @@ class Copied(Operators):
             another.start()
             world.until(lambda: not any(node.ledger.state.disks["A"] for node in others.values()))
             another.crash()
-            # Make the copy of B lead, because A would reject the copy of C by its disk ID alone.
+            # Make the copy of B the leader. A would reject the copy of C just by the ID of its data
+            # directory, so the comparison of logs would not be tested.
             if others["C"].leads:
                 others["C"].engine().transfer_leadership("B", lambda _: None)
             world.until(
@@ -436,7 +450,7 @@ def the_original_comes_back_after_an_old_copy_of_it(world: World) -> Findings:
     world.crash("B")
     world["B"].insert(original)
     world.restart("B")
-    world.write("A")  # The real B has all entries before this write.
+    world.write("A")  # This is the only write that the original B has missed.
     world.run(3.0)
     return findings(
         not_noticed=not told,

@@ -1,4 +1,6 @@
-"""Scripted tests of corrupt files, which a node repairs while running or quarantines at startup."""
+"""Scripted tests of file corruption. A running node repairs corrupt files, and a starting node
+moves them to a quarantine directory.
+"""
 
 from kvraft.consensus.messages import VoteAnswer, VoteRequest, encode
 from kvraft.consensus.raft.repair import REPAIRED
@@ -23,14 +25,14 @@ SCRUBBED = Settings(timing=TIMING)
 
 
 def rot(world: World, name: str, directory: str, *, cached: bool = True) -> None:
-    """Flip a bit near the start of the oldest log segment or the snapshot."""
+    """Flip a bit near the start of the first log segment or snapshot file in `directory`."""
     disk = world[name].disk
     file = next(each for each in disk.listdir(directory) if each.endswith((".log", SNAPSHOT)))
     disk.flip_bit(f"{directory}/{file}", 60, 0, cached=cached)
 
 
 def says_it_is_whole(world: World, name: str) -> bool:
-    """Whether a node has logged that its repair is complete."""
+    """Whether a node has logged that it has repaired all of its corrupt files."""
     return REPAIRED in process(world, name).events
 
 

@@ -56,7 +56,8 @@ def leadership_lost_is_reported_as_unknown_for_a_write_that_commits(world: World
     world.crash("A") if outcome.done else None
     world.until(lambda: outcome.done)
     world.until(lambda: world.leader() in ("B", "C"))
-    # Once the new leader has applied its own first entry, it has also applied the old write.
+    # Wait until the new leader has applied the first entry of its term, which implies that it has
+    # also applied the previous leader's write.
     world.until(lambda: world.leads(leader(world)))
     world.heal()
     world.until(world.converged)
@@ -101,8 +102,8 @@ def new_leader_reads_only_after_its_own_entry(world: World) -> Findings:
     outcome = world.write("A", "new")
     world.until(lambda: outcome.acknowledged)
     world.crash("A")
-    # Slow disks delay the commit of B's first entry, but not heartbeats. Two fsyncs still take less
-    # than an election timeout.
+    # Slow the disks to delay the commit of B's first entry as leader, without delaying heartbeats.
+    # The delay is small enough that two fsyncs take less than an election timeout.
     world["C"].speed.extra = 0.2
     world["B"].speed.extra = 0.2
     world.until(lambda: world["B"].leads)
@@ -179,7 +180,7 @@ def leadership_transfer_is_one_round_trip(world: World) -> Findings:
     answers: list[object] = []
     world["A"].post(lambda: world["A"].engine().transfer_leadership("B", answers.append))
     world.run(0.0001)
-    # A holds this write during the transfer, and rejects it once B is the leader.
+    # Node A queues this write during the leadership transfer, and rejects it once B is the leader.
     held = world.write("A")
     took = world.until(lambda: world.leads("B"))
     second = world.write("B")
@@ -199,7 +200,8 @@ def a_write_of_the_same_turn_goes_before_a_hand_over(world: World) -> Findings:
     """
     world.boot("A")
     write = world.write("A")
-    world.transfer("A", "B")  # A handles the write and the transfer in the same loop iteration.
+    # A handles the write and the leadership transfer in the same event loop iteration.
+    world.transfer("A", "B")
     world.run(0.1)
     return findings(
         not_handed_over=not world.leads("B"), write_not_acknowledged=not write.acknowledged
@@ -450,7 +452,8 @@ def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
     world.release_timers("A")
     world.until(lambda: world["A"].leads)
     world.until(lambda: world[third].log.last_index >= index)
-    world.network.cut("A", third, noticed=False)  # Block A's later entries.
+    # Prevent A's later entries from reaching the third node.
+    world.network.cut("A", third, noticed=False)
     world.run(0.05)
     follows = world[third].log.last_index > index
     world.reset("A", third)
@@ -482,7 +485,8 @@ def an_old_answer_serves_no_newer_read(world: World) -> Findings:
     second = world.write("A", "new")
     world.until(lambda: second.acknowledged)
     late = world.read("B")
-    world.network.reset("B", "A")  # The reset makes B request a read index again, for both reads.
+    # The connection reset makes B request a new read index, which covers both pending reads.
+    world.network.reset("B", "A")
     world.run(0.45)
     stale = late.acknowledged and late.value == "old"
     world.network.links["A", "B"].delay = (0.001, 0.001)
@@ -505,8 +509,8 @@ def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
     world.network.links["A", "B"].delay = (0.1, 0.1)
     world.run(0.15)
     world.read("B")
-    # The request reaches the leader. With C isolated, the leader needs a heartbeat response from B
-    # before it can respond.
+    # Let B's read index request reach the leader. Because C is isolated, the leader needs a
+    # heartbeat response from B before it can respond.
     world.run(0.01)
     world.crash("B")
     world.restart("B")
@@ -580,7 +584,7 @@ def lose_what_is_on_the_way_back(
 def the_answer_to_a_probe_is_lost_alone(world: World) -> Findings:
     world.boot("C")
     world.network.cut("B", "A", noticed=False)
-    world.lead("A")  # A is elected with C's vote, and then probes B's log position.
+    world.lead("A")  # A is elected with C's vote, and then probes B to find where their logs match.
     for _ in range(5):
         world.write("A")
     world.run(0.15)
@@ -640,7 +644,9 @@ def a_late_hello_keeps_no_living_process_out(world: World) -> Findings:
 def the_answers_of_a_snapshot_window_are_lost_alone(world: World) -> Findings:
     world.boot("A")
     world.crash("B")
-    for at in range(300):  # Write enough data that the snapshot exceeds the send window.
+    # Write enough data that the leader cannot send the whole snapshot without waiting for
+    # acknowledgements.
+    for at in range(300):
         world.write("A", key=f"k{at}")
     world.run(0.5)
     world["A"].post(world["A"].ledger.snapshot)

@@ -45,7 +45,9 @@ from kvraft_chaos.simulation.world import World
 
 ATTACH_MS = 1_500
 ATTENDED = replace(REPLICA, bounds=Bounds(ApplyLimits(attach_ms=ATTACH_MS)))
-"""Settings with a short timeout for clients to confirm their lock requests."""
+"""Settings with a short timeout for a client to confirm that it still wants a lock that it has
+requested or been granted.
+"""
 SHARED = LockMode.SHARED
 
 
@@ -69,7 +71,7 @@ def take(world: World, key: bytes, *names: bytes, **more: Any) -> AcquireResult:
 
 
 def stands(world: World, key: bytes) -> AcquireResult:
-    """Return the state of a lock request on the leader."""
+    """Return the current state of a lock request, as recorded on the leader."""
     found = machine(world, "A").acquisition(key)
     assert found is not None, key
     return found

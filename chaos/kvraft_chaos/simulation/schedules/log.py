@@ -99,7 +99,9 @@ def the_tail_of_a_deposed_leader_is_never_committed(world: World) -> Findings:
     for _ in range(5):
         world.write(leader, large)
     world.run(0.5)
-    world.lead(other)  # The new leader's initial next index is beyond the end of A's log.
+    # Change the leader again, so that the leader's initial nextIndex for A is beyond the end of A's
+    # log.
+    world.lead(other)
     world.heal()
     world.run(3.0)
     return findings(diverged=not world.converged())
@@ -400,7 +402,8 @@ def apply_of_a_backlog_is_sliced(world: World) -> Findings:
     world.boot("A")
     outcomes = [world.write("A") for _ in range(600)]
     world.until(lambda: all(outcome.done for outcome in outcomes) and world.converged())
-    # This also loses the commit index, so B cannot apply the entries during startup.
+    # The power loss also discards B's saved commit index, so B cannot apply the entries during
+    # startup.
     lose_unsynced(world, "B")
     world.restart("B")
     restarted, most = process(world, "B"), 0
@@ -588,7 +591,7 @@ def a_snapshot_that_waits_for_the_disk_replaces_no_newer_one(world: World) -> Fi
     node.speed.task = (0.001, 0.001)
     while not node.engine().status().counters["snapshots_taken"]:
         world.run(0.0002)
-    node.post(node.ledger.snapshot)  # Request the snapshot before C's next loop iteration.
+    node.post(node.ledger.snapshot)  # Request another snapshot before C's event loop runs again.
     world.run(1.0)
     return findings(hole=node.engine().status().snapshot_index < node.log.first_index)
 
@@ -632,7 +635,9 @@ def a_damaged_snapshot_is_refused(world: World) -> Findings:
 
 
 def _explore(subject: type[Subject]) -> Findings:
-    """Check the crash states of one storage workload, as a quick version of the crash tests."""
+    """Check that one storage component recovers from a crash at every I/O step. This is a quick
+    version of the full crash tests.
+    """
     try:
         Explorer(seed=0).explore(subject(), depth=1)
     except Violation:

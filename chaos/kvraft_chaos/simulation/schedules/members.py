@@ -17,9 +17,11 @@ from kvraft_chaos.simulation.schedule import Findings, findings, lose_unsynced, 
 from kvraft_chaos.simulation.world import World
 
 REAL = Settings(replica=True, flow=Flow(log_tail_bytes=0))
-"""Settings that use the real replica, and discard the whole log at each snapshot."""
+"""Settings that use the real state machine, and discard all log entries that a snapshot covers."""
 SETTLE_S = 3.0
-"""Seconds allowed for a learner's promotion, an election, or a node to learn of its removal."""
+"""Seconds that a test waits for the cluster to promote a learner, elect a leader, or tell a node
+that it was removed.
+"""
 
 
 def _begin(world: World, names: str) -> Cluster:
@@ -32,7 +34,9 @@ def _begin(world: World, names: str) -> Cluster:
 
 
 def _learners(cluster: Cluster, names: str) -> None:
-    """Add and start learners, and wait for their disk IDs to be registered before promotion."""
+    """Add the named nodes as learners and start them. Wait until the cluster has recorded the IDs
+    of their data directories, which happens before their promotion.
+    """
     world = cluster.world
     for name in names:
         cluster.join(name, "A")
@@ -90,7 +94,8 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.until(lambda: "E" in _voters(world, "A"), SETTLE_S)
     for name in "BCD":
         world.reset("A", name)
-    _split(world, "AE", "BCD")  # Only E receives the entry that promotes it.
+    # Partition the cluster so that the log entry that promotes E reaches only E.
+    _split(world, "AE", "BCD")
     world.hold_timers("C", "D")
     world.until(lambda: world["B"].leads)
     term = world["B"].term
@@ -492,7 +497,8 @@ def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Find
     world.until(lambda: world.network.dialled("A", "B") == new)
     late = encode(Moved(process(world, "A").engine.term, "B", old))
     world.heal()
-    # Repeat the stale message during the dial, because B and C keep announcing the new address.
+    # Deliver the message with B's old address repeatedly while the leader is dialing, because B and
+    # C keep announcing the new address.
     for _ in range(100):
         leader.post(lambda: leader.engine().on_message("C", late))
         world.run(0.001)

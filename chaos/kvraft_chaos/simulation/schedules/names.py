@@ -10,7 +10,9 @@ from kvraft_chaos.simulation.world import World
 
 SEEDS = range(1, 7)
 PATIENCE_S = 60.0
-"""Seconds allowed for both clusters to form, although half of all dials reach the wrong one."""
+"""Seconds within which both clusters must form. The limit is generous because half of all
+connection attempts reach the wrong cluster.
+"""
 
 
 class SameMoment(Operators):
@@ -19,7 +21,9 @@ class SameMoment(Operators):
     """
 
     def __init__(self, seed: int, size: int, switches: Switches) -> None:
-        """Create the first cluster only."""
+        """Create the first of the two clusters. The second cluster is created when the test
+        runs.
+        """
         super().__init__(seed, size, switches, ["neighbours"])
 
     def play(self, *, copied: bool) -> Findings:
@@ -75,7 +79,7 @@ def _boots(nodes: Mapping[str, SimulatedNode]) -> set[int]:
 
 
 def _heard_by(nodes: Mapping[str, SimulatedNode]) -> set[int]:
-    """Return the boot IDs of the processes that the given nodes accept as peers."""
+    """Return the IDs of the processes that the given nodes have accepted as peers."""
     running = [node for node in nodes.values() if node.process]
     return {hello.boot_id for each in running for hello in each.engine().known_peers().values()}
 

@@ -77,8 +77,9 @@ def a_lost_disk_comes_back_and_then_the_others_fail_in_turn(world: World) -> Fin
 
 
 def write_without_the_third(world: World, first: str, joining: str) -> Findings:
-    """Crash the third member as soon as the joining node's disk ID is registered. Then write, cut
-    the power, and check that the two remaining nodes recover.
+    """Crash the third member as soon as the cluster has recorded the joining node's new data
+    directory. Then write, cut the power of the two remaining nodes, and check that they recover
+    without the third member.
     """
     before = world[first].ledger.state.disks[joining]
     world.until(lambda: world[first].ledger.state.disks[joining] != before)
@@ -269,7 +270,8 @@ def a_replaced_disk_elects_nobody(world: World) -> Findings:
         return sum(world[name].engine().status().counters["terms_led"] for name in "BC")
 
     before = terms_led()
-    # Count the terms led, because a wrongly elected leader steps down once it applies the entry.
+    # Check whether any node was leader at any time during this wait, because a wrongly elected
+    # leader steps down as soon as it applies the pending entry.
     world.run(5.0)
     has_led = terms_led() > before
     return findings(elected_with_a_replaced_disk=has_led, refused=outcome.failure)
@@ -311,7 +313,8 @@ def the_leader_changes_between_request_and_commit(world: World) -> Findings:
     world.boot("A")
     world.write("A")
     world.run(0.3)
-    world.cut("A", "C")  # A can propose B's new disk ID, but cannot commit it without C.
+    # Leader A can propose the entry that lets B rejoin, but cannot commit it without C.
+    world.cut("A", "C")
     rejoin(world, "B")
     world.until(lambda: ledger(world, "A").join_requests)
     world.run(0.02)
@@ -410,7 +413,9 @@ def a_slot_that_was_empty_joins_without_a_flag(world: World) -> Findings:
 
 
 SEEDS = range(9, 15)
-"""Seeds for the operator mistake tests. The first seed fails without their safety checks."""
+"""Seeds for the tests with random operator mistakes. The first seed fails if the safety checks
+under test are disabled.
+"""
 
 
 @schedule(guards={"hear_all": "begins-beside-the-data"})
@@ -457,7 +462,9 @@ def three_names_of_five_are_left(world: World) -> Findings:
 
 
 def run_mistakes(world: World, kind: str, seeds: Iterable[int] = SEEDS) -> Findings:
-    """Run random operator mistakes of one kind, and return the first failed run's violations."""
+    """Simulate random operator mistakes of one kind with each seed, and return the violations of
+    the first run that fails.
+    """
     for seed in seeds:
         run = Operators(seed, len(world.names), world.settings.switches, [kind]).run()
         if run.violations:
@@ -479,7 +486,7 @@ def copies_run_beside_their_nodes(world: World) -> Findings:
 
 
 def versions(world: World) -> set[int]:
-    """Return the cluster versions that the nodes currently use."""
+    """Return the protocol versions that the nodes' state machines currently use."""
     return {machine(world, name).version for name in world.names}
 
 
@@ -536,6 +543,8 @@ def an_upgrade_lets_no_disk_in(world: World) -> Findings:
 
 
 def _logged(world: World, name: str, code: Code) -> list[Problem]:
-    """Return a node's warnings with this code that are both in its status and in its log."""
+    """Return the warnings with the given code that a node both reports in its status and has
+    written to its log output.
+    """
     lines = process(world, name).events
     return [it for it in world[name].problems() if it.code is code and str(it) in lines]
