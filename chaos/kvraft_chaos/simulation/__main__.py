@@ -23,8 +23,9 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 SEEDS = range(1, 21)
 MUTANT_SEEDS = range(1, 6)
-"""Default seeds for `--mutants`. Each mutant (a deliberately injected bug) has a scripted test that
-detects it; the random seeds only show how often random faults expose the bug.
+"""Default seeds for `--mutants`, which tests deliberately injected bugs. A few seeds suffice,
+because each bug has a scripted test that detects it. The seeds only show how often random faults
+expose the bug.
 """
 TRACE_LINES = 40
 """Number of log lines to print from the first failed run."""

@@ -123,8 +123,8 @@ class Ledger:
         after: Callable[[float, Callable[[], None]], None],
         wake: Callable[[], None],
     ) -> None:
-        """Create a ledger. `after` schedules a callback in this process, and `wake` requests an
-        event loop iteration.
+        """Create the test state machine. `after` schedules a callback in this process, and `wake`
+        requests an event loop iteration.
         """
         self.name = name
         self.state = State()
@@ -156,7 +156,7 @@ class Ledger:
 
     def members_in(self, payload: memoryview) -> tuple[dict[str, int], tuple[()]] | None:
         """If a log entry records the IDs of members' data directories, return those IDs by member
-        name. Otherwise return None. The ledger never adds or removes members.
+        name. Otherwise return None. This test state machine never adds or removes members.
         """
         is_disk = bytes(payload[:7]) == b'["disk"'
         return (dict(decode(bytes(payload)).members), ()) if is_disk else None
@@ -251,10 +251,10 @@ class Ledger:
         self.propose(Command("disk", members=tuple(sorted(disks.items()))), lambda _: None)
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
-        """Do nothing, because the ledger does not forward requests between nodes."""
+        """Do nothing, because this test state machine does not forward requests between nodes."""
 
     def on_peer_lost(self, peer: str) -> None:
-        """Do nothing, because the ledger does not forward requests between nodes."""
+        """Do nothing, because this test state machine does not forward requests between nodes."""
 
     def propose(self, command: Command, done: ProposeDone) -> None:
         assert self._engine is not None
@@ -275,7 +275,7 @@ class Ledger:
         return self.state.history
 
     def expire(self) -> None:
-        """Do nothing, because ledger requests have no deadlines."""
+        """Do nothing, because requests to this test state machine have no deadlines."""
 
     def tick(self) -> None:
         """Take a snapshot if enough entries were applied since the last one."""
@@ -472,7 +472,9 @@ class Store(Replica):
 
     @property
     def state(self) -> View:
-        """The replicated state, as read by the invariant checks and the simulated clients."""
+        """A read-only view of the replicated state, for the invariant checks and the simulated
+        clients.
+        """
         disks = {name: member.disk_id for name, member in self.machine.members.items()}
         machine = self.machine
         return View(self.history, Registers(machine), machine.cluster_id, disks)
@@ -508,7 +510,9 @@ class Store(Replica):
             self._old.compare_state(self.machine)
 
     def adopt(self, loading: Loading, index: int) -> None:
-        """Install a loaded snapshot, and restore the operation history up to its index."""
+        """Install a loaded snapshot, and restore the list of applied operation IDs up to the
+        snapshot's index.
+        """
         super().adopt(loading, index)
         if self._old is not None:
             self._old.load(self.machine)

@@ -98,7 +98,9 @@ class AppliedLog:
         """Number of times that each command was applied, not counting deduplicated retries."""
         self.hash_at: dict[int, str] = {}
         self.marked: set[int] = set()
-        """Log indexes at which a client requested every node's state hash."""
+        """The log indexes at which every node must hash its state, because a client requested the
+        hashes.
+        """
         self.hashes = 0
         """Number of state hashes that were recorded for comparison between nodes."""
         self.listeners: list[Callable[[AppliedEntry], None]] = []
@@ -116,7 +118,7 @@ class AppliedLog:
         return self._moment
 
     def entry(self, payload: bytes) -> Entry:
-        """Decode a log entry, using a cache that all nodes share."""
+        """Decode a log entry. For speed, all simulated nodes share one cache of decoded entries."""
         entry = self._decoded.get(payload)
         if entry is None:
             entry = self._decoded[payload] = decode_entry(payload)

@@ -98,7 +98,9 @@ class Run:
     real processes, each with the reason.
     """
     counts: Mapping[str, int] = field(default_factory=dict)
-    """Counters of rare events, by name."""
+    """How often each rare event, such as a learner promotion or a file repair, occurred in the
+    run.
+    """
 
     def in_figures(self) -> "Run":
         """Return a copy without the log and fault plan, to save memory when running many seeds."""

@@ -38,7 +38,9 @@ ANSWER_EARLY = (0.05, 0.1)
 value (in seconds), or the second value times the request's timeout if that is smaller.
 """
 SILENCE = 7.0
-"""Seconds that a client's keepalive pings need to detect a powered-off server."""
+"""Seconds that a client needs to detect, through unanswered keepalive pings, that a server has lost
+power.
+"""
 LATE = 1.0
 """Grace period, in seconds, within which a running node must respond after a request's deadline."""
 LOOKS = 4
@@ -362,7 +364,9 @@ class ClientProcess:
 
     def begin(self, work: Coroutine[Promise[Any], None, None]) -> None:
         """Start a coroutine as a task of this process."""
-        begun = Task(work)  # The new task runs immediately, and may start other tasks.
+        # The new task runs immediately and may start other tasks, so create it before rebuilding
+        # the task list.
+        begun = Task(work)
         self._tasks = [task for task in self._tasks if not task.over]
         self._tasks.append(begun)
 
@@ -491,8 +495,8 @@ def _tell_status(node: SimulatedNode, deadline: float, done: Answering[Reply[Sta
     done(Reply(status, node.name, status.term, store.machine.index))
 
 
-# The handlers below are module-level functions wrapped in lambdas. Nested functions would be
-# slower, because Python evaluates their annotations on every call of the outer function.
+# The request handlers below are module-level functions wrapped in lambdas. Nested functions would
+# be slower, because Python evaluates their annotations on every call of the outer function.
 
 _Answer = Callable[
     [SimulatedNode, Store, Answering[CallResult[MutationResult]], Answer | Denied], None

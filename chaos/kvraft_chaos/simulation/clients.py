@@ -30,8 +30,8 @@ LEVEL = 10.0
 class Clients:
     """All simulated clients of a run, and the responses that they received.
 
-    Create this object before the first log entry is applied, because its reference model must see
-    every entry.
+    Create this object before the first log entry is applied, because it maintains a reference model
+    of the store that must see every entry.
     """
 
     def __init__(

@@ -220,7 +220,9 @@ class Violation(AssertionError):  # noqa: N818 - it is a verdict on the code und
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """A crashed disk, the data that it must contain, and a description of the crash."""
+    """A disk as a crash has left it, the data that recovery must find on that disk, and a
+    description of the crash.
+    """
 
     disk: SimulatedDisk
     promised: Subject

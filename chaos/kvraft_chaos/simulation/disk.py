@@ -123,7 +123,8 @@ class FileNode:
             kept += writes[:count]
         self.pending = [(offset, data[: size - offset]) for offset, data in kept if offset < size]
         if size > len(self.durable):
-            # The new file size became durable, even if the data did not.
+            # Extend the file, because its new size became durable even if the appended data did
+            # not.
             self.pending.insert(0, (size - 1, b"\0"))
 
 
@@ -136,7 +137,9 @@ class DirectoryNode:
         self.pending: list[dict[str, Node | None]] = []
 
     def bind(self, change: dict[str, "Node | None"]) -> None:
-        """Atomically add, replace or remove directory entries. None removes an entry."""
+        """Atomically add, replace or remove directory entries. A name that `change` maps to None is
+        removed.
+        """
         _bind(self.cached, change)
         self.pending.append(change)
 
@@ -256,7 +259,9 @@ class SimulatedDisk:
         """Fault injection hook that is called before every I/O step."""
         self.steps = 0
         self.boot = 0
-        """Number of crashes so far. A crash invalidates all open files."""
+        """Number of crashes that this disk has been through. It is used to detect file handles from
+        before a crash, which are invalid.
+        """
         self.damaged = False
         """Whether a bit flip or read error was ever injected on this disk."""
         self._root = DirectoryNode()
@@ -412,7 +417,9 @@ class SimulatedDisk:
             return
         for directory, change in (target, {new_name: node}), (parent, {name: None}):
             directory.bind(dict(change))
-            directory.sync()  # A journaling file system commits both directory changes atomically.
+            # For a rename between two directories, a journaling file system commits the changes to
+            # both directories atomically.
+            directory.sync()
 
     def remove(self, path: str) -> None:
         parent, name = self._parent(path)

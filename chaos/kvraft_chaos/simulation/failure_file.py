@@ -1,8 +1,9 @@
 """Failure files, which record a failed run's seed, fault plan, minimized plan, versions and log.
 
-`--replay` reruns a failure file. With the code that wrote the file, the trace checksum must match;
-a mismatch means that the simulator is not deterministic. With newer code, the file serves as a
-regression test, and its fault plans must cause no violation.
+`--replay` repeats the run in a failure file. If the code is unchanged, the checksum of all
+delivered messages must match the recorded checksum. A mismatch means that the simulator is not
+deterministic. With newer code, the file serves as a regression test, and its fault plans must cause
+no violation.
 """
 
 import hashlib
@@ -120,7 +121,9 @@ def versions() -> dict[str, str]:
 def describe(
     run: Run, mutant: str | None = None, note: str = "", *, runs_max: int = RUNS_MAX
 ) -> Failure:
-    """Minimize the fault plan of a failed run, and return the contents of its failure file."""
+    """Reduce a failed run's faults to a minimal set that still causes the failure, and return the
+    data to save in a failure file.
+    """
     wanted = run.violations[0].kind
 
     def fails(plan: list[Fault]) -> bool:

@@ -128,7 +128,7 @@ class Invariants:
         """
         self.max_committed = 0
         self.order: list[int] = []
-        """Operations in the order in which they were first applied."""
+        """The IDs of all operations, in the order in which they were first applied on any node."""
         self.elections = 0
         self._seen: dict[str, _Seen] = {}
 
@@ -231,7 +231,8 @@ class Invariants:
 
     def _matching(self, one: Observed, other: Observed) -> None:
         last = min(one.log.last_index, other.log.last_index)
-        # Skip each log's first entry, which may be a placeholder for a snapshot.
+        # Skip each log's first entry, because after compaction it may be a placeholder that stands
+        # for the snapshot.
         first = max(one.log.first_index, other.log.first_index) + 1
         first = max(first, last - MATCHING_WINDOW)
         if one.log.between(first, last) == other.log.between(first, last):

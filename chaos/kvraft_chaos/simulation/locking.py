@@ -200,7 +200,9 @@ ATTEMPT_S = 1.5
 AGAIN = (0.1, 0.5)
 """Range of polling intervals, in seconds, for a client that waits for a lock without a stream."""
 KEEP_LOOK_S = 0.3
-"""Maximum delay, in seconds, until a keepalive task notices that its lease is no longer needed."""
+"""Maximum delay, in seconds, until the task that renews a lease notices that the client no longer
+needs the lease.
+"""
 
 
 @dataclass(slots=True)
@@ -600,8 +602,8 @@ class Locking:
             await self._let_go(held)
 
     async def _count(self, owner: bytes) -> None:
-        """Increment the counter with a read, a pause and a write, which is correct only if the lock
-        excludes other writers.
+        """Increment the shared counter by reading it, pausing, and writing it back. This is correct
+        only if the lock really excludes other writers.
         """
         held = await self._take((COUNTER_LOCK,), owner)
         if held is None:

@@ -271,7 +271,9 @@ class MemberNemesis(Nemesis):
         return self._chance.pick(self._cluster.members)
 
     def _is_settled(self) -> bool:
-        """Return whether every voter has an intact disk and is at its recorded address."""
+        """Return whether every voter has an intact disk and listens at the address that the Raft
+        log records for it.
+        """
         cluster = self._cluster
         is_whole = not any(self._world[name].disk_lost for name in cluster.voters)
         return is_whole and cluster.is_recorded(cluster.voters)
@@ -314,7 +316,9 @@ class MemberNemesis(Nemesis):
         if leader is None or not self._is_settled() or chance.happens(0.6):
             return
         if leader not in self._cluster.members:
-            return  # The leader was removed from the cluster while it was partitioned.
+            # Skip the move, because this leader was removed from the cluster while it was
+            # partitioned.
+            return
         nodes = [world[name] for name in self._cluster.members]
         for node in nodes:
             self._relocate(node)
@@ -342,7 +346,9 @@ class MemberNemesis(Nemesis):
 
 
 class Probe:
-    """A light load of writes and linearizable reads on random nodes."""
+    """Sends occasional writes and linearizable reads to random nodes, and checks that the reads are
+    not stale.
+    """
 
     def __init__(self, world: World, seed: int) -> None:
         self._world = world

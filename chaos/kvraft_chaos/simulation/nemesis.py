@@ -197,9 +197,13 @@ def flip(disk: SimulatedDisk, disk_id: int, chance: Chance) -> str | None:
 
 
 WHOLE_SECONDS = 3.0
-"""A `slow_link` fault longer than this many seconds slows all outgoing links of the node."""
+"""If a `slow_link` fault lasts longer than this many seconds, it slows all outgoing links of the
+node instead of just one link.
+"""
 WHOLE_CLIENT_SECONDS = 4.0
-"""A client fault longer than this many seconds affects the client's links to all nodes."""
+"""If a client's network fault lasts longer than this many seconds, it affects the client's links to
+all nodes instead of just one link.
+"""
 STOP_SECONDS = (1.0, 2.0)
 """The two timeouts of a graceful shutdown, in seconds: for transferring leadership, and for
 finishing pending requests. The real server uses the same values.
@@ -334,7 +338,8 @@ class Nemesis:
         node.pause()
         self._after(fault.seconds, node.resume)
 
-    # A suspension is a pause that usually outlasts the TTLs of the clients' leases.
+    # The `suspend` fault is the same as `pause`, but usually lasts longer than the TTLs of the
+    # clients' leases.
     _suspend = _pause
 
     def _clock_rate(self, fault: Fault) -> None:

@@ -110,7 +110,9 @@ class NodeNetwork(Protocol):
 
 
 SOCKET_BYTES = 256 << 10
-"""Combined size of both ends' socket buffers. Further data waits in the sender's queue."""
+"""Combined size of the sender's and the receiver's socket buffers, in bytes. When they are full,
+further data waits in the sender's queue.
+"""
 
 UNLIMITED = float("inf")
 
@@ -355,8 +357,8 @@ class Network:
         self._urgent: set[tuple[str, str]] = set()
         """The links that will skip their next reconnect backoff."""
         self._boots: dict[tuple[str, str], int] = {}
-        """The latest boot ID (a random ID of each process start) that each node has seen from each
-        peer, by (node, peer).
+        """The ID of the latest process that each node has seen for each peer, by (node, peer). The
+        ID changes at every restart.
         """
         self._cuts: dict[tuple[str, str], int] = {}
         self._serial = 0
@@ -458,7 +460,9 @@ class Network:
         if connection.sender.push(message, bulk=bulk):
             self.streams.pump(connection)
             return True
-        if not bulk:  # The peer is not reading, so close the connection as the real transport does.
+        # The send queue is full because the peer is not reading, so close the connection as the
+        # real transport does.
+        if not bulk:
             self._scheduler.after(0.0, partial(self._end, connection, by=source))
         return False
 

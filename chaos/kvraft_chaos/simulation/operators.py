@@ -110,12 +110,12 @@ class Machine:
         does.
         """
         self._inbound: dict[str, tuple[str, int]] = {}
-        """For each member name, the machine and the process start ID (boot ID) of the accepted
+        """For each member name, the machine and the ID of the process that opened the accepted
         inbound connection.
         """
         self._outbound: dict[str, int] = {}
-        """For each member name, the start ID (boot ID) of the process that accepted this node's
-        outbound connection.
+        """For each member name, the ID of the process that accepted this node's outbound
+        connection.
         """
         environment = replace(shared, network=self, seed=shared.seed + SEEDS_APART * number)
         self.node = SimulatedNode(member, environment)
@@ -611,10 +611,11 @@ class Operators:
         for name, disk in own.items():
             node = self._world.nodes[name]
             if node.process is not None and node.process.is_member():
-                continue  # The node has already rejoined with its new disk.
+                # Keep the new disk, because the node has already rejoined the cluster with it.
+                continue
             self._stop(node)
             node.insert(disk)
-            # Operators sometimes forget to remove the `--rejoin` flag.
+            # Sometimes keep the `--rejoin` flag, to simulate an operator who forgets to remove it.
             node.rejoin = self._chance.happens(0.2)
             node.wiped = False
 
@@ -681,7 +682,8 @@ class Operators:
             shared.nodes[name] = copy.node
             copy.addresses = addresses | {name: machine}
             copy.node.insert(world.nodes[name].disk.clone())
-            world.run(chance.pick((0.0, 0.3)))  # Copy the disks at different times.
+            # Sometimes let time pass, so that the copies are taken at different points in the log.
+            world.run(chance.pick((0.0, 0.3)))
         self._start_all([copy.node for copy in self._spares.values()], 1.0)
         self._write_there(shared.nodes)
         return lambda: None

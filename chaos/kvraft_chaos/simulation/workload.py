@@ -65,8 +65,8 @@ LARGE = (0.0, 0.0, 0.02, 0.15)
 Each run picks one of these values.
 """
 LARGE_DIGITS = (100, 540)
-"""Length range of large values. A transaction with four such values must fit in the smallest
-AppendEntries limit of any run.
+"""Minimum and maximum length of a large value, in bytes. A transaction with four such values must
+fit in the smallest AppendEntries size limit that any run uses.
 """
 MIX: dict[str, int] = {
     "get": 28,
@@ -469,7 +469,9 @@ HELD = (0.5, 8.0)
 """Range of durations for which a client keeps renewing a lease, in seconds."""
 
 IN_SESSION, UNDER_KEY = 0.5, 0.15
-"""Fractions of mutations sent in a session and with an idempotency key; the rest use neither."""
+"""Fraction of mutations that are sent in a session, and fraction that are sent with an idempotency
+key. The remaining mutations are not deduplicated.
+"""
 
 
 @dataclass(frozen=True, slots=True)

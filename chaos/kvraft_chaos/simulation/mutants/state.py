@@ -519,7 +519,7 @@ WAITS = "a_cluster_waits_for_its_last_node"
 
 @mutant(WAITS, "used-too-early")
 def upgrade_without_the_last_node() -> Patch:
-    """Bug: the leader upgrades the cluster version before all members support it."""
+    """Bug: the leader enables a new protocol version before all members support it."""
 
     def all_know(*_: object) -> list[str]:
         return []

@@ -496,7 +496,8 @@ def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
     write_all(world, 100, "B")
     world["B"].post(world["B"].ledger.snapshot)
     world.run(0.5)
-    # Only log writes hang, because a separate thread writes snapshots.
+    # Make C's log writes hang. C can still store the snapshot, because a separate thread writes
+    # snapshots.
     world["C"].speed.hangs = True
     world.restart("C")
     world.until(lambda: process(world, "C").counted("snapshots_installed") > 0)
@@ -515,7 +516,7 @@ def a_leader_has_a_snapshot_of_what_its_log_lacks(world: World) -> Findings:
     """The leader's snapshot includes committed entries that are only in the followers' logs."""
     world.boot("A")
     node = world["A"]
-    node.speed.hangs = True  # Only log writes hang; snapshots can still be written.
+    node.speed.hangs = True  # Only the node's log writes hang. The node can still write snapshots.
     write_all(world, 50)
     node.post(node.ledger.snapshot)
     world.run(0.5)

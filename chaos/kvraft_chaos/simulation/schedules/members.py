@@ -103,7 +103,7 @@ def leaders_of_two_terms_change_one_voter_each(world: World) -> Findings:
     world.cut("B", "D")
     world.release_timers()
     world.run(0.25)
-    # If this removal were accepted, B and C would be a majority of the remaining voters.
+    # If the leader accepted this removal, B and C would be a majority of the remaining voters.
     cluster.remove("B", "A")
     world.write("B")
     world.run(0.2)

@@ -27,8 +27,8 @@ class SameMoment(Operators):
         super().__init__(seed, size, switches, ["neighbours"])
 
     def play(self, *, copied: bool) -> Findings:
-        """Run the test, and return its violations. The second cluster is a copy of the first if
-        `copied` is true; otherwise both clusters are new.
+        """Run the test, and return its violations. If `copied` is true, the second cluster is a
+        copy of the first. Otherwise both clusters are new.
         """
         world = self._world
         with world:
