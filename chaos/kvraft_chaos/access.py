@@ -32,7 +32,7 @@ class Access:
 
     def async_client(self, endpoints: str | Sequence[str], **more: Any) -> AsyncClient:
         """Create an asyncio client."""
-        if self.http:  # over HTTP, idempotency keys replace sessions
+        if self.http:  # HTTP has no sessions, so retries are deduplicated by idempotency key
             return AsyncClient(endpoints, network=HttpNodes(), sessions=False, **more)
         return AsyncClient(endpoints, network=self._dials(grpc.aio), **self.given, **more)
 
@@ -43,7 +43,9 @@ class Access:
         return channel
 
     def _dials(self, module: Any) -> Callable[[str, Any, Options], Any]:
-        """Return a function that opens a client's channels. `module` is `grpc` or `grpc.aio`."""
+        """Return a function that opens gRPC channels with `module`, which is `grpc` or
+        `grpc.aio`.
+        """
 
         def dial(address: str, credentials: Credentials, options: Options) -> Any:
             if credentials is None:
@@ -56,4 +58,4 @@ class Access:
 
 
 PLAIN = Access()
-"""Access to a cluster that requires neither TLS nor a cluster name."""
+"""The client factory for a cluster that requires neither TLS nor a cluster name."""

@@ -16,8 +16,8 @@ import grpc.aio
 
 HOST = "127.0.0.1"
 NOT_OFFERED = frozenset({"Pipeline"})
-"""Methods that the proxy does not offer.
-Without `Pipeline`, clients make one call per operation.
+"""The gRPC methods that the proxy reports as unimplemented. Without the `Pipeline` stream, clients
+send each operation as a separate call, which the proxy can disrupt individually.
 """
 STREAMING = frozenset({"Acquire", "KeepAlive", "Snapshot", "Watch"})
 """Streaming methods, which the proxy forwards without faults."""
@@ -62,7 +62,9 @@ class CallProxy(grpc.GenericRpcHandler):
         await self._channel.close()
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
-        """Return a handler for the requested method, or None if the method is in `NOT_OFFERED`."""
+        """Return a handler that forwards the requested gRPC method, or None to reject the
+        method.
+        """
         method = handler_call_details.method
         name = method.rpartition("/")[2]
         if name in NOT_OFFERED:

@@ -44,7 +44,7 @@ SHUTDOWN_SECONDS = 60.0
 """Time that a run gets to heal, check its history and exit after SIGTERM."""
 LOOK_SECONDS = 0.2
 STORM_EVERY = 4
-"""Every fourth run is a storm. The other runs inject faults that cost a node one at a time."""
+"""Every fourth run lets faults overlap freely. The other runs disable one node at a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,12 +72,12 @@ class Result:
     leader_ms: int | None
     operations_ms: int | None
     why: str
-    """The text of the first finding that is not valid."""
+    """The explanation from the first check that did not pass, or an empty string."""
     directory: str | None
     """The name of the run directory, or None if the run was valid and its directory was deleted."""
     storm: bool = True
-    """Defaults to True, because all runs were storms in the versions that did
-    not store this field.
+    """Whether faults could overlap freely. The default is True because older result files lack this
+    field, and faults always overlapped in those runs.
     """
     silent_ms: int | None = None
     """The longest period in which no operation succeeded although a quorum was available."""
@@ -96,7 +96,8 @@ def draw(
 ) -> list[HistorySettings]:
     """Return the settings of all runs, cycling through the workloads with different faults.
 
-    The position of the storms shifts in each cycle, so that every workload also runs in a storm.
+    Every fourth run lets faults overlap freely. That run shifts by one position in each cycle, so
+    that every workload is eventually tested with overlapping faults.
     """
     return [
         HistorySettings(
@@ -113,9 +114,9 @@ def draw(
 
 
 def run_history(settings: HistorySettings, folder: Path, stop: threading.Event) -> Result:
-    """Execute and check one run. Its directory is kept only if the verdict is not valid."""
+    """Execute and check one run. Delete the run's directory if all checks pass."""
     directory = folder / f"seed-{settings.seed}"
-    shutil.rmtree(directory, ignore_errors=True)  # left over from an interrupted campaign
+    shutil.rmtree(directory, ignore_errors=True)  # an interrupted campaign may have left files
     verdict = _run(settings, directory, stop)
     result = _result(settings, directory, verdict)
     if result.directory is None:
@@ -154,7 +155,8 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        start_new_session=True,  # only the campaign receives Ctrl-C, and it then stops its runs
+        # keep Ctrl-C from reaching the run, because the campaign stops its runs itself
+        start_new_session=True,
     ) as process:
         left_s = settings.seconds + OVERHEAD_SECONDS
         while True:
@@ -331,7 +333,10 @@ def _options(arguments: list[str] | None) -> argparse.Namespace:
 
 
 def _read(path: Path) -> dict[int, Result]:
-    """Return the stored results by seed. An incomplete last line is dropped, so its run repeats."""
+    """Return the stored results by seed.
+
+    An incomplete last line is removed from the file, so the campaign repeats that run.
+    """
     if not path.exists():
         return {}
     whole = [line for line in path.read_text().splitlines(keepends=True) if line.endswith("\n")]

@@ -27,20 +27,18 @@ from kvraft_chaos.topology import NODES, client_link, peer_link, peer_links
 
 @dataclass(frozen=True, slots=True)
 class Instrumentation:
-    """Support for disk and clock faults.
+    """Options that start nodes with support for disk and clock faults.
 
-    It is off by default, because it changes how nodes start.
+    Both options are off by default, because they change how the node process is launched.
     """
 
     disks: bool = False
-    """Whether nodes run under `slow_disk`, which can delay their fsync calls."""
+    """Whether nodes start through the `slow_disk` wrapper, which can delay their fsync calls."""
     clocks: bool = False
     """Whether nodes preload a library that can shift their wall clock (see `wall_clock`)."""
 
     def command(self, command: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the command that starts a node, wrapped in `slow_disk` if
-        disk faults are enabled.
-        """
+        """Return the command that starts a node, using the fsync delay wrapper if it is enabled."""
         shipped = (sys.executable, "-m", "kvraft")
         if self.disks and command[:3] == shipped:
             return (sys.executable, "-m", "kvraft_chaos.slow_disk", *command[3:])
@@ -57,7 +55,7 @@ class Instrumentation:
         return result
 
     def prepare(self, directory: Path) -> None:
-        """Reset a node's control files to no fsync delay and no clock offset."""
+        """Reset the files that control a node's injected fsync delay and clock offset to zero."""
         if self.disks:
             replace_file(disk_file(directory), "0")
         if self.clocks:
@@ -130,19 +128,19 @@ class Node:
 
 
 LAST_WORDS_BYTES = 16 << 10
-"""Space reserved for a node's last log messages, because the file size limit
-applies to them too.
+"""Room for a node's last log messages when a file size limit simulates a full disk. The limit
+applies to the node's log file too.
 """
 FILLER = "filler"
 """The name of the file that a full-disk fault creates to fill a node's file system."""
 
 
 class LocalDisk:
-    """Implements `NodeDisk` for a node on this machine.
+    """Injects disk faults into a node on this machine.
 
-    If the data directory is a separate file system, `fill` really fills it. Otherwise `fill` limits
-    the process's file size, so that writes fail with EFBIG, which a node treats as a full disk. In
-    both cases the node then exits.
+    If the data directory is a separate file system, the full-disk fault really fills it. Otherwise
+    the fault limits the process's file size, so that writes fail with EFBIG, which a node treats as
+    a full disk. In both cases the node then exits.
     """
 
     def __init__(self, cluster: "ChaosCluster", name: str) -> None:
@@ -249,7 +247,7 @@ class ChaosCluster(ObservedCluster):
         self._reaper: ProcessReaper | None = None
 
     def link(self, name: str) -> str:
-        """Return the Toxiproxy proxy name for a link name from `topology`."""
+        """Return the name of the Toxiproxy proxy that carries the given network link."""
         return self._prefix + name
 
     def endpoint(self, name: str) -> str:
@@ -307,12 +305,12 @@ class ChaosCluster(ObservedCluster):
             if peer != name:
                 options += ["--dial", f"{peer}={self._addresses[self.link(peer_link(name, peer))]}"]
         if name in self._without_disk and not (node.directory / "identity").exists():
-            # only on the first start; the data directory then records the rejoin
+            # The flag is needed only once, because the node then records the rejoin on disk.
             options += ["--rejoin"]
         return options
 
     def start(self, name: str) -> None:
-        """Start a node that is not running, without waiting until it serves."""
+        """Start a stopped node, without waiting until it is ready to serve requests."""
         node = self.nodes[name]
         if node.running:
             raise ClusterError(f"{name} is already running")
@@ -324,7 +322,7 @@ class ChaosCluster(ObservedCluster):
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                # only the test receives Ctrl-C, and it then stops the nodes
+                # keep Ctrl-C from reaching the node, because the test stops its nodes itself
                 start_new_session=True,
             )
         if self._reaper is not None:
@@ -438,8 +436,9 @@ class ChaosCluster(ObservedCluster):
                 raise ClusterError(f"{node.name} exited with status {status}\n{node.log_tail()}")
 
     def logged_leaders(self) -> list[LeaderFact]:
-        """Return the leaders and terms in the nodes' log files, including
-        those that polling missed.
+        """Return the leader of each term according to the nodes' log files.
+
+        The log files also show short-lived leaders that status polling missed.
         """
         return [
             fact

@@ -43,7 +43,10 @@ def peer_link_port(dialler: str, listener: str) -> int:
 
 
 def dial(node: str) -> str:
-    """Return a node's `--dial` value for COMPOSE_PROFILES=chaos: the proxy address of each peer."""
+    """Return a node's `--dial` option, which routes its peer connections through Toxiproxy.
+
+    The option is used with COMPOSE_PROFILES=chaos.
+    """
     return ",".join(
         f"{b}={TOXIPROXY_HOST}:{peer_link_port(a, b)}" for a, b in peer_links() if a == node
     )

@@ -48,11 +48,9 @@ class Audit:
     repeated_requests: int = 0
     double_effects: int = 0
     lost_effects: int = 0
-    """Number of operations that were acknowledged or resolved as applied, but
-    are not in the store.
-    """
+    """Number of operations that the store reported as applied, but whose key is missing."""
     wrong_outcomes: int = 0
-    """Number of operations that were resolved as never applied, but are in the store."""
+    """Number of operations that the store reported as never applied, but whose key exists."""
 
 
 class _Run:
@@ -123,7 +121,7 @@ def _key(number: int) -> str:
 async def audit_endpoints(
     endpoints: list[str], operations: int, *, identities: bool, seed: int, bar: Progress
 ) -> Audit:
-    """Run the operations through a proxy for each endpoint, and count the effects."""
+    """Run the operations through fault-injecting proxies, and count duplicate and lost writes."""
     audit = Audit(operations, identities)
     async with contextlib.AsyncExitStack() as stack:
         proxies = [
@@ -140,7 +138,7 @@ async def audit_endpoints(
 
 
 def run(operations: int, *, identities: bool, seed: int) -> Audit:
-    """Run the audit on a private cluster of three processes."""
+    """Run the exactly-once test on a temporary three-node cluster."""
     with tempfile.TemporaryDirectory(prefix="kvraft-effects-") as name:
         cluster = local_cluster.describe(Path(name), 3, free_base_port(3, PORT_STEP))
         try:

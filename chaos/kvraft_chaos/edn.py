@@ -87,7 +87,7 @@ def values(text: str) -> Iterator[Any]:
 
 
 def _closed(collection: _Collection, token: re.Match[str]) -> Any:
-    """Return the value of a collection that ends with this bracket."""
+    """Convert a finished EDN collection to a list or dictionary, checking its closing bracket."""
     if _CLOSES.get(collection.bracket) != token[0]:
         raise EdnError(f"{token[0]} has no matching opening bracket", token.string, token.start())
     items = collection.items

@@ -45,7 +45,7 @@ DIAL_SECONDS = 2.0
 
 
 class FaultProxy(ObservedCluster):
-    """A `Target` that can inject faults only into client links, and cannot control the nodes."""
+    """A fault injection target that controls only the connections from clients, not the nodes."""
 
     def __init__(self, proxies: Proxies, addresses: dict[str, str]) -> None:
         """`addresses` maps each node name to the node's real address."""
@@ -77,7 +77,7 @@ class FaultProxy(ObservedCluster):
     def close(self) -> None:
         """Delete this object's proxies, and with them all faults, from the Toxiproxy server."""
         self.stop_observing()
-        for name in self.names:  # also needed if `open` created only some of the proxies
+        for name in self.names:  # try every node, as startup may have created only some proxies
             with contextlib.suppress(ToxiproxyError):
                 self.server.delete(self.link(client_link(name)))
         self._listening = {}
@@ -148,7 +148,10 @@ def _check_reachable(endpoints: Sequence[str]) -> None:
 def _call_proxies(
     addresses: dict[str, str], faults: CallFaults, seed: int
 ) -> Iterator[dict[str, str]]:
-    """Run a `CallProxy` for each node on a separate event loop, and yield the proxy addresses."""
+    """Start a gRPC proxy that drops responses and duplicates requests in front of each node.
+
+    Yields the proxy addresses. The proxies run on their own event loop.
+    """
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="call-proxies", daemon=True)
     thread.start()
@@ -183,7 +186,9 @@ EVERY_MS = 2_000
 
 
 def to_clients(fault: type[Fault]) -> Mapping[str, Argument]:
-    """Return the fault's arguments, with `where` limited to client links."""
+    """Return the fault's argument types, restricted so that it can affect only client
+    connections.
+    """
     return {**fault.takes, "where": CLIENTS}
 
 
@@ -297,7 +302,7 @@ def random_plan(faults: Sequence[str], seed: str, duration_ms: int, names: tuple
 
 HELP = "FAULT [NODE] [NAME=VALUE ...] | heal [NUMBER] | list | help | quit"
 TICK_SECONDS = 0.3
-"""Interval between ticks of a flapping fault, and between checks for a stop request."""
+"""Interval at which a flapping link toggles, and at which the proxy checks whether to stop."""
 
 
 class CommandError(Exception):
@@ -305,7 +310,9 @@ class CommandError(Exception):
 
 
 class ManualFaults:
-    """Starts and heals faults on command; faults are numbered."""
+    """Starts and heals faults as the user types commands. Each fault gets a number for healing
+    it.
+    """
 
     def __init__(self, front: FaultProxy, say: Callable[[str], None]) -> None:
         self._front, self._say = front, say
@@ -397,7 +404,7 @@ def execute_lines(
 
 
 def _lines(source: int, stop: threading.Event) -> Iterator[str | None]:
-    """Yield each input line as it arrives, and None after each `TICK_SECONDS` without input."""
+    """Yield each input line as it arrives, and yield None periodically while there is no input."""
     rest = b""
     while not stop.is_set():
         ready, _, _ = select.select([source], [], [], TICK_SECONDS)
@@ -416,7 +423,9 @@ def _lines(source: int, stop: threading.Event) -> Iterator[str | None]:
 
 
 ROUND_MS = 60_000
-"""Duration of each random plan. A new plan is derived from the seed and the round number."""
+"""Duration of one round of random faults. Each round's faults are derived from the seed and the
+round number.
+"""
 PORTS_MAX = 65_535
 
 

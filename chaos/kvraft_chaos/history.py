@@ -53,12 +53,12 @@ class Event:
 
     @property
     def error_type(self) -> str:
-        """The exception type in `error`, which chaos runs record as `TYPE: message`."""
+        """The name of the exception type, taken from an error text of the form `TYPE: message`."""
         return (self.error or "").partition(":")[0]
 
 
 class JepsenEvent(Event):
-    """An event from one of Jepsen's files, to which the rules in `checkers.knossos` apply."""
+    """An event read from a Jepsen history file. Such events are checked by Jepsen's conventions."""
 
     __slots__ = ()
 
@@ -103,11 +103,14 @@ class Recorder:
 
     @property
     def is_nearly_full(self) -> bool:
-        """Whether the history is 99 % full. The remaining space is reserved for the final reads."""
+        """Whether the history has reached 99 % of its size limit.
+
+        The rest is reserved for the reads that verify the data at the end of a run.
+        """
         return len(self.events) >= self._max_events - self._max_events // 100
 
     def process(self) -> int:
-        """Return a new process number."""
+        """Return a new process number, which identifies one sequential client in the history."""
         with self._lock:
             self._processes += 1
             return self._processes - 1
@@ -236,7 +239,7 @@ NUMBERS = {
     "time_ns": "nanoseconds of one monotonic clock",
     "process": "one for each thread or task",
 }
-"""The integer fields of an event, with the explanation that error messages give."""
+"""The integer fields of an event, each with a description for use in error messages."""
 
 
 def _event(given: Any, where: str, *, expected_index: int) -> Event:

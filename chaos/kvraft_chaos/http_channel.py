@@ -94,7 +94,7 @@ class _Head:
 
 
 class HttpNodes:
-    """A channel factory for one client, which is called with the HTTP address of each node."""
+    """Creates the HTTP channels of one client. Call the object with a node's HTTP address."""
 
     def __init__(self) -> None:
         self._compared: set[bytes] = set()
@@ -105,7 +105,7 @@ class HttpNodes:
 
 
 class _HttpCall(AioCall):
-    """A call whose responses come from a generator."""
+    """Emulates a gRPC call over HTTP. An async generator produces the response messages."""
 
     def __init__(
         self, answers: Answers, timeout_s: float | None, encode: Codec, decode: Codec
@@ -131,7 +131,7 @@ class _HttpCall(AioCall):
         self.ended(end)
 
     def send(self, message: Any) -> None:
-        """Do nothing, because the only request was passed when the call was created."""
+        """Do nothing, because an HTTP call sends its only request when the call is created."""
 
     def cancel(self) -> bool:
         """Cancel the call from the client's side."""
@@ -147,8 +147,10 @@ class HttpChannel:
 
     def __init__(self, address: str, compared: set[bytes]) -> None:
         """`compared` holds the idempotency keys of compare-and-set calls that have no response yet.
-        The store records these calls as conditional puts, so their resolved outcomes need
-        conversion.
+
+        Over HTTP, a compare-and-set is sent as a conditional put. If the client later asks for the
+        outcome of such a call, the stored put response must be converted to a compare-and-set
+        response.
         """
         self._address, self._compared = address, compared
         self._idle: list[_Connection] = []
@@ -161,7 +163,7 @@ class HttpChannel:
         return state.READY if self._is_up else state.IDLE
 
     def unary_unary(self, path: str, encode: Codec, decode: Codec) -> Callable[..., _HttpCall]:
-        """Return a function that starts calls of a method."""
+        """Return a function that calls the gRPC method at `path` over HTTP."""
 
         def begin(
             request: Any = None, timeout: float | None = None, metadata: None = None
@@ -196,8 +198,9 @@ class HttpChannel:
         yield await self._answer(path, given, wait)
 
     def _answer(self, path: str, given: Any, wait: str) -> Coroutine[Any, Any, Message]:
-        """Send a request to the key's own URL if that can express it, or else
-        to the method's path.
+        """Send a request to the REST URL of its key, if that URL supports all the request's fields.
+
+        Otherwise post the request as JSON to the path of its gRPC method.
         """
         said = {field.name for field, _ in given.ListFields()}
         match given:
@@ -310,9 +313,9 @@ class HttpChannel:
     async def _ask(
         self, method: str, target: str, body: bytes = b"", headers: Headers = (), but: int = 0
     ) -> tuple[_Head, bytes]:
-        """Send a request and return the response.
+        """Send an HTTP request and return the response.
 
-        Raise CallFailed unless its status is 2xx or `but`.
+        Raises CallFailed for any status other than 2xx and the additional status given in `but`.
         """
         async with self._connection() as connection:
             head = await connection.ask(self._request(method, target, body, headers), body)
@@ -364,7 +367,7 @@ def _entry(key: bytes, value: bytes, revision: int) -> kv_pb2.Entry:
 
 
 def _entry_of(found: dict[str, Any]) -> kv_pb2.Entry:
-    """Convert a JSON entry to protobuf. The store omits the value if it was too large to keep."""
+    """Convert a JSON entry to protobuf. A response replayed for a retry may lack a large value."""
     entry = _entry(found["key"].encode(), found.get("value", "").encode(), found["mod_revision"])
     entry.value_omitted = "value" not in found
     return entry

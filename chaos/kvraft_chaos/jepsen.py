@@ -14,8 +14,8 @@ from kvraft_chaos import edn
 
 _PREAMBLE = r"\A(?:[\s,\[(]|;.*|\#_)*+"
 _EDN = re.compile(_PREAMBLE + r"(?:\#[\w./-]+\s*)?\{[\s,]*[:;]")
-"""Matches the start of `history.edn`: a map with keywords, possibly after
-comments or in a vector.
+"""Matches the start of a Jepsen `history.edn` file. The file starts with an EDN map, which may
+follow comments or be inside a vector.
 """
 _JSON = re.compile(r'\s*\[?\s*\{\s*"')
 _MARKS = re.compile(r"\A[\s\[(]*;|:(?:invoke|ok|fail|info)\s+:|\bjepsen[. ]")
@@ -23,8 +23,8 @@ _MARKS = re.compile(r"\A[\s\[(]*;|:(?:invoke|ok|fail|info)\s+:|\bjepsen[. ]")
 _LINE = re.compile(
     r"(?<!\S)(?P<process>\S+)\s+:(?P<type>invoke|ok|fail|info)\s+:(?P<f>\S+)\s*(?P<rest>.*)"
 )
-"""Matches an event in `history.txt` or a log.
-`rest` is the EDN value, followed by any error text.
+"""Matches an event line in Jepsen's `history.txt` or log output. The group `rest` captures the EDN
+value and any error text after it.
 """
 _TYPES = ("invoke", "ok", "fail", "info")
 _NAMES = {"read": "get", "write": "put", "cas": "cas", "acquire": "acquire", "release": "release"}
@@ -34,7 +34,7 @@ _SHOWN = 60
 
 
 class JepsenError(ValueError):
-    """The history cannot be read; the message says why."""
+    """The file cannot be read as a Jepsen history."""
 
 
 class Step(NamedTuple):
@@ -104,9 +104,9 @@ def _from_edn(text: str) -> Iterator[_Event]:
 
 
 def _from_lines(text: str) -> Iterator[_Event]:
-    """Yield the events of `history.txt` or of a log.
+    """Yield the events in Jepsen's `history.txt` or log output.
 
-    Other lines are skipped: they are log messages, or continue an error of several lines.
+    Ordinary log messages and the continuation lines of error messages are skipped.
     """
     in_error = False
     for number, line in enumerate(text.split("\n"), 1):
@@ -155,9 +155,10 @@ def _is_client(process: Any, f: str) -> bool:
 
 
 def _shows_independent_keys(event: _Event) -> bool:
-    """Whether the event proves that `jepsen.independent` wrapped each value as `[key value]`.
+    """Whether the event shows that the history has multiple keys, with values as `[key value]`.
 
-    A write cannot prove this, because the written value itself could be a pair.
+    Jepsen's `independent` module produces such pairs. A write is no evidence, because the written
+    value itself could be a pair.
     """
     if event.type != "invoke" or not isinstance(event.value, list):
         return False
@@ -167,9 +168,9 @@ def _shows_independent_keys(event: _Event) -> bool:
 
 
 def _unwrap(events: Sequence[_Event]) -> None:
-    """Split each `[key value]` pair.
+    """Split each event's `[key value]` pair into the event's key and value.
 
-    Only invocations and successful reads must have such a pair.
+    The pair is required in invocations and successful reads, and optional in other events.
     """
     for event in events:
         is_needed = event.type == "invoke" or (event.type, event.f) == ("ok", "read")
@@ -182,7 +183,11 @@ def _unwrap(events: Sequence[_Event]) -> None:
 
 
 def _complete(events: Sequence[_Event]) -> None:
-    """Copy each invocation's key to its completion, and a write's value back to its invocation."""
+    """Fill in the fields that Jepsen records in only one event of an operation.
+
+    The key is copied from the invocation to the completion. A write's value is copied the other
+    way.
+    """
     invocations: dict[int, _Event] = {}
     for event in events:
         if event.type == "invoke":

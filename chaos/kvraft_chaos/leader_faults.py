@@ -43,7 +43,10 @@ def recorded(  # noqa: PLR0917  (the arguments mirror the fields of an event)
     node: str,
     call: Callable[[], Any],
 ) -> tuple[Any, NodeError | None]:
-    """Record a call with its completion; return the result, or the error."""
+    """Make a call, and record its invocation and completion in the history.
+
+    Returns (result, None) on success, or (None, error) on failure.
+    """
     recorder.record(process, "invoke", f, key=key, value=argument, node=node)
     try:
         result = call()
@@ -56,9 +59,10 @@ def recorded(  # noqa: PLR0917  (the arguments mirror the fields of an event)
 
 
 class RegisterWorkload:
-    """Runs register clients in threads until its `with` block exits.
+    """Runs clients that read and write a few shared keys, until the `with` block exits.
 
-    Each client uses one node, so the clients of a healthy node never wait for a partitioned node.
+    Each client has its own thread and uses only one node, so the clients of a healthy node never
+    wait for a partitioned node.
     """
 
     def __init__(
@@ -154,20 +158,22 @@ Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 
 HEALTHY_SECONDS = 0.3
-"""Seconds of work before and after each fault."""
+"""Time for which the workload runs before and after each fault."""
 ELECTION_SECONDS = 5.0
 
 Work = Callable[[AsyncClient, int, asyncio.Event], Awaitable[None]]
 """A worker function. It receives its client, its number and an event that tells it to stop."""
 Naive = Callable[[AsyncClient, int, asyncio.Barrier], Awaitable[None]]
-"""A naive worker function. All workers wait at the barrier between reading and writing, so that the
-race occurs regardless of timing.
+"""A worker function that uses no concurrency control. All workers wait at a barrier between reading
+and writing, so that their race occurs regardless of timing.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """The leader that was partitioned, the leader that was killed, and each phase's duration."""
+    """A record of the injected faults: the partitioned node, the killed node, and phase
+    durations.
+    """
 
     cut_off: str
     killed: str
@@ -192,7 +198,8 @@ async def until_answered(
 async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Faults:
     """Run the workers while the leader is partitioned, and then while the next leader is killed.
 
-    The killed node is still restarting when this function returns. Worker errors are raised.
+    The killed node is still restarting when this function returns. If a worker fails, this function
+    raises its error.
     """
     endpoints = endpoints_of(cluster)
     stop = asyncio.Event()
@@ -210,14 +217,14 @@ async def under_faults(cluster: ChaosCluster, work: Work, workers: int) -> Fault
 
 
 async def undisturbed(cluster: ChaosCluster, work: Naive, workers: int) -> None:
-    """Run naive workers to completion without faults, as a negative control."""
+    """Run workers that use no concurrency control, to show that they race even without faults."""
     barrier = asyncio.Barrier(workers)
     async with AsyncClient(endpoints_of(cluster)) as client:
         await asyncio.gather(*(work(client, each, barrier) for each in range(workers)))
 
 
 async def values(client: AsyncClient, prefix: str) -> dict[str, str]:
-    """Return the values under a prefix, by key without the prefix."""
+    """Return the keys and values under a prefix, with the prefix removed from each key."""
     entries = client.list(prefix)
     return {each.key.decode().removeprefix(prefix): each.value.decode() async for each in entries}
 

@@ -27,8 +27,8 @@ EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 EPHEMERAL_LOW = 32_768
 """The first ephemeral port by Linux's default, used if the kernel setting cannot be read."""
 BLOCK = 256
-"""Number of ports that each process reserves. Without the reservation, another run on this machine
-could take the ports of a node while that node is down.
+"""Number of TCP ports that each test process reserves. Without the reservation, another run on this
+machine could take the ports of a node while that node is down.
 """
 
 
@@ -55,8 +55,9 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
 
 
 def free_base_port(nodes: int, step: int, host: str = "127.0.0.1") -> int:
-    """Return a base port from which each node has two consecutive free ports,
-    `step` ports apart.
+    """Return a base port for a cluster in which each node needs two consecutive free ports.
+
+    Node `i` uses the port `base + i * step` and the one after it.
     """
     block = _block()
     for _ in range(BLOCK):
@@ -80,7 +81,9 @@ class _Block:
         self._used = 0
 
     def next(self, count: int = 1) -> int:
-        """Return the first of `count` consecutive ports, cycling through the range."""
+        """Allocate `count` consecutive ports and return the first. Wrap around at the range's
+        end.
+        """
         if count > BLOCK:
             raise OSError(f"cannot allocate {count} consecutive ports: the limit is {BLOCK}")
         if self._used + count > BLOCK:
@@ -96,20 +99,20 @@ def _block() -> _Block:
     except OSError:
         high = EPHEMERAL_LOW
     if high < LOWEST + BLOCK:
-        # almost all ports are ephemeral on this machine, so overlap is unavoidable
+        # The ephemeral range covers almost all ports on this machine, so it cannot be avoided.
         high = EPHEMERAL_LOW
     firsts = range(LOWEST, high - BLOCK + 1, BLOCK)
     for first in random.sample(firsts, len(firsts)):
         name = socket.socket(socket.AF_UNIX)
         try:
-            # The reservation is an abstract socket, which is released when the process exits
-            # (unix(7)).
+            # Reserve the port range by binding an abstract Unix socket, which the kernel releases
+            # when the process exits (see unix(7)).
             name.bind(f"\0kvraft-ports-{first}")
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 name.close()
-                # Another process has this block. Any other error means that the system has no
-                # abstract sockets, and the block is then used without a reservation.
+                # Another process has reserved this port range. Any other error means that the
+                # system has no abstract sockets, and the range is then used without a reservation.
                 continue
         atexit.register(name.close)
         return _Block(first, name)
@@ -130,7 +133,7 @@ def wait_until(
 ) -> float:
     """Poll until a condition is true, and return the elapsed seconds.
 
-    Raise TimeoutError if it is not.
+    Raises TimeoutError if the condition is still false after `within_s` seconds.
     """
     start = now()
     while not condition():
@@ -141,7 +144,8 @@ def wait_until(
 
 
 # -- Signals set an event instead of raising an exception
-# An exception in the middle of startup or cleanup could leave child processes running.
+# Stop signals must not raise an exception, because an exception in the middle of startup or cleanup
+# could leave child processes running.
 
 
 STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -149,9 +153,9 @@ STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 @contextlib.contextmanager
 def signals_noted() -> Iterator[threading.Event]:
-    """Yield an event that SIGINT, SIGTERM and SIGHUP set.
+    """Yield an event that is set when the process receives SIGINT, SIGTERM or SIGHUP.
 
-    Only the main thread can install handlers.
+    Outside the main thread the event is never set, because Python cannot install handlers there.
     """
     told_to_stop = threading.Event()
     if threading.current_thread() is not threading.main_thread():
@@ -170,9 +174,9 @@ def signals_noted() -> Iterator[threading.Event]:
 
 
 # -- The reaper, which cleans up after a run that was killed
-# The reaper is a separate process, so that the nodes can run unmodified. It reads process IDs from
-# a pipe. When the run exits and the pipe closes, the reaper kills those processes and deletes the
-# temporary directories.
+# The reaper is a helper process that cleans up if a test run is killed. It reads the IDs of the
+# run's child processes from a pipe. When the run exits and the pipe closes, the reaper kills those
+# processes and deletes the temporary directories. The nodes need no modification for this.
 
 
 CLOSED = "closed"
@@ -189,22 +193,21 @@ class ProcessReaper:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                start_new_session=True,  # the reaper must survive Ctrl-C
+                start_new_session=True,  # the cleanup helper must survive Ctrl-C
                 text=True,
             )
 
     def watch(self, pid: int) -> None:
-        """Register a process to kill."""
+        """Register a child process to be killed if this process dies."""
         self._tell(str(pid))
 
     def watch_folder(self, folder: Path) -> None:
-        """Register a directory to delete."""
+        """Register a directory to be deleted if this process dies."""
         self._tell(str(folder.absolute()))
 
     def close(self) -> None:
-        """Stop the reaper after the run has cleaned up.
-
-        The registered directories are not deleted.
+        """Stop the cleanup helper at a normal shutdown. It then keeps the registered
+        directories.
         """
         self._tell(CLOSED)
         if self._process is not None:
@@ -212,14 +215,15 @@ class ProcessReaper:
 
     def _tell(self, line: str) -> None:
         if self._process is not None and self._process.stdin is not None:
-            with contextlib.suppress(BrokenPipeError):  # the reaper was killed
+            with contextlib.suppress(BrokenPipeError):  # the cleanup helper was killed
                 print(line, file=self._process.stdin, flush=True)
 
 
 def reap(lines: Iterable[str]) -> None:
-    """Read process IDs and directories until the pipe closes, then kill and delete them.
+    """Read process IDs and directory paths until the pipe closes.
 
-    Processes are tracked by pidfd, because a process ID may be reused.
+    Then kill the processes and delete the directories. Processes are tracked by pidfd, because a
+    process ID may be reused.
     """
     watched: list[int] = []
     folders: list[str] = []

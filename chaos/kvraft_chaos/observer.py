@@ -24,15 +24,16 @@ from kvraft_client.policy.retry import Effect, Failure, Outcome
 from kvraft_client.replies import failure_from
 
 # -- Blocking calls to one node, with a single attempt each
-# `kvraft_client` follows the leader and retries, so it cannot be used where a history must record
-# which node sent each response.
+# The regular client library redirects to the leader and retries. It therefore cannot be used where
+# a history must record which node sent each response.
 
 
 CHANNEL_OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),  # give each client its own connection
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 200),  # reconnect quickly after a link is healed
-    # This option is also the connect timeout, for which 100 ms is too short on a busy machine.
+    ("grpc.max_reconnect_backoff_ms", 200),  # reconnect quickly after a network fault
+    # gRPC also uses the minimum backoff as its connect timeout, and 100 ms is too short for that on
+    # a busy machine.
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.enable_http_proxy", 0),
 )
@@ -70,7 +71,7 @@ class NodeClient:
         self._channel = access.channel(endpoint, CHANNEL_OPTIONS)
 
     def get(self, key: str, timeout_s: float) -> dict[str, Any]:
-        """Read a key linearizably; return it in the register model's format."""
+        """Read a key linearizably, and return its value and revision as a dictionary."""
         answer = self._unary(rpc.GET, kv_pb2.GetRequest(key=key.encode()), timeout_s)
         return entry_json(answer.entry if answer.HasField("entry") else None)
 
@@ -80,7 +81,7 @@ class NodeClient:
         return {"mod_revision": answer.entry.mod_revision}
 
     def cas(self, key: str, value: str, expect: dict[str, Any], timeout_s: float) -> dict[str, Any]:
-        """Compare and set; `expect` is in the register model's format."""
+        """Compare and set a key. `expect` may contain `absent`, `value` and `mod_revision`."""
         wanted = dict(expect)
         if "value" in wanted:
             wanted["value"] = wanted["value"].encode()
@@ -128,7 +129,10 @@ class NodeClient:
         )
 
     def state_hashes(self, timeout_s: float) -> tuple[dict[str, str], list[str]]:
-        """Return each node's state hash at one log index, and the nodes that did not respond."""
+        """Return each node's state hash, and a list of the nodes that did not respond.
+
+        All hashes are computed at the same log index.
+        """
         answer = self._unary(rpc.STATE_HASH, cluster_pb2.StateHashRequest(), timeout_s)
         return {each.node: each.digest for each in answer.hashes}, list(answer.missing)
 
@@ -157,7 +161,7 @@ class NodeClient:
 
 
 def entry_json(entry: Any) -> dict[str, Any]:
-    """Return an entry as the register model's `value` and `mod_revision`."""
+    """Convert an entry to the dictionary of value and revision that a history records."""
     if entry is None:
         return {"value": None}
     return {"value": entry.value.decode(), "mod_revision": entry.mod_revision}
@@ -169,21 +173,27 @@ def entry_json(entry: Any) -> dict[str, Any]:
 READY_SECONDS = 60.0
 """Timeout for all started nodes to find a leader, which takes a second on an idle machine."""
 STATUS_SECONDS = 0.5
-"""Timeout of a status request. It needs no quorum, so a slower node is paused or unreachable."""
+"""Timeout of a status request. The request needs no quorum, so a node that takes longer is assumed
+to be paused or unreachable.
+"""
 ASKING_SECONDS = 1.0
-"""Timeout of a leadership transfer or snapshot request. No fault is shorter than this."""
+"""Timeout of a leadership transfer or snapshot request that is injected as a fault. It equals the
+minimum fault duration, so the request does not outlast its fault.
+"""
 
 
 class ClusterError(Exception):
-    """A node exited unexpectedly or is in the wrong state. The message may end with log lines."""
+    """A node exited unexpectedly or is in an unexpected state. The message may quote its log
+    file.
+    """
 
 
 class ObservedCluster(Target):
-    """Base class of clusters of real nodes."""
+    """Base class of clusters that consist of real node processes, as opposed to simulated nodes."""
 
     operated_at: str | None = None
-    """The addresses of an external cluster, whose logs are unavailable.
-    None for a local cluster.
+    """The node addresses if the cluster was started by someone else, or None for a local
+    cluster.
     """
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -197,11 +207,14 @@ class ObservedCluster(Target):
         """Return the proxied address at which clients reach the node."""
 
     def grpc_endpoint(self, name: str) -> str:
-        """Return a node's gRPC address, which is proxied unless the client link carries HTTP."""
+        """Return the address for gRPC calls to a node.
+
+        This is the proxy's address, or the node's own address if the proxy carries HTTP.
+        """
         return self.endpoint(name)
 
     def client(self, name: str) -> NodeClient:
-        """Open a new gRPC connection to a node, at the address from `grpc_endpoint`."""
+        """Open a new gRPC connection to a node, through the node's proxy if that carries gRPC."""
         return NodeClient(name, self.grpc_endpoint(name), self.access)
 
     @abstractmethod
@@ -244,7 +257,7 @@ class ObservedCluster(Target):
 
         def ask() -> None:
             with (
-                suppress(KvraftError),  # any call may fail during a fault
+                suppress(KvraftError),  # other active faults may make the call fail
                 self.access.client(endpoints, timeout=ASKING_SECONDS, sessions=False) as client,
             ):
                 call(client)
@@ -286,7 +299,10 @@ class ObservedCluster(Target):
         return self.wait(agreed, within_s, "all nodes follow one leader")
 
     def wait(self, condition: Callable[[], bool], within_s: float, what: str) -> float:
-        """Like `wait_until`, but raise ClusterError with the last log lines of every node."""
+        """Poll until a condition is true, and return the elapsed seconds.
+
+        On a timeout, raises ClusterError with the last log lines of every node.
+        """
         try:
             return wait_until(condition, within_s, what)
         except TimeoutError as error:
@@ -305,7 +321,9 @@ def _save(client: Client) -> None:
 
 
 EVERY_SECONDS = 0.05
-"""Status polling interval: a tenth of the shortest election timeout, to observe every leader."""
+"""Interval between status polls. It is a tenth of the shortest election timeout, so that even
+short-lived leaders are observed.
+"""
 TIMEOUT_SECONDS = 0.5
 
 
@@ -321,8 +339,9 @@ class Observer:
     ) -> None:
         """Create an observer with two callbacks.
 
-        `on_leader` is called for each new leader. `on_presence` is called when a node starts or
-        stops responding as a full member.
+        `on_leader` is called for each new leader. `on_presence` is called when a node becomes
+        available or unavailable. A node is available if it responds and is not rejoining after data
+        loss.
         """
         self.facts: list[LeaderFact] = []
         self._on_leader, self._on_presence = on_leader, on_presence

@@ -37,7 +37,9 @@ from kvraft_client import Client, KvraftError, NodeStatus
 
 
 UNDONE_BY = {"kill": "start", "pause": "resume", "cut": "join"}
-"""Maps each action to the action that undoes it. `cut` blocks traffic from {peer} to {node}."""
+"""Maps each `--on` action to the action that undoes it. The action `cut` blocks the traffic from
+one node to another, and `join` restores it.
+"""
 ACTIONS = (*UNDONE_BY, *UNDONE_BY.values())
 WORDS = ("node", "host", "peer", "peer_host")
 COMMAND_SECONDS = 30.0
@@ -47,9 +49,10 @@ PLAIN_NAME = re.compile(r"[\w.-]+")
 
 
 class Commands:
-    """The operator's command for each action, with `{node}`, `{host}`, `{peer}` and `{peer_host}`.
+    """The commands that an operator supplies to kill, pause and partition external nodes.
 
-    Commands are split into words like shell commands, but are not run by a shell.
+    A command may contain the placeholders `{node}`, `{host}`, `{peer}` and `{peer_host}`. It is
+    split into words by shell rules, but is not run by a shell.
     """
 
     def __init__(self, given: Sequence[str]) -> None:
@@ -79,9 +82,9 @@ class Commands:
         return action in self._words
 
     def run(self, action: str, values: Mapping[str, str]) -> None:
-        """Run the command of an action.
+        """Run the operator's command for an action such as `kill`.
 
-        If it fails, raise ClusterError with its last output line.
+        If the command fails, raises ClusterError with the last line of its output.
         """
         if action not in self._words:
             raise Unsupported(f"there is no --on {action}")
@@ -108,7 +111,9 @@ class Commands:
             raise ClusterError(text)
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
-        """Substitute the values into each word separately, so that no value is split into words."""
+        """Fill in the command's placeholders word by word, so that a value stays a single
+        argument.
+        """
         try:
             return [_Fill().vformat(word, (), values) for word in self._words[action]]
         except (KeyError, IndexError, ValueError) as error:
@@ -144,11 +149,13 @@ BY_COMMAND = {
     "pause": ("pause",),
     "cut": ("halves", "isolate-leader", "isolate-follower", "one-way", "bridge", "ring"),
 }
-"""The faults that each action enables. Rapid faults are left out, as commands can be slow."""
+"""The faults that become possible with each operator command. Faults that repeat an action rapidly
+are excluded, because the commands may be slow.
+"""
 
 
 def possible(commands: Commands) -> dict[str, type[Fault]]:
-    """Return the faults that these commands enable, and the faults that need no command."""
+    """Return the faults that are possible on an external cluster with the operator's commands."""
     names = [*ALWAYS]
     for action, faults in BY_COMMAND.items():
         names += faults if action in commands else ()
@@ -159,7 +166,10 @@ def possible(commands: Commands) -> dict[str, type[Fault]]:
 
 
 class ExternalLinks:
-    """Implements `Links` with proxies for client links and operator commands for peer links."""
+    """Injects network faults into an external cluster.
+
+    Client connections are disrupted by proxies, and peer connections by the operator's commands.
+    """
 
     def __init__(self, proxies: Proxies, cluster: "ExternalCluster") -> None:
         self._proxies, self._cluster = proxies, cluster
@@ -195,7 +205,7 @@ class ExternalLinks:
             self._proxies.remove_toxic(name, toxic)
             return
         last = [*self._toxics[name]] == [toxic]
-        if last:  # run the command first, so that `join_all` retries it if it fails
+        if last:  # keep the record until the command succeeds, so that cleanup can retry it
             self._cluster.act("join", *reversed(self._between[name]))
         del self._toxics[name][toxic]
 
@@ -229,11 +239,11 @@ class ExternalCluster(FaultProxy):
         self._paused: set[str] = set()
 
     def possible(self) -> dict[str, type[Fault]]:
-        """Return the faults that the operator's commands enable, and those that need no command."""
+        """Return the faults that are possible on this cluster with the operator's commands."""
         return possible(self._commands)
 
     def act(self, action: str, node: str, peer: str = "") -> None:
-        """Run the operator's command for an action."""
+        """Run the operator's command that performs an action, such as `kill`, on a node."""
         values = {"node": node, "host": self.host(node)}
         values |= {"peer": peer, "peer_host": self.host(peer) if peer else ""}
         self._commands.run(action, values)
@@ -318,7 +328,7 @@ def operated(
 
 
 def names_of(endpoints: Sequence[str], access: Access) -> dict[str, str]:
-    """Map the name that each node reports to its address.
+    """Ask each endpoint for its node name, and return a mapping from name to address.
 
     Raises RunError unless the endpoints are all the nodes of one healthy cluster.
     """

@@ -18,15 +18,17 @@ from kvraft_chaos.machine import ProcessReaper, free_ports, wait_until
 from kvraft_chaos.toxiproxy.server import EmbeddedToxiproxy
 
 # -- Controlling a Toxiproxy server through toxiproxy-python
-# Only the library's `APIConsumer` is used, because its `Toxiproxy` and `Proxy` classes share one
-# server address per process, set no timeout, and ignore status 500. Each `Proxies` instance has its
-# own consumer class, sets a timeout, checks every response, and ignores HTTP_PROXY.
+# This module uses only the low-level `APIConsumer` class of toxiproxy-python. The library's
+# high-level classes share one server address per process, set no timeout, and ignore HTTP status
+# 500. The wrapper below has a server address per instance, sets a timeout, checks every response,
+# and ignores HTTP_PROXY.
 
 
 REQUEST_SECONDS = 5.0
-"""Timeout of a control request, which normally takes milliseconds. The real server hangs when a
-toxic is removed while its receiver is not reading (Toxiproxy #558), so resume paused nodes before
-healing their links.
+"""Timeout of a Toxiproxy API request, which normally takes milliseconds.
+
+Toxiproxy hangs if a toxic is removed while the receiving process is not reading (Toxiproxy issue
+558). Paused nodes must therefore be resumed before their network faults are removed.
 """
 
 STREAMS: tuple[Literal["upstream"], Literal["downstream"]] = ("upstream", "downstream")
@@ -38,7 +40,7 @@ class ToxiproxyError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ProxySpec:
-    """One link: connections to `listen` are forwarded to `upstream`."""
+    """The definition of one proxy, which forwards connections from `listen` to `upstream`."""
 
     name: str
     listen: str
@@ -54,10 +56,7 @@ class ProxySpec:
 
 
 class Proxies:
-    """Controls the proxies and toxics of one Toxiproxy server.
-
-    It blocks, and is not thread-safe.
-    """
+    """A blocking client for the API of one Toxiproxy server. It is not thread-safe."""
 
     def __init__(self, url: str, timeout_s: float = REQUEST_SECONDS) -> None:
         address = urlsplit(url)
@@ -101,9 +100,9 @@ class Proxies:
         toxicity: float = 1.0,
         toxic: str | None = None,
     ) -> None:
-        """Add a toxic to a proxy, or update the toxic if it exists.
+        """Add a toxic (a Toxiproxy network fault) to a proxy, or update it if it already exists.
 
-        The toxic's name is `toxic`, or `<type>_<stream>` by default.
+        The parameter `toxic` gives its name, which defaults to `<type>_<stream>`.
         """
         toxic = toxic or f"{toxic_type}_{stream}"
         body = {"attributes": dict(attributes), "toxicity": toxicity}
@@ -126,14 +125,14 @@ class Proxies:
                 self.add_toxic(name, "timeout", stream, {"timeout": 0})
 
     def cut_reset(self, *names: str) -> None:
-        """Close all connections and refuse new ones, which the other side notices at once."""
+        """Close all connections and refuse new ones, so that both sides notice the fault at
+        once.
+        """
         for name in names:
             self.set_enabled(name, enabled=False)
 
     def latency(self, *names: str, latency_ms: int, jitter_ms: int = 0) -> None:
-        """Delay the data that the connecting side sends, by the latency plus
-        or minus the jitter.
-        """
+        """Delay the data from the connecting side by `latency_ms`, plus or minus `jitter_ms`."""
         for name in names:
             self.add_toxic(
                 name, "latency", "upstream", {"latency": latency_ms, "jitter": jitter_ms}
@@ -232,10 +231,11 @@ def embedded_server(seed: int = 1) -> Iterator[Proxies]:
 
 @contextlib.contextmanager
 def found_server(environment: Mapping[str, str], *directories: Path) -> Iterator[Proxies]:
-    """Yield a Toxiproxy server: the one at TOXIPROXY_URL, an installed one, or the embedded one.
+    """Yield a client for a Toxiproxy server, starting the server if necessary.
 
-    If the server at TOXIPROXY_URL is unreachable, this fails without falling back.
-    TOXIPROXY_URL=embedded selects the embedded server even if a binary is installed.
+    If TOXIPROXY_URL is set, that server is used, and it is an error if it is unreachable. Otherwise
+    an installed Toxiproxy binary is started or, if there is none, the built-in Python replacement.
+    TOXIPROXY_URL=embedded selects the replacement even if a binary is installed.
     """
     url = environment.get("TOXIPROXY_URL")
     if url == "embedded":

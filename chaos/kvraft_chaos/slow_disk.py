@@ -19,7 +19,7 @@ Arguments = ParamSpec("Arguments")
 
 
 def delay_s(control: Path) -> float:
-    """Return the delay in the control file in seconds, or 0 if the file cannot be read."""
+    """Read the configured fsync delay from a file. Return it in seconds, or 0 if reading fails."""
     try:
         text = control.read_text(encoding="ascii").strip()
     except OSError:
@@ -28,8 +28,9 @@ def delay_s(control: Path) -> float:
 
 
 def slowed(sync: Callable[Arguments, None], control: Path) -> Callable[Arguments, None]:
-    """Wrap an fsync function so that it first waits for the delay in the control file."""
-    never = threading.Event()  # time.sleep fails under some versions of libfaketime
+    """Wrap an fsync function so that each call first waits for the currently configured delay."""
+    # used for waiting, as time.sleep fails with some libfaketime versions
+    never = threading.Event()
 
     def slow(*given: Arguments.args, **named: Arguments.kwargs) -> None:
         wait_s = delay_s(control)
@@ -41,7 +42,7 @@ def slowed(sync: Callable[Arguments, None], control: Path) -> Callable[Arguments
 
 
 def slow_down() -> None:
-    """Slow down this process's fsyncs, if the environment names a file."""
+    """Delay this process's fsync calls, if KVRAFT_CHAOS_DISK names a file that holds the delay."""
     named = os.environ.get(CONTROL)
     if named:
         control = Path(named)

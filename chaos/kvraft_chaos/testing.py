@@ -197,13 +197,15 @@ class History:
             HistoryError: The history is full, or was created by another operating system process.
             TypeError: JSON cannot represent the type of the argument.
         """
-        # a forked process would append only to its own copy of the history
+        # Reject a forked child process, whose events would go only to its own copy of the history.
         if os.getpid() != self._pid:
             raise HistoryError("a forked process cannot add to its parent's history: use threads")
         caller, value = _caller(), _json(argument)
         with self._lock:
             process = self._processes.get(caller, -1)
-            if process < 0 or process in self._busy:  # nested calls need separate process numbers
+            # A call nested in another call gets its own process number, because a process in a
+            # history can have only one open call.
+            if process < 0 or process in self._busy:
                 process = self._recorder.process()
                 self._processes.setdefault(caller, process)
             self._busy.add(process)
@@ -282,7 +284,9 @@ def _caller() -> object:
 
 
 EVENTS_SHOWN = 8
-"""Maximum number of events shown for a contradiction. Most contradictions have four or fewer."""
+"""Maximum number of events that an assertion message shows for a violation. Most violations involve
+four or fewer.
+"""
 
 
 def assert_linearizable(
@@ -381,17 +385,21 @@ def _shown(event: Event) -> str:
 
 
 LEADER_SECONDS = 10.0
-"""Timeout for finding a leader. It covers several elections, so a timeout means no quorum."""
+"""Timeout for finding a leader. It covers several elections, so reaching it means that the cluster
+has no quorum.
+"""
 
 
 class _Links(ReversibleFault):
-    """Tracks the link changes of one injected fault, so that they can be undone."""
+    """Tracks the network changes that one injected fault has made, so that they can be undone."""
 
     name = "test"
     sentence = "whatever the test asks for"
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
-        """Do nothing, because `LocalCluster` changes the links directly."""
+        """Do nothing, because the methods of `LocalCluster` apply the network changes
+        themselves.
+        """
         del cluster, arguments
         return ""
 

@@ -11,7 +11,7 @@ NODES = ("n1", "n2", "n3")
 
 
 def peer_link(dialler: str, listener: str) -> str:
-    """Return the link for messages from `dialler` to `listener`."""
+    """Return the name of the network link that carries messages from `dialler` to `listener`."""
     return f"{dialler}-to-{listener}"
 
 
@@ -21,7 +21,7 @@ def client_link(node: str) -> str:
 
 
 def peer_links(nodes: Sequence[str] = NODES) -> list[tuple[str, str]]:
-    """Return every pair of (dialler, listener)."""
+    """Return every ordered pair of distinct nodes. Each pair has its own network link."""
     return list(permutations(nodes, 2))
 
 

@@ -1,7 +1,8 @@
-"""Makes a node's wall clock jump, with libfaketime or a small library that is compiled here.
+"""Makes a node's wall clock jump, using libfaketime or a small library compiled on demand.
 
-libfaketime 0.9.10 (Debian 12) computes timed waits on the monotonic clock with the faked wall clock
-(its pull request 503), so Python's threads hang or spin. Each library is therefore tested first.
+Each library is tested before use, because libfaketime 0.9.10 (Debian 12) makes Python threads hang
+or spin. That version wrongly uses the faked wall clock for timed waits on the monotonic clock (see
+libfaketime pull request 503).
 """
 
 import atexit
@@ -21,11 +22,13 @@ LIBRARIES = (
     "usr/lib/faketime/libfaketimeMT.so.1",  # Arch, Alpine
 )
 CACHE_SECONDS = 1
-"""Interval at which libfaketime rereads its file. Its default of 10 s is longer than a fault."""
+"""Interval at which libfaketime rereads the clock offset. Its default of 10 s is longer than a
+fault lasts.
+"""
 SOURCE = Path(__file__).with_suffix(".c")
 COMPILE_SECONDS = 30.0
 TRIAL_SECONDS = 5.0
-"""Timeout of the library test, which takes a tenth of a second with a working library."""
+"""Timeout for testing a clock-faking library. The test takes 0.1 s if the library works."""
 TRIAL = """
 import sys, threading, time
 begun = time.monotonic()
@@ -39,7 +42,7 @@ busy.join()
 jumped = time.time() - float(sys.argv[1]) > 3_000
 sys.exit(0 if jumped and time.monotonic() - begun < 3 else 1)
 """
-"""A script that tests a clock library with timed waits and with two threads sharing the GIL."""
+"""A script that checks that timed waits and thread switches still work with a faked wall clock."""
 
 
 def environment(preload: Path, clock: Path) -> Mapping[str, str]:
@@ -84,7 +87,7 @@ def compiled() -> Path | None:
 
 
 def sound(candidate: Path) -> bool:
-    """Whether a Python process works with the library."""
+    """Whether the library shifts a Python process's wall clock without breaking its timed waits."""
     with tempfile.TemporaryDirectory() as directory:
         clock = Path(directory) / "clock"
         clock.write_text("+3600", encoding="ascii")

@@ -25,12 +25,12 @@ from kvraft_chaos.history import Event, HistoryError
 
 EFFECTS = "effects"
 SEPARATOR = ";"
-"""The character that terminates each word of a list."""
+"""The character that terminates each element when a list is stored as one string value."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroupRead:
-    """The elements of one group that a read returned."""
+    """The elements that one read returned from a single list or set."""
 
     call: TimedCall
     found: list[str]
@@ -42,14 +42,18 @@ Wrong = tuple[str, Sequence[TimedCall]]
 
 @dataclass(slots=True)
 class Group:
-    """Elements that are always read together: one list, or the keys of a set under one prefix."""
+    """The recorded additions and reads of one list, or of one set of keys with a common prefix."""
 
     added: dict[str, TimedCall] = field(default_factory=dict)
     reads: list[GroupRead] = field(default_factory=list)
 
 
 def check_set(events: Iterable[Event]) -> Finding:
-    """Check sets: elements are keys, added by put or cas and read by listing a prefix."""
+    """Check that no set element is lost or appears without having been added.
+
+    Each element is a key. Clients add elements with put or cas, and read a set by listing its
+    prefix.
+    """
     calls = timed_calls(events)
     groups: dict[str, Group] = defaultdict(Group)
     for call in calls:
@@ -65,10 +69,10 @@ def check_set(events: Iterable[Event]) -> Finding:
 
 
 def check_appends(events: Iterable[Event]) -> Finding:
-    """Check lists whose elements are words appended to a key.
+    """Check that no list element is lost, duplicated or reordered.
 
-    Every response that contains the key's value counts as a read. Numeric additions are checked by
-    `replay` instead.
+    A list is a key to whose value clients append words. Every response that contains the value
+    counts as a read of the list. Updates that add numbers are left to the `replay` checker.
     """
     calls = timed_calls(events)
     groups: dict[str, Group] = defaultdict(Group)
@@ -95,7 +99,7 @@ def _add(group: Group, element: str, call: TimedCall) -> None:
 
 
 def _read_groups(groups: dict[str, Group], call: TimedCall, found: Mapping[str, list[str]]) -> None:
-    """Record a `list` call as a read of every group under its prefix, including empty groups."""
+    """Record a prefix listing as a read of every list or set under the prefix, even empty ones."""
     names = [call.key] if call.key in groups else list({*groups, *found})
     for name in names:
         if name.startswith(call.key):
@@ -136,9 +140,7 @@ def _judged(groups: Mapping[str, Group], order: Callable[[Group], Wrong | None])
 
 
 def _wrong_group_read(group: Group) -> Wrong | None:
-    """Find a read that contains an element wrongly, or lacks one that was
-    acknowledged or read before.
-    """
+    """Find a read that returns an unexpected or duplicate element, or misses an existing one."""
     known = {element: call for element, call in group.added.items() if _is_done(call)}
     judged: set[str] = set()
     for read in sorted(group.reads, key=lambda read: read.call.indexes[-1]):
@@ -172,7 +174,7 @@ def _wrongly_there(group: Group, element: str, read: GroupRead) -> Wrong | None:
 def _lost(known: Mapping[str, TimedCall], reads: Iterable[GroupRead]) -> Wrong | None:
     """Find a read that lacks an element that was known to exist before the read started.
 
-    `known` maps each element to the first call that proved its existence.
+    `known` maps each element to the first call whose response showed that the element existed.
     """
     waiting = sorted(known, key=lambda element: known[element].indexes[-1], reverse=True)
     due: set[str] = set()
@@ -189,7 +191,11 @@ def _lost(known: Mapping[str, TimedCall], reads: Iterable[GroupRead]) -> Wrong |
 
 
 def _out_of_order(group: Group) -> Wrong | None:
-    """Check that each read is a prefix of the longest read, whose order must respect real time."""
+    """Check the order of a list's elements.
+
+    Every read must be a prefix of the longest read. An append that finished before another append
+    started must come first in the list.
+    """
     if not group.reads:
         return None
     longest = max(group.reads, key=lambda read: len(read.found))
@@ -209,7 +215,8 @@ def _out_of_order(group: Group) -> Wrong | None:
 
 
 # -- Counters: each read-modify-write increment must count exactly once
-# Each write has a unique value, `NUMBER NAME`, so the change log shows whether it was applied.
+# Each write stores the new count followed by a unique name. The store's change log therefore shows
+# whether a particular write was applied.
 
 
 COUNTERS = "counters"
@@ -254,7 +261,7 @@ def _counted(
 def _broken_chain(
     log: Sequence[Change], by_value: dict[tuple[str, str], TimedCall]
 ) -> Finding | None:
-    """Check that each write of a counter adds 1 to the previous value, and is logged once."""
+    """Check that each write adds 1 to its counter, and appears only once in the change log."""
     last: dict[str, Change] = {}
     seen: dict[str, Change] = {}
     for change in log:
@@ -343,8 +350,8 @@ def _invalid(sentence: str, key: str, *calls: TimedCall) -> Finding:
 
 
 # -- Money: the sum of all accounts is constant, none is negative, and no transfer counts twice
-# The rules are checked at every revision of the store's change log, which covers every state that a
-# reader could have seen. They are also checked against each client's responses.
+# The bank's invariants are checked at every revision of the store's change log, which covers every
+# state that a reader could have seen. The balances that clients read are checked too.
 
 
 BANK_CHECKER = "bank"
@@ -357,7 +364,7 @@ PROBLEMS = 5
 
 @dataclass(slots=True)
 class BankReport:
-    """The result of checking a bank's change log."""
+    """The result of replaying the bank workload's writes and checking the account balances."""
 
     revisions: int = 0
     transfers: set[str] = field(default_factory=set)
@@ -375,7 +382,10 @@ class BankReport:
 
 
 def check_log(changes: Iterable[Change], opening: Mapping[str, int]) -> BankReport:
-    """Replay the changes, starting from the opening balances, which are given by account key."""
+    """Replay the change log and check the bank's invariants at every revision.
+
+    `opening` maps each account's key to its opening balance.
+    """
     report = BankReport()
     balances = dict(opening)
     total = sum(opening.values())

@@ -1,9 +1,9 @@
-"""Rules for checking Jepsen histories, which were recorded for Jepsen's checker Knossos.
+"""Rules for checking histories recorded by Jepsen, whose own checker is called Knossos.
 
-Knossos takes the model and its initial state from the test's code, so a history file contains
-neither. A lock is checked like Knossos's mutex: it is not reentrant, has no leases or tokens, and
-is held until any process releases it successfully. A read of nil means that a register is absent,
-whereas Knossos accepts such a read in any state.
+A Jepsen history file names neither its model nor its initial state, because Knossos takes both from
+the test's code. This module checks a lock as Knossos checks a mutex: the lock is not reentrant, has
+no leases or tokens, and is held until any process releases it. Registers differ in one respect:
+here a read of nil means that the key is absent, whereas Knossos accepts such a read in any state.
 """
 
 import json
@@ -43,8 +43,8 @@ _MUTEX = Model("mutex", _FREE, _mutex_step, _observes)
 
 
 def check_mutex(events: Sequence[Event]) -> list[Finding]:
-    """Check that the successful acquire and release operations on each key
-    can be ordered alternately.
+    """Check that each lock's history is linearizable as a mutex: acquires and releases
+    alternate.
     """
     own = [event for event in events if event.f in MUTEX_OPERATIONS]
     return linearizability_findings(check(own, model=_MUTEX))
@@ -56,11 +56,12 @@ def check_mutex(events: Sequence[Event]) -> list[Finding]:
 def doubt_initial_value(
     finding: Finding, events: Sequence[Event], initial: Register | None, unwritten: Any
 ) -> Finding:
-    """Downgrade an INVALID finding to UNKNOWN if another initial value may explain the history.
+    """Downgrade an INVALID result to UNKNOWN if the register may have had another initial value.
 
-    Without `--initial` (`initial` is None), two values are tried: 0, which many Jepsen tests start
-    with, and `unwritten`, a value that was read before any write of it. With `--initial`, nil is
-    tried, because Knossos accepts a read of nil in any state.
+    If the user gave no initial value, the check is repeated with two candidates. The first is 0,
+    which many Jepsen tests start with. The second is `unwritten`, a value that a client read before
+    any client wrote it. If the user gave an initial value, the check is repeated with nil, because
+    Jepsen's own checker accepts a read of nil in any state.
     """
     if finding.verdict is not Verdict.INVALID:
         return finding

@@ -41,7 +41,9 @@ class LeaderReport:
     contradictions: tuple[LeaderFact, ...] = ()
 
     def sentence(self) -> str:
-        """Return a summary, followed by one line for each contradicting observation."""
+        """Return the leaders of all terms as text, and list the evidence if a term had two
+        leaders.
+        """
         if self.verdict is Verdict.UNKNOWN:
             return "no leader was observed"
         terms = ", ".join(f"{term}: {'+'.join(nodes)}" for term, nodes in self.leaders.items())

@@ -1,7 +1,7 @@
 """Checks that leases expire on time, and that all keys of a lease are deleted in one revision.
 
-A lease must last at least its TTL from the time its last acknowledged renewal was sent. It should
-expire within its TTL from the time the response to that renewal arrived.
+Both bounds refer to the last acknowledged renewal. A lease must not expire earlier than one TTL
+after that renewal was sent. It should expire no later than one TTL after the response arrived.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -23,9 +23,9 @@ MS = 1_000_000
 RATE_ERROR = 0.01
 """Maximum relative difference between clock rates that the check tolerates."""
 LATE_MS = 4_000
-"""Maximum delay of a lease's expiry while no fault is active. It allows for a leader change (two
-election timeouts of 1.1 s, which a returning node can cause), one tick interval (a quarter of the
-smallest TTL), and a busy machine.
+"""Maximum time by which a lease may outlive its TTL while no fault is active. The limit allows for
+a leader change (two election timeouts of 1.1 s), for the interval between the leader's expiry
+checks (a quarter of the smallest TTL), and for a busy machine.
 """
 
 
@@ -35,7 +35,7 @@ class ObservedLease:
 
     grant: TimedCall
     renewals: list[TimedCall] = field(default_factory=list)
-    """The acknowledged renewals, including the grant."""
+    """The acknowledged calls that started or restarted the lease's TTL: its grant and renewals."""
     unsure: bool = False
     """Whether a renewal got no response. Such a renewal may have taken effect at any time."""
     revoke: TimedCall | None = None
@@ -52,7 +52,7 @@ class ObservedLease:
 
     @property
     def sure(self) -> TimedCall:
-        """The acknowledged renewal that was sent last."""
+        """The most recently sent lease renewal that the store acknowledged."""
         return max(self.renewals, key=lambda each: each.sent_ns)
 
     @property
@@ -71,8 +71,9 @@ class ObservedLease:
 
     @property
     def first_gone(self) -> TimedCall | None:
-        """The first call that found the lease expired, or None if there is
-        none or a revoke may explain it.
+        """The first call whose response showed that the lease had expired.
+
+        None if no call showed that, or if a client may have revoked the lease before.
         """
         first = min(self.gone, key=lambda each: each.ended_ns, default=None)
         if first is None or self.revoke is None:
@@ -85,7 +86,7 @@ class ObservedLease:
 
     @property
     def late_ms(self) -> float:
-        """A lower bound on the delay of the lease's expiry, in milliseconds."""
+        """The time in milliseconds by which the lease is known to have outlived its TTL."""
         latest_ns, last = self.latest_ns, self.last_alive
         if latest_ns is None or last is None:
             return 0.0
@@ -172,7 +173,11 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
 
 
 def _observed(calls: Sequence[TimedCall]) -> list[ObservedLease]:
-    """Group the calls by lease. The workload attaches each key once and never deletes it."""
+    """Group the calls by the lease that they concern.
+
+    This assumes that the workload attaches each key to a lease once, and never deletes a key
+    itself.
+    """
     leases: dict[int, ObservedLease] = {}
     by_key: dict[str, ObservedLease] = {}
     for call in calls:

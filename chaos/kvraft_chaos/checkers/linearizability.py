@@ -20,41 +20,44 @@ from kvraft_chaos.checkers.verdict import Finding, Verdict, worst
 from kvraft_chaos.history import Event, Operation, operations
 
 # -- The search for a legal order of the operations on one object
+# The algorithm is from J. Wing and C. Gong, "Testing and Verifying Concurrent Objects" (1993), with
+# the memoization of G. Lowe, "Testing for Linearizability" (2017).
 #
-# J. Wing, C. Gong, "Testing and Verifying Concurrent Objects" (1993), with the memoization of G.
-# Lowe, "Testing for Linearizability" (2017). Calls and returns are in a doubly linked list. A call
-# that the model allows is removed together with its return. If a return comes first, its operation
-# should have taken effect earlier, so the search backtracks. Visited pairs of (operations done,
-# state) are not searched again. Operations with an unknown outcome never return; they are in a
-# separate list and tried last.
+# All invocations and responses are kept in time order in a doubly linked list. The search picks an
+# invocation that the model allows, and removes it together with its response. If the search reaches
+# a response instead, that operation should already have taken effect, so the search backtracks.
+# Each pair of (linearized operations, model state) is visited only once. Operations with an unknown
+# outcome have no response, so they are kept in a separate list and tried last.
 #
-# Four rules reduce the search without losing a legal order:
+# Four rules reduce the search without losing a valid order:
 #
-# - A read that matches the current state is linearized immediately. No other operation depends on
-#   a read, so the search never needs to try a later position for it.
-# - Of several unknown operations with the same request, the first one invoked takes effect first,
-#   because exchanging them does not change an order's legality.
+# - A read that matches the current state is linearized immediately. No other operation depends on a
+#   read, so the search never needs to try a later position for it.
+# - Identical requests with unknown outcomes take effect in the order of their invocation, because
+#   they are interchangeable.
 # - If results contain revisions, the operation with the lowest revision comes next.
-# - An unknown operation takes effect only if it changes the result of the next operation.
+# - An operation with an unknown outcome is linearized only if it affects the next operation.
 
 
 LOOK_EVERY = 1_024
 """Number of search steps between checks of the time and memory limits."""
 CONFIGURATION_BYTES = 300
-"""Memory for one visited search state, excluding its unknown operations. Measured on CPython."""
+"""Bytes of memory for one visited search state, as measured on CPython. The bit mask of operations
+with unknown outcomes is counted separately.
+"""
 
 
 class _Taken(NamedTuple):
     """The set of linearized operations, stored compactly regardless of the history's length."""
 
     below: int = 0
-    """All completed calls before this position are linearized."""
+    """The length of the initial run of completed calls that are all linearized."""
     above: int = 0
-    """One bit for each completed call from position `below` onwards. The number of bits depends on
-    the concurrency, not on the length of the history.
+    """A bit mask of the linearized calls that follow the fully linearized start of the history. Its
+    size depends on the number of concurrent calls, not on the length of the history.
     """
     unknown: int = 0
-    """One bit for each call with an unknown outcome."""
+    """A bit mask that shows which of the calls with unknown outcomes are linearized."""
 
     def plus(self, entry: "_Entry") -> "_Taken":
         if entry.match is None:
@@ -66,34 +69,42 @@ class _Taken(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Entry:
-    """A call or a return in a linked list. `match` links a call to its return, if it has one."""
+    """A linked list node for an operation's invocation or response.
+
+    `match` points from an invocation to its response, if there is one.
+    """
 
     number: int
     at: int
     """Index of the corresponding event in the history."""
     step: Step | None = None
     place: int = 0
-    """The position of a call among the completed calls, or among the calls
-    with unknown outcomes.
+    """The call's bit position in the set of linearized operations. Completed calls and calls with
+    unknown outcomes are numbered separately.
     """
     match: "_Entry | None" = None
     observes: bool = False
     twin: int = 0
-    """The bit of an identical unknown-outcome operation that must be linearized first, or 0."""
+    """For a call with an unknown outcome, the bit mask of the previous identical call, or 0 if
+    there is none. That call must be linearized first.
+    """
     before: "_Entry | None" = field(default=None, repr=False)
     after: "_Entry | None" = field(default=None, repr=False)
 
     def lift(self) -> None:
-        """Unlink this call and its return.
+        """Remove this invocation and its response from the linked list.
 
-        Both keep their pointers, so that they can be relinked.
+        Both nodes keep their pointers, so that backtracking can reinsert them.
         """
         self.unlink()
         if self.match is not None:
             self.match.unlink()
 
     def unlift(self) -> None:
-        """Undo `lift`. Calls must be restored in the reverse order of their removal."""
+        """Reinsert this invocation and its response into the linked list.
+
+        Nodes must be reinserted in the reverse order of their removal.
+        """
         if self.match is not None:
             self.match.relink()
         self.relink()
@@ -112,7 +123,7 @@ class _Entry:
 
 
 class _Done(NamedTuple):
-    """A linearized operation, the state before it, and whether it is a backtracking point."""
+    """One step of the search: the linearized operation and the state needed to undo the step."""
 
     entry: _Entry
     before: State
@@ -124,10 +135,11 @@ class Search:
     """Depth-first search over the orders in which the operations may have taken effect."""
 
     def __init__(self, given: Sequence[Operation], model: Model, *, by_rank: bool = True) -> None:
-        """Prepare a search over `given`, which must be sorted by invocation.
+        """Prepare a search over the operations in `given`, which must be sorted by invocation time.
 
-        `by_rank` prunes the search by the model's ranks. Without pruning, the search follows each
-        order until a result contradicts it, which gives a better explanation of a failure.
+        With `by_rank`, the search tries operations only in the order of their revisions, which is
+        faster. Otherwise it follows each order until a result contradicts it, which explains a
+        failure better.
         """
         self.operations = given
         self.seen: set[tuple[_Taken, State]] = set()
@@ -135,7 +147,9 @@ class Search:
         """The longest valid order of operations that the search found."""
         self.longest_state = model.initial
         self.stuck: Operation | None = None
-        """The operation that had to follow `longest`, but whose result was impossible there."""
+        """The operation that blocked the longest valid order: it had to come next, but its recorded
+        result was impossible at that point.
+        """
         self._answered, self._unknown = _linked(given, model)
         self._open_returns = sum(operation.completed is not None for operation in given)
         self._done: list[_Done] = []
@@ -144,26 +158,28 @@ class Search:
         self._taken = _Taken()
         self._state = model.initial
         self._kept = 0
-        """Length of the common prefix of `longest` and the current order."""
+        """Number of leading operations that the current order shares with the longest valid
+        order.
+        """
         self._unknown_bytes = 0
 
     @property
     def ranked(self) -> bool:
-        """Whether the search is pruned by ranks."""
+        """Whether the search uses revisions to restrict the order of operations."""
         return self._ranks.any
 
     @property
     def bytes(self) -> int:
-        """Estimated memory of the visited configurations in excess of one per operation."""
+        """Estimated memory of the extra search states that backtracking has visited."""
         return self.spare * CONFIGURATION_BYTES + self._unknown_bytes
 
     @property
     def spare(self) -> int:
-        """Number of visited configurations in excess of one per operation."""
+        """Number of extra search states visited. Without backtracking, each operation needs one."""
         return max(0, len(self.seen) - len(self.operations))
 
     def run(self, exhausted: Callable[[], bool]) -> Verdict:
-        """Run the search. Return UNKNOWN as soon as `exhausted` returns true."""
+        """Run the search. Give up with UNKNOWN as soon as the callback `exhausted` returns true."""
         self._settle()
         levels = [self._candidates()]
         steps = 0
@@ -183,7 +199,10 @@ class Search:
         return Verdict.VALID
 
     def _candidates(self) -> Iterator[_Entry]:
-        """Yield the calls that can be linearized next: all calls invoked before the next return."""
+        """Yield the operations that can be linearized next.
+
+        These are the operations that were invoked before the earliest remaining response.
+        """
         entry = self._answered.after
         while entry is not None and entry.step is not None:
             yield entry
@@ -204,10 +223,10 @@ class Search:
             entry = entry.after
 
     def _choose(self, entry: _Entry) -> bool:
-        """Try to linearize an operation next.
+        """Try to make this operation the next one in the linearization.
 
-        Returns False if the model rejects the operation, an identical earlier operation must come
-        first, or the resulting configuration was already visited.
+        Returns False if the model rejects the operation, another operation must come first, or the
+        resulting search state was already visited.
         """
         assert entry.step is not None, "a return is no candidate"
         if self._ranks.forbid(entry.number):
@@ -238,7 +257,7 @@ class Search:
         entry.lift()
 
     def _undo(self) -> None:
-        """Backtrack: undo the last choice and the reads that were linearized after it."""
+        """Backtrack: undo the most recently chosen operation and the reads linearized after it."""
         chosen = False
         while not chosen:
             done = self._done.pop()
@@ -259,7 +278,7 @@ class Search:
 
 
 class _Ranks:
-    """Tracks the lowest rank among the operations that are not linearized yet."""
+    """Makes the search linearize operations in the order of their ranks (usually revisions)."""
 
     def __init__(self, ranks: Sequence[int | None]) -> None:
         self._ranks = ranks
@@ -268,14 +287,16 @@ class _Ranks:
         self._places = {number: place for place, number in enumerate(self._order)}
         self._is_done = [False] * len(ranks)
         self._lowest = 0
-        """Position, in rank order, of the first operation that is not linearized yet."""
+        """Index of the first operation that is not linearized yet, in the list sorted by rank."""
 
     @property
     def any(self) -> bool:
         return bool(self._order)
 
     def forbid(self, number: int) -> bool:
-        """Whether an operation with a lower rank must be linearized first."""
+        """Whether the operation must wait because one with a lower revision is not linearized
+        yet.
+        """
         rank = self._ranks[number]
         if rank is None or self._lowest == len(self._order):
             return False
@@ -293,7 +314,11 @@ class _Ranks:
 
 
 def _linked(given: Sequence[Operation], model: Model) -> tuple[_Entry, _Entry]:
-    """Build two linked lists: completed calls with their returns, and unknown-outcome calls."""
+    """Build two linked lists in time order.
+
+    The first has the invocations and responses of completed operations. The second has the
+    invocations of operations with unknown outcomes.
+    """
     answered: list[_Entry] = []
     unknown: list[_Entry] = []
     last_alike: dict[str, int] = {}
@@ -333,22 +358,22 @@ CHECK_SECONDS = 10.0
 TOTAL_SECONDS = 60.0
 """Time limit for a whole history. Keys that are not checked by then get the verdict UNKNOWN."""
 OPERATION_SECONDS = 0.0002
-"""Added to both time limits for each operation.
-Checking a valid operation takes a fifth of this.
+"""Extra checking time per operation, added to the time limits for a key and for a whole history.
+This is five times the time that a valid operation needs.
 """
 SHOWN_CHARACTERS = 200
 """Maximum length of an argument or result in messages. A value can be a megabyte long."""
 CONFIGURATIONS = 500_000
-"""Maximum number of visited configurations that the search keeps for one key."""
+"""Maximum number of search states that the linearizability check remembers for one key."""
 EXPLAINING_CONFIGURATIONS = 50_000
-"""Configuration limit for the second search of an invalid key, which looks for the longest valid
-prefix to explain the failure. The first search is pruned by revisions, so it stops earlier.
+"""Maximum number of search states used to explain why a key is not linearizable. The explanation
+needs a second search, which ignores revision order and so can find a longer valid sequence.
 """
 PARALLEL_OPERATIONS = 20_000
-"""Minimum number of operations for parallel checking. Below it, starting workers saves no time."""
+"""Histories with fewer operations are checked in one process, as workers would save no time."""
 MEMORY_BYTES = 256 << 20
-"""Limit on the estimated memory of one key's search.
-Keys with very many operations reach it first.
+"""Maximum estimated memory for the linearizability search of one key. For a key with very many
+operations, this limit is reached before the limit on the number of search states.
 """
 
 
@@ -361,7 +386,7 @@ KEY_VERDICTS = {
 
 @dataclass(frozen=True, slots=True)
 class KeyReport:
-    """The verdict for one key. For an invalid key, it includes the longest valid order."""
+    """The linearizability verdict for one key, with an explanation if the check failed."""
 
     key: str | None
     verdict: Verdict
@@ -370,9 +395,11 @@ class KeyReport:
     prefix: tuple[Operation, ...] = ()
     """The longest valid order of operations that the search found."""
     stuck: Operation | None = None
-    """The operation that had to follow `prefix`, but whose result was impossible there."""
+    """The operation that blocked the longest valid order: it had to come next, but its recorded
+    result was impossible at that point.
+    """
     state: str = ""
-    """A description of the key's state after `prefix`."""
+    """A description of the key's state at the end of the longest valid order."""
 
     def sentence(self) -> str:
         """Return a one-line summary."""
@@ -411,7 +438,7 @@ def check(
     jobs: int | None = None,
     now: Callable[[], float] = time.monotonic,
 ) -> Report:
-    """Check a history against a model. The module `register` describes the default model.
+    """Check that a history is linearizable. By default, each key is modelled as a register.
 
     `jobs` is the number of worker processes. By default, a large history uses one per core.
     """
@@ -468,7 +495,7 @@ def check_key(
     memory_bytes: int = MEMORY_BYTES,
     now: Callable[[], float] = time.monotonic,
 ) -> KeyReport:
-    """Check the operations on one key, which must be sorted by invocation."""
+    """Check that one key's operations are linearizable. They must be sorted by invocation time."""
     deadline = now() + seconds
 
     def bounded(search: Search, configurations: int) -> Verdict:
@@ -509,7 +536,7 @@ def described(operation: Operation) -> str:
 
 
 def shortened(value: Any) -> str:
-    """Format an argument or result as JSON, truncated to `SHOWN_CHARACTERS`."""
+    """Format an operation's argument or result as JSON, and truncate the text if it is long."""
     text = json.dumps(value)
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}..."
 
@@ -555,8 +582,8 @@ def seen_revision(operation: Operation) -> int:
 
 
 def check_revisions(events: Iterable[Event]) -> RevisionReport:
-    """Check that each write has a unique revision, above all revisions seen
-    before the write started.
+    """Check that each write's revision is unique, and higher than any seen before the write
+    began.
     """
     answered = [op for op in operations(events) if op.completed is not None]
     starts = {op.invoked: op for op in answered}
@@ -600,12 +627,15 @@ def on_keys(events: Sequence[Event]) -> list[Event]:
 
 
 def linearizable(events: Sequence[Event]) -> list[Finding]:
-    """Check keys as registers; see `linearizability_findings`."""
+    """Check that the operations on each key are linearizable as a register."""
     return linearizability_findings(check(on_keys(events)))
 
 
 def linearizability_findings(report: Report) -> list[Finding]:
-    """Return one finding for each invalid or unknown key, or one summary if all keys are valid."""
+    """Return a finding for each key that failed or could not be checked.
+
+    If all keys are linearizable, return a single summary instead.
+    """
     doubtful = [key for key in report.keys if key.verdict is not Verdict.VALID]
     if doubtful:
         return [_finding(key) for key in doubtful]

@@ -18,16 +18,19 @@ from kvraft_chaos.history import Event
 from kvraft_client.policy.progress import ATTACH_MARGIN_S, ATTACH_S, LeaseClock
 
 # -- Exclusion and tokens, as clients observed them
-# The check uses only the periods in which a client certainly held a lock. Such a period starts when
-# the grant arrives. It lasts until the latest time for which the client's clock, a response from
-# the store or the lock's lease proves that the lock was still held.
+# The mutual exclusion check uses only the periods in which a client certainly held a lock. Such a
+# period starts when the client receives the grant. It ends at the last moment for which there is
+# proof that the lock was still held. The proof can be the client's own expiry timer, a response
+# from the store, or an unexpired lease.
 
 
 EXCLUSION, TOKENS = "one holder", "tokens"
 MS = 1_000_000
 SECOND = 1_000 * MS
 UNCONFIRMED_NS = int((ATTACH_S - ATTACH_MARGIN_S) * SECOND)
-"""Time for which a client may rely on a lock grant that it has not confirmed."""
+"""Time for which a client may rely on a new lock without acknowledging the grant. The store revokes
+a grant that is not acknowledged in time.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,7 @@ class Holding:
     acquire: TimedCall
     until_ns: int
     witness: TimedCall
-    """The call that proves that the lock was held until `until_ns`."""
+    """The call whose response proves that the client held the lock until the end of the period."""
 
     @property
     def name(self) -> str:
@@ -52,18 +55,18 @@ class Holding:
         return self.acquire.ended_ns
 
     def given(self) -> str:
-        """Describe the grant.
+        """Describe the lock grant for a message.
 
-        A negative token is a placeholder, used if the program records none.
+        A negative fencing token is omitted, because it is a placeholder for an unrecorded token.
         """
         event = f"event {self.acquire.ended_index}"
         return f"token {self.token} ({event})" if self.token >= 0 else f"since {event}"
 
     def meets(self, earlier: "Holding") -> bool:
-        """Whether this period certainly overlaps an earlier one.
+        """Whether this client and the holder in `earlier` certainly held the lock at the same time.
 
-        Even if this period is empty, the lock was held at some moment between the acquire request
-        and its response.
+        A period of zero length can overlap too, because the lock was held at some moment between
+        the acquire request and its response.
         """
         lasts = self.until_ns > self.from_ns
         within = self.acquire.sent_ns >= earlier.from_ns
@@ -118,9 +121,7 @@ def check_exclusion(events: Iterable[Event]) -> Finding:
 
 
 def check_tokens(events: Iterable[Event]) -> Finding:
-    """Check that each token is unique, and larger than all tokens granted
-    before it was requested.
-    """
+    """Check that fencing tokens are unique and increase in real time."""
     grants = [call for call in timed_calls(events) if call.f == "acquire" and call.is_ok]
     if not grants:
         return Finding(TOKENS, Verdict.UNKNOWN, "no lock was granted")
@@ -146,9 +147,7 @@ def check_tokens(events: Iterable[Event]) -> Finding:
 
 
 def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
-    """Yield each call that proves that the lock was held, with the time for
-    which it proves this.
-    """
+    """Yield (time, call) for each call that proves that the lock was still held at that time."""
     for use in uses:
         if not use.is_ok:
             continue
@@ -161,9 +160,9 @@ def _shown(uses: Iterable[TimedCall]) -> Iterable[tuple[int, TimedCall]]:
 def _by_lease(
     acquire: TimedCall, uses: Iterable[TimedCall], lease: Iterable[TimedCall]
 ) -> Iterable[tuple[int, TimedCall]]:
-    """Yield the times until which each lease renewal guarantees the lock.
+    """Yield (time, renewal) for each lease renewal that guarantees the lock until that time.
 
-    Leases never expire early.
+    This relies on the guarantee that leases never expire early.
     """
     given_up = [each.sent_ns for each in uses if each.f == "release"]
     given_up += [each.sent_ns for each in lease if each.f == "revoke"]
@@ -219,7 +218,9 @@ def _as_promised(fenced: Sequence[TimedCall]) -> Finding:
 
 
 def _not_as_logged(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that the change log has every accepted write, and no rejected or unsent write."""
+    """Check that the change log contains all acknowledged writes, and no rejected or invented
+    ones.
+    """
     for prefix in dict.fromkeys(call.key for call in calls if call.f == "log"):
         log = final_log(calls, prefix)
         below = [write for write in writes(calls) if write.key.startswith(prefix)]
@@ -230,7 +231,7 @@ def _not_as_logged(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _out_of_order(calls: Sequence[TimedCall], fenced: Iterable[TimedCall]) -> Finding | None:
-    """Check that, in revision order, the applied writes of a lock never have a decreasing token."""
+    """Check that the fencing tokens of a lock's applied writes never decrease in revision order."""
     logged = revisions_of_values(calls)
     applied: list[tuple[int, TimedCall]] = []
     for call in fenced:
@@ -254,8 +255,9 @@ def _out_of_order(calls: Sequence[TimedCall], fenced: Iterable[TimedCall]) -> Fi
 
 
 def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that no token is accepted after a client saw that it was stale,
-    or got a newer token.
+    """Check that the store never accepts a fencing token that is already known to be stale.
+
+    A token is known to be stale once a response has said so, or a newer token has been granted.
     """
     newest: dict[str, TimedCall] = {}
     over: dict[Place, TimedCall] = {}
@@ -284,7 +286,10 @@ def _accepted_after_its_end(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _accepted(call: TimedCall, logged: Mapping[tuple[str, str], int]) -> bool:
-    """Whether the token was accepted, according to the response or else to the change log."""
+    """Whether the store accepted the call's fencing token.
+
+    If the call's outcome is unknown, the store's change log decides.
+    """
     if call.f == "check_fence":
         return call.is_ok and bool(call.result["held"])
     in_log = (call.key, call.argument.get("value", "")) in logged
@@ -301,7 +306,9 @@ def _learn(call: TimedCall, newest: dict[str, TimedCall], over: dict[Place, Time
 
 
 def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that no other token of a lock is accepted while a client certainly holds the lock."""
+    """Check that while a client certainly holds a lock, the store accepts only that client's
+    token.
+    """
     held: dict[str, list[Holding]] = {}
     for holding in holdings(calls):
         held.setdefault(holding.name, []).append(holding)
@@ -321,7 +328,7 @@ def _accepted_beside_the_holder(calls: Sequence[TimedCall]) -> Finding | None:
 
 
 def _refused_while_held(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that a token is not rejected while its client is entitled to rely on the lock."""
+    """Check that the store never rejects a fencing token while its lock is certainly held."""
     refusals: dict[Place, TimedCall] = {}
     for call in calls:
         if call.f in ("fenced_put", "check_fence") and _says_over(call):

@@ -63,23 +63,27 @@ ANSWERS: dict[str, frozenset[str]] = {
     "check_fence": frozenset({"held"}),
     "hold": frozenset({"held"}),
 }
-"""The result fields that the models compare, by operation. The result of `open` is ignored."""
+"""The result fields that the checkers verify, by operation name. The bank operation `open` is
+missing because its result is ignored.
+"""
 REFUSED_CAS = frozenset({"succeeded", "current"})
 
 
 class Unread(NamedTuple):
-    """A field that the model does not compare."""
+    """A field of a recorded operation that the checker ignores, for example because of a typo."""
 
     f: str
     part: str
-    """The location of the field: `argument`, `answer` or `current`."""
+    """Where the field occurs: in the operation's `argument`, in its result (`answer`), or in the
+    `current` entry that a failed compare-and-set returns.
+    """
     name: str
     known: frozenset[str]
-    """The fields that the model compares at that location."""
+    """The field names that the checker does accept in the same object."""
 
 
 def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Return a finding for each field of the operations in `words` that the model ignores."""
+    """Report each recorded field that the checker ignores, in the operations named in `words`."""
     found: dict[Unread, list[int]] = {}
     for event in events:
         if event.f in words:
@@ -89,10 +93,9 @@ def unread_fields(events: Iterable[Event], words: Collection[str]) -> list[Findi
 
 
 def mixed(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Return a finding if a register holds both `true` and 1, or both `false` and 0.
+    """Report the first register that holds both `true` and 1, or both `false` and 0.
 
-    Python compares these values as equal, so the checker cannot distinguish them. Only the first
-    case is reported.
+    Python compares these values as equal, so the checker cannot distinguish them.
     """
     seen: dict[tuple[str | None, float], bool] = {}
     for event in events:
@@ -132,7 +135,7 @@ def _unread(event: Event) -> Iterator[Unread]:
 def _beyond(
     f: str, part: str, said: dict[str, Any], known: frozenset[str] | None
 ) -> Iterator[Unread]:
-    """Yield the fields that are not in `known`. A null field counts as missing."""
+    """Yield the fields of an object that the checker does not know. Null fields are skipped."""
     if known is not None:
         for name, value in said.items():
             if name not in known and value is not None:
@@ -158,8 +161,8 @@ def _snake_case(name: str) -> str:
 def excused(
     findings: Iterable[Finding], events: Sequence[Event], model: str, initial: Register | None
 ) -> list[Finding]:
-    """Downgrade INVALID findings to UNKNOWN if the way the history was
-    recorded may explain them.
+    """Downgrade INVALID findings to UNKNOWN if a mistake in recording the history may explain
+    them.
     """
     given = list(findings)
     if not any(each.verdict is Verdict.INVALID for each in given):
@@ -175,9 +178,9 @@ def excused(
 
 
 def _excused(finding: Finding, reason: str | None) -> Finding:
-    """Downgrade a finding about operation order.
+    """Downgrade a violation of linearizability or mutual exclusion to UNKNOWN, if given a reason.
 
-    Findings about revisions and tokens stay INVALID.
+    Violations of revision order or fencing token order always stay INVALID.
     """
     in_doubt = finding.checker in (LINEARIZABILITY, EXCLUSION)
     if reason is None or not in_doubt or finding.verdict is not Verdict.INVALID:
@@ -188,7 +191,11 @@ def _excused(finding: Finding, reason: str | None) -> Finding:
 def _with_initial_value(
     finding: Finding, events: Sequence[Event], initial: Register | None
 ) -> Finding:
-    """Downgrade a finding, or add a hint to it, if the register's initial value may explain it."""
+    """Account for a register that may have had a value before the history began.
+
+    If an initial value may explain the violation, a Jepsen history gets the verdict UNKNOWN, and
+    any other history gets a hint in its message.
+    """
     if finding.checker != LINEARIZABILITY or not finding.contradiction:
         return finding
     unwritten = _unwritten(finding, events)
@@ -204,7 +211,7 @@ def _with_initial_value(
 
 
 def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
-    """Return the value that the contradicting operation saw, if no earlier request wrote it."""
+    """Return the value that the non-linearizable operation read, if no earlier request wrote it."""
     invoked, completed = finding.contradiction[0], finding.contradiction[-1]
     argument, answer = events[invoked].value or {}, events[completed].value or {}
     if events[invoked].f == "cas" and answer["succeeded"]:
@@ -220,7 +227,7 @@ def _unwritten(finding: Finding, events: Sequence[Event]) -> Any:
 
 
 def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, str]:
-    """Map each key that an operation unknown to the model may have changed to an explanation."""
+    """Return a warning for each key that an unsupported operation may have changed."""
     return {
         event.key: f"{event.f!r} (event {event.index}) is not judged and may have changed the key"
         for event in events
@@ -231,9 +238,7 @@ def _other_operations(events: Iterable[Event], model: str) -> dict[str | None, s
 def _numbers_as_text(
     events: Sequence[Event], model: str, initial: Register | None
 ) -> dict[str | None, str]:
-    """Map each register that holds both a number and its text, such as 5 and
-    "5", to an explanation.
-    """
+    """Return a warning for each register that holds a number in two forms, such as 5 and "5"."""
     if model != "register":
         return {}
     values: dict[str | None, set[Any]] = defaultdict(lambda: {(initial or INITIAL).value})
@@ -249,10 +254,10 @@ def _numbers_as_text(
 
 
 def _other_keys(events: Sequence[Event], model: str) -> dict[str | None, str]:
-    """Map each `key` value that seems to be recorded wrongly to an explanation.
+    """Return a warning for each key that the user's program seems to have recorded incorrectly.
 
-    Either the key was recorded in the argument instead of the event, or the operations of one bank
-    were recorded under several keys.
+    Two mistakes are detected: putting the key into the operation's argument instead of the event's
+    `key` field, and recording the operations of one bank under several keys.
     """
     named = any(
         event.key is None and isinstance(event.value, dict) and "key" in event.value
@@ -282,7 +287,7 @@ PARTS: dict[str, tuple[type | UnionType, str]] = {
     "lease_id": (int | None, "an integer"),
     "ms": (int | float, "a number"),
 }
-"""The required type of each field of an argument or result, and its description for errors."""
+"""Maps each field of an argument or result to its required type and the type's name in errors."""
 NEEDED = {
     ("fenced_put", "invoke"): ("token",),
     ("check_fence", "invoke"): ("token",),
@@ -290,15 +295,16 @@ NEEDED = {
     ("hold", "invoke"): ("token", "ms"),
     ("hold", "ok"): ("held",),
 }
-"""The required fields, by operation and event type."""
+"""The fields that an event's value must have, by operation name and event type."""
 
 
 def objects(
     events: Iterable[Event], words: Collection[str], *, yes_or_no: Collection[str] = ()
 ) -> None:
-    """Raise HistoryError unless the operations in `words` have objects or null as their values.
+    """Raise HistoryError if an argument or result is neither a JSON object nor null.
 
-    The operations in `yes_or_no` may also have true or false as their result.
+    Only the operations named in `words` are checked. Those named in `yes_or_no` may also have a
+    boolean result.
     """
     for event in events:
         if event.f not in words:
@@ -409,7 +415,7 @@ def _shows(state: State, seen: Mapping[str, int]) -> bool:
 
 
 def observes(operation: Operation) -> bool:
-    """Whether the operation is a read or a rejected transfer, which change nothing."""
+    """Whether the operation leaves all balances unchanged: a read or a rejected transfer."""
     return operation.f == "read" or (operation.result or {}).get("done") is False
 
 
@@ -428,8 +434,8 @@ BANK_MODEL = Model("bank", frozenset(), step_of, observes, placeable, shown=show
 
 
 # -- Locks in a user's program, converted to the events that the lock checkers expect
-# A program may record as little as its acquire and release calls. The checkers draw no conclusions
-# from details that the program omits.
+# A user's program needs to record only its acquire and release calls. Details such as fencing
+# tokens are optional, and are checked only if they are recorded.
 
 
 RELEASES = "releases"
@@ -447,15 +453,17 @@ class LockEvents:
         self._made_up = count(-1, -1)  # placeholder tokens are negative, unlike real tokens
         self._invokes: dict[int, Event] = {}
         self._tokens: dict[tuple[int, str | None], int] = {}
-        """The latest token, by process and lock name."""
+        """The most recently granted fencing token, by client process and lock name."""
         self._ended: set[Place] = set()
-        """Grants that were lost or possibly released. Releasing them again is a harmless no-op."""
+        """The (lock name, token) pairs that were lost or may have been released. A further release
+        of such a lock is treated as a no-op.
+        """
 
     @property
     def ambiguous(self) -> Finding | None:
-        """An UNKNOWN finding if a release could not be matched to a grant, otherwise None.
+        """An UNKNOWN finding if a lock release could not be matched to its acquire, otherwise None.
 
-        Without the match, the checker cannot determine how long the lock was held.
+        Without that match, the checker cannot determine how long the lock was held.
         """
         event = self._ambiguous
         if event is None:
@@ -466,7 +474,7 @@ class LockEvents:
         return Finding(RELEASES, Verdict.UNKNOWN, sentence, event.key)
 
     def convert(self, events: Iterable[Event]) -> Iterator[Event]:
-        """Yield the converted events, with strictly increasing timestamps."""
+        """Yield the events in the lock checkers' format, with strictly increasing timestamps."""
         last_ns: int | None = None
         for event in events:
             last_ns = event.time_ns if last_ns is None else max(event.time_ns, last_ns + 1)
@@ -525,24 +533,27 @@ class LockEvents:
 LOCK_OPERATIONS = frozenset({"acquire", "release", "fenced_put", "check_fence", "hold"})
 LEASE_OPERATIONS = frozenset({"grant", "keep_alive", "revoke"})
 CHAOS_OPERATIONS = LEASE_OPERATIONS | {"log", "pause", "txn", "list"}
-"""Operations that only chaos workloads record. They are never reported as unknown to a model."""
+"""Operations that only the chaos workloads record. The checker does not warn that these operations
+are unsupported.
+"""
 OPERATIONS = {"register": frozenset(STEPS), "bank": BANK_OPERATIONS, "lock": LOCK_OPERATIONS}
-"""The operations of each model, by the names that `kvraft verify --model` accepts."""
+"""The operations that each model supports, keyed by the model's name in `kvraft verify --model`."""
 
 
 def judge(
     events: Sequence[Event], model: str | Model, *, initial: Register | None = None
 ) -> list[Finding]:
-    """Check a history against a model, given as an object or by name, and return the findings.
+    """Check a history against a model, and return the findings.
 
-    `initial` is the state in which each key of the model `register` starts; by default the keys
-    are absent. Raises HistoryError if the history does not fit the model.
+    `model` is a `Model` or the name of a built-in model. For the `register` model, `initial` is the
+    starting state of every key; by default, keys start absent. Raises HistoryError if the history
+    does not fit the model.
     """
     if isinstance(model, str) and model not in OPERATIONS:
         raise HistoryError(f"unknown model {model!r}: use one of {', '.join(OPERATIONS)}")
     if initial is not None and model != "register":
         raise HistoryError("only the model register takes an initial value")
-    operations(events)  # report unpaired events before any other problem
+    operations(events)  # first reject a history whose invocations and completions do not match
     require_one_clock(events)
     if isinstance(model, Model):
         return linearizability_findings(check(events, model=model))
@@ -560,10 +571,10 @@ def judge(
 
 
 def _harmless(model: str) -> frozenset[str]:
-    """Return the operations that cannot explain a contradiction in this model.
+    """Return the operations that cannot change a key's state without this model noticing.
 
-    They include some operations of other models, because a lock may have the same name as the key
-    that it protects.
+    The result includes some operations of other models, because a lock may have the same name as
+    the key that it protects.
     """
     others = OPERATIONS["register"] if model == "lock" else LOCK_OPERATIONS - {"fenced_put"}
     return OPERATIONS[model] | CHAOS_OPERATIONS | others
@@ -587,7 +598,7 @@ def not_judged(
 
 
 def not_compared(events: Sequence[Event], model: str) -> list[Finding]:
-    """Return findings for fields that the model ignores and values that it cannot distinguish."""
+    """Report recorded data that the model cannot check: unknown fields and ambiguous values."""
     words = OPERATIONS[model]
     found = unread_fields(events, words)
     return found + (mixed(events, words) if model == "register" else [])
@@ -620,7 +631,8 @@ def _lock(events: Sequence[Event]) -> list[Finding]:
     if converter.ambiguous is not None:
         findings.append(converter.ambiguous)
     grants = [event for event in converted if event.f == "acquire" and event.type == "ok"]
-    if all(event.value["token"] >= 0 for event in grants):  # the program recorded every token
+    # the program recorded every fencing token
+    if all(event.value["token"] >= 0 for event in grants):
         findings.append(check_tokens(converted))
     if any(event.f == "fenced_put" for event in events):
         findings.append(check_fences(converted))
@@ -648,7 +660,9 @@ OTHERS_SHOWN = 8
 
 
 def _unanswered(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
-    """Return a finding if no operation succeeded, because then nothing was compared."""
+    """Return an UNKNOWN finding if no operation succeeded, because such a history proves
+    nothing.
+    """
     if any(event.type == "ok" and event.f in words for event in events):
         return []
     return [Finding("answers", Verdict.UNKNOWN, "no operation succeeded: nothing was compared")]

@@ -1,4 +1,6 @@
-"""Runs checks in worker processes. If a worker dies, its key gets the verdict UNKNOWN.
+"""Runs linearizability checks in worker processes, one key at a time.
+
+If a worker dies, the key that it was checking gets the verdict UNKNOWN.
 
 The workers are ordinary subprocesses that communicate over pipes. They are not forked, because gRPC
 and threads do not survive a fork. They do not import the caller's main module either, because a
@@ -74,7 +76,7 @@ class _Worker(Generic[Task, Result]):
         self._process.kill()
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None
-            with contextlib.suppress(OSError):  # the process has stopped reading
+            with contextlib.suppress(OSError):  # the worker's end of the pipe is closed
                 pipe.close()
         self._process.wait()
         self._process = None
@@ -87,7 +89,7 @@ def spread(
     *,
     command: Sequence[str] = COMMAND,
 ) -> list[tuple[Task, Result | None]]:
-    """Run all tasks in `jobs` workers, and return them with their results in any order.
+    """Run all tasks in `jobs` worker processes, and return (task, result) pairs in any order.
 
     A task is taken from the iterator only when a worker is free. The first exception stops all
     workers and is raised.

@@ -1,4 +1,7 @@
-"""Checks the seats, quota and work queue recipes against the store's change log."""
+"""Checks the client library's seat booking, quota and work queue recipes.
+
+The checks compare the clients' responses with the store's change log.
+"""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -16,9 +19,11 @@ TAKEN, FREED = "taken", "given back"
 
 
 def check_seats(events: Iterable[Event], prefix: str, seats: int) -> Finding:
-    """Replay the changes of `PREFIX/SHOW/free` and `PREFIX/SHOW/guests/GUEST`.
+    """Check that no show is oversold, and that each booking response matches the change log.
 
-    The check assumes that only one client makes the calls for each guest.
+    The free seats are counted in `PREFIX/SHOW/free`, and each booking is a key
+    `PREFIX/SHOW/guests/GUEST`. The check assumes that only one client makes the calls for each
+    guest.
     """
     calls = timed_calls(events)
     log = final_log(calls, f"{prefix}/")
@@ -66,7 +71,9 @@ def _wrong_seats(show: str, changes: Sequence[Change], seats: int) -> str | None
 
 
 def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Change]) -> str | None:
-    """Describe a response to a guest that contradicts the change log, or return None."""
+    """Describe how the responses to a guest's bookings contradict the change log, or return
+    None.
+    """
     happened = [FREED if change.value is None else TAKEN for change in changes if change.key == key]
     known: list[str] = []
     open_ends: list[str] = []
@@ -76,7 +83,7 @@ def _seated_otherwise(key: str, asks: Sequence[TimedCall], changes: Sequence[Cha
         if ask.is_unknown:
             open_ends.append(step)
         elif open_ends or not ask.is_ok:
-            continue  # after an unknown outcome, the guest's state is uncertain
+            continue  # the call failed, or an earlier unknown outcome left the booking uncertain
         elif step is TAKEN and ask.result["seated"] is not has_one:
             if has_one:
                 return f"was turned away (event {ask.ended_index}), but has a seat"
@@ -97,7 +104,10 @@ QUOTA = "quota"
 
 
 def check_quota(events: Iterable[Event], prefix: str, total: int) -> Finding:
-    """Replay `PREFIX/pool`, `PREFIX/shares/REGION` and `PREFIX/spent/REGION`."""
+    """Check that a quota's parts always add up to its total, and that each spend counts once.
+
+    The parts are the keys `PREFIX/pool`, `PREFIX/shares/REGION` and `PREFIX/spent/REGION`.
+    """
     calls = timed_calls(events)
     log = final_log(calls, f"{prefix}/")
     if log is None:
@@ -126,7 +136,7 @@ def _wrong_sum(log: Sequence[Change], total: int) -> str | None:
 
 
 def _spent_otherwise(key: str, spends: Sequence[TimedCall], log: Sequence[Change]) -> str | None:
-    """Describe amounts that were spent without acknowledgement, or acknowledged but not spent."""
+    """Describe any mismatch between the acknowledged quota spends and those in the change log."""
     values = [0, *(int(change.value or 0) for change in log if change.key == key)]
     counted = Counter(after - before for before, after in pairwise(values))
     told = Counter(
@@ -148,7 +158,10 @@ QUEUE = "work queue"
 
 
 def check_queue(events: Iterable[Event], prefix: str) -> Finding:
-    """Check that each queue item `PREFIX/KEY/ITEM` has exactly one result `PREFIX-done/ITEM`."""
+    """Check that each item of the work queue is processed exactly once, and in order.
+
+    An item is a key `PREFIX/KEY/ITEM`, and its result is the key `PREFIX-done/ITEM`.
+    """
     calls = timed_calls(events)
     queue, done = final_log(calls, f"{prefix}/"), final_log(calls, f"{prefix}-done/")
     if queue is None or done is None:
@@ -195,7 +208,7 @@ def _added_otherwise(adds: Iterable[TimedCall], queue: Sequence[Change], prefix:
 
 
 def _done_otherwise(queue: Sequence[Change], done: Sequence[Change], prefix: str) -> str | None:
-    """Check that an item's result is written in the same revision that removes the item."""
+    """Check that each queue item's result was written atomically with the item's removal."""
     removed = {change.key.split("/")[-1]: change for change in queue if change.value is None}
     effects = {change.key.removeprefix(f"{prefix}-done/"): change.revision for change in done}
     for item, change in removed.items():
@@ -209,7 +222,7 @@ def _done_otherwise(queue: Sequence[Change], done: Sequence[Change], prefix: str
 
 
 def _overtaken(queue: Sequence[Change]) -> str | None:
-    """The items of one key must be processed in the order in which they were added."""
+    """Check that queue items with the same key were processed in the order they were added."""
     waiting: dict[str, list[str]] = {}
     for change in queue:
         line = waiting.setdefault(change.key.rsplit("/", 1)[0], [])

@@ -35,14 +35,14 @@ class Register(NamedTuple):
 
     value: str | None = ABSENT
     revision: int | None = 0
-    """The value's mod_revision: 0 if the key is absent, or None if only its `floor` is known."""
+    """The revision of the key's last change: 0 if the key is absent, or None if it is not known."""
     floor: int = 0
     """A lower bound on the current revision.
     Every later change of the key has a higher revision.
     """
     ruled_out: frozenset[int] = frozenset()
-    """Values that an undetermined revision cannot have, because a `cas` that
-    expected them failed.
+    """Revisions that the key is known not to have, because a compare-and-set that expected them
+    failed. Used only while the key's revision is unknown.
     """
 
     def __str__(self) -> str:
@@ -55,7 +55,7 @@ INITIAL = Register()
 
 
 def holding(value: Any) -> Register:
-    """Return the state of a key that got `value` before the history began; None means absent."""
+    """Return the initial state of a key that already has `value`. None means an absent key."""
     return INITIAL if value is ABSENT else Register(value, revision=None)
 
 
@@ -64,8 +64,9 @@ Step = Callable[[Register], Register | None]
 
 
 def bound(state: Register, revision: int | None) -> Register | None:
-    """Return the state with its revision set to an observed `revision`, or
-    None if that is impossible.
+    """Record the revision that a client observed in the register's state.
+
+    Returns the new state, or None if the register cannot have that revision.
     """
     if revision is None or revision == state.revision:
         return state
@@ -75,7 +76,10 @@ def bound(state: Register, revision: int | None) -> Register | None:
 
 
 def observed(state: Register, shown: dict[str, Any]) -> Register | None:
-    """Return the state refined by an observed value or revision, or None if they contradict it."""
+    """Update the register's state with the value and revision that a read returned.
+
+    Returns None if the read contradicts the state.
+    """
     revision = shown.get("mod_revision")
     if "value" not in shown and state.value is ABSENT:
         return None if revision else state
@@ -85,9 +89,9 @@ def observed(state: Register, shown: dict[str, Any]) -> Register | None:
 
 
 def written(state: Register, value: str | None, revision: int | None) -> Register | None:
-    """Return the state after a write, or None if `revision` is too low.
+    """Return the register's state after a write, or None if the write's revision is too low.
 
-    An unknown `revision` is None.
+    Pass None as `revision` if the write's revision is unknown.
     """
     if revision is not None and revision <= state.floor:
         return None
@@ -96,7 +100,10 @@ def written(state: Register, value: str | None, revision: int | None) -> Registe
 
 
 def matched(state: Register, expect: dict[str, Any]) -> Register | None:
-    """Return the state refined by a `cas` condition being true, or None if it cannot be true."""
+    """Return the register's state given that a compare-and-set's condition was true.
+
+    Returns None if the condition cannot be true in this state.
+    """
     if "absent" in expect and expect["absent"] != (state.value is ABSENT):
         return None
     if "value" in expect and state.value != expect["value"]:
@@ -107,7 +114,10 @@ def matched(state: Register, expect: dict[str, Any]) -> Register | None:
 
 
 def refusing(state: Register, expect: dict[str, Any]) -> Register | None:
-    """Return the state refined by a `cas` condition being false, or None if it cannot be false."""
+    """Return the register's state given that a compare-and-set's condition was false.
+
+    Returns None if the condition cannot be false in this state.
+    """
     held = matched(state, expect)
     if held is None:
         return state
@@ -206,10 +216,10 @@ def _cas(argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Ste
 
 
 def observes(operation: Operation) -> bool:
-    """Whether the operation is a `get`, a failed `cas`, or a `delete` of an absent key.
+    """Whether the operation is read-only: a `get`, a failed `cas`, or a `delete` of an absent key.
 
-    Such an operation can still change the model's state by revealing an undetermined revision. The
-    search detects this by comparing the states.
+    Such an operation can still change the model's state, by revealing a revision that was unknown.
+    The linearizability search detects that case by comparing the states before and after.
     """
     result = operation.result or {}
     return operation.f == "get" or False in (result.get("succeeded"), result.get("deleted"))
@@ -224,9 +234,9 @@ def covers(state: Register, other: Register) -> bool:
 
 
 def rank(operation: Operation) -> int | None:
-    """Return the key's revision in the operation's result.
+    """Return the key's revision from the operation's result, or None if the result has none.
 
-    It never decreases along a valid order.
+    In a valid linearization, these revisions never decrease.
     """
     result = operation.result or {}
     if operation.f == "delete":
@@ -235,7 +245,7 @@ def rank(operation: Operation) -> int | None:
         revision = (result.get("current") or {}).get("mod_revision")
     else:
         revision = result.get("mod_revision")
-    return revision or None  # revision 0 means that the key is absent, which gives no rank
+    return revision or None  # an absent key has revision 0, which says nothing about order
 
 
 STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
@@ -247,12 +257,14 @@ STEPS: dict[str, Callable[[dict[str, Any], dict[str, Any], bool], Step]] = {
 
 
 def placeable(operations: Iterable[Operation]) -> list[Operation]:
-    """Remove unknown-outcome operations that cannot affect the verdict, to speed up the search.
+    """Remove operations with unknown outcomes that cannot affect the verdict, to speed up the
+    check.
 
-    An unknown read can always be removed. An unknown write can be removed if its value appears in
-    no result and no `cas` condition. The exception is a history in which a write can be detected
-    without its value: through a delete, a failed `cas` without the current entry, an expected
-    revision that no result shows, or a condition that the key exists.
+    A read with an unknown outcome can always be removed. A write with an unknown outcome can be
+    removed if its value appears in no result and no `cas` condition. However, all writes are kept
+    if the history could reveal a write without showing its value. That is the case if the history
+    has a delete, a failed `cas` without the current entry, a `cas` that expects a revision that no
+    result shows, or a `cas` that only requires the key to exist.
     """
     given = list(operations)
     if all(operation.completed is not None for operation in given):
@@ -270,8 +282,9 @@ def placeable(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _shown_values(operations: Iterable[Operation]) -> tuple[set[str | None], bool]:
-    """Return all values that were read or expected, and whether a write is
-    detectable without its value.
+    """Return all values that clients read or expected in a compare-and-set.
+
+    The second result is true if some operation could reveal a write without showing its value.
     """
     values: set[str | None] = set()
     known_revisions: set[int | None] = {None}
@@ -298,7 +311,8 @@ def _got(operation: Operation) -> dict[str, Any]:
 MODEL = model.Model(
     "register",
     INITIAL,
-    cast("Callable[[Operation], model.Step]", step_of),  # the search passes only `Register` states
+    # the cast is safe, because this model's states are always `Register` objects
+    cast("Callable[[Operation], model.Step]", step_of),
     observes,
     placeable,
     rank,

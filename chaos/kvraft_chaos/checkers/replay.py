@@ -22,9 +22,9 @@ from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
 # -- The sequential specification of the store
-# The specification consists of pure functions. `workloads.perform` describes the format of calls
-# and results. The replay compares responses with this specification, and the tests build an
-# in-memory store on it.
+# These pure functions compute the correct result of each call. The checker compares the recorded
+# responses with these results, and the tests build an in-memory store from the same functions. The
+# module `workloads.perform` describes the format of calls and results.
 
 
 Version = tuple[str, int]
@@ -95,7 +95,10 @@ class _Overlay:
 
 
 def ask(view: View, f: str, key: str, argument: Any, revision: int) -> tuple[Writes, Any]:
-    """Return a call's writes and its complete result, assuming that it writes at `revision`."""
+    """Evaluate a call against a view of the store, and return its writes and its expected result.
+
+    `revision` is the revision that the call's writes get.
+    """
     overlay = _Overlay(view, revision)
     answer = ANSWERS[f](overlay, key, argument or {}, revision)
     return overlay.writes, answer
@@ -243,7 +246,7 @@ class Versions:
         return self._keys[start:end]
 
     def next_change(self, keys: Iterable[str], revision: int) -> int | None:
-        """Return the first later revision at which one of the keys changed."""
+        """Return the first revision after `revision` at which one of the keys changed, or None."""
         found: int | None = None
         for key in keys:
             revisions = self._revisions.get(key, ())
@@ -270,7 +273,7 @@ class At:
 
 
 def wrote(call: TimedCall) -> bool:
-    """Whether an acknowledged call reports a change."""
+    """Whether the response of a successful call says that the call changed a key."""
     result = call.result
     if call.f == "txn":
         steps = call.argument.get("then" if result["succeeded"] else "orelse", ())
@@ -366,8 +369,8 @@ class _Replay:
     def __init__(self, versions: Versions) -> None:
         self._versions = versions
         self._floors: dict[int, _Floor] = {}
-        """The highest revision that clients had seen when each call started,
-        by invocation index.
+        """Maps each call's invocation index to the highest revision that any client had seen when
+        the call started.
         """
         self._owners: dict[int, TimedCall] = {}
         """The call that wrote each revision."""
@@ -376,8 +379,8 @@ class _Replay:
         self.settled = 0
 
     def explained(self) -> list[int]:
-        """Return the invocation indexes of the calls that were linearized, in
-        linearization order.
+        """Return the calls that have been linearized so far, in order, as indexes into the
+        history.
         """
         return [index for _, _, index in sorted(self._points)]
 
@@ -397,7 +400,7 @@ class _Replay:
                 newest = _Floor(point, call)
 
     def settle(self, calls: Sequence[TimedCall]) -> None:
-        """Match each unacknowledged change in the log to a call with an unknown outcome."""
+        """Check that a call with an unknown outcome explains each unacknowledged logged change."""
         unknown = _by_key(call for call in calls if call.is_unknown)
         for revision, group in self._versions.groups.items():
             if revision in self._owners:
@@ -442,7 +445,9 @@ class _Replay:
         return revision
 
     def _read(self, call: TimedCall) -> int:
-        """Return the revision that explains the result of a call that changed nothing."""
+        """Return the revision at which a read-only call is linearized, or 0 for a historical
+        read.
+        """
         past = call.argument.get("revision") if call.f == "list" else None
         if past is not None:
             self._explains(call, past)
@@ -494,7 +499,7 @@ class _Replay:
         words = f"revision {revision} wrote {_shown(group)}"
         owners = {call.invoke.index: call for call in self._owners.values()}
         others = [c for c in calls if c.invoke.index not in owners and not c.is_unknown]
-        # Try the calls whose responses state this revision first.
+        # A call whose response names this revision is the most likely writer, so try it first.
         others.sort(key=lambda call: call.result.get("revision") != revision)
         denied = self._behind(others, revision, group)
         if denied is not None:
@@ -522,7 +527,10 @@ def _by_key(calls: Iterable[TimedCall]) -> dict[str, list[TimedCall]]:
 
 
 def _moments(calls: Iterable[TimedCall]) -> Iterator[tuple[TimedCall, bool]]:
-    """Return all invocations and successful completions in time order, as (call, is completion)."""
+    """Return the start of every call and the end of every successful call, in time order.
+
+    Each item is a pair (call, is_end).
+    """
     moments = [(call.invoke.index, call, False) for call in calls]
     moments += [(call.end.index, call, True) for call in calls if call.is_ok and call.end]
     moments.sort(key=lambda moment: moment[0])

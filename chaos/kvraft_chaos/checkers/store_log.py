@@ -1,5 +1,7 @@
-"""Calls paired with their responses, and the store's change log, which
-resolves unknown outcomes.
+"""Helpers for checkers: pairs calls with their responses, and reads the store's change log.
+
+The change log lists every write in revision order, so it shows whether a call with an unknown
+outcome took effect.
 """
 
 from collections.abc import Iterable
@@ -11,8 +13,7 @@ from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
 # -- Calls with their responses and times, including failures
-#
-# If a call took effect, it did so at one moment between `sent_ns` and `ended_ns`.
+# If a call took effect, it did so at a single moment between its request and its response.
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +68,7 @@ class TimedCall:
 
     @property
     def indexes(self) -> tuple[int, ...]:
-        """The history indexes of the call's invocation and completion."""
+        """The positions of the call's invocation and completion events in the history."""
         return (self.invoke.index,) if self.end is None else (self.invoke.index, self.end.index)
 
     def follows(self, other: "TimedCall") -> bool:
@@ -115,7 +116,10 @@ def final_log(calls: Iterable[TimedCall], prefix: str) -> list[Change] | None:
 
 
 def revisions_of_values(calls: Iterable[TimedCall]) -> dict[tuple[str, str], int]:
-    """Map each (key, value) in the change logs to its revision. Workloads write unique values."""
+    """Map each (key, value) pair in the store's change log to the revision that wrote it.
+
+    The mapping is unambiguous, because workloads never write the same value twice.
+    """
     logs = [call.end for call in calls if call.f == "log" and call.is_ok]
     changes = [each for end in logs if end is not None for each in _changes(end.value, end.index)]
     return {(each.key, each.value): each.revision for each in changes if each.value is not None}
@@ -135,8 +139,8 @@ class Write:
 
 
 def writes(calls: Iterable[TimedCall]) -> list[Write]:
-    """Return the writes that the calls requested, except in transactions
-    whose condition was false.
+    """Return the writes that the calls requested. Transactions with a false condition are
+    skipped.
     """
     found: list[Write] = []
     for call in calls:
@@ -159,7 +163,7 @@ def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Wri
     deleted = {(change.key, change.revision) for change in changes if change.value is None}
     for write in given:
         call, revision = write.call, at.get((write.key, write.value))
-        if write.value is None:  # a key can be deleted many times, so match by revision
+        if write.value is None:  # deletes have no unique value, so identify them by revision
             revision = write.revision if (write.key, write.revision) in deleted else None
         if call.is_ok and (revision is None or write.revision not in (None, revision)):
             found = "is not in the log" if revision is None else f"is logged at revision {revision}"

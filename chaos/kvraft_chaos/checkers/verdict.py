@@ -1,4 +1,4 @@
-"""Verdicts of checkers, and findings that explain them."""
+"""The result types of the history checkers: a verdict, and a finding that explains it."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -15,7 +15,9 @@ class Verdict(Enum):
     INVALID = "invalid"
     UNKNOWN = "unknown"
     NOT_LOOKED_AT = "not looked at"
-    """The checker's input was not available. This value does not affect the overall verdict."""
+    """The check was skipped because its input was missing. This does not affect the run's
+    verdict.
+    """
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:
@@ -34,12 +36,16 @@ class Finding:
     checker: str
     verdict: Verdict
     sentence: str
-    """A one-line explanation that describes the first contradiction, if there is one."""
+    """A one-line explanation of the verdict. For a failed check, it describes the first
+    violation.
+    """
     key: str | None = None
     contradiction: Sequence[int] = ()
-    """Indexes of the events that no valid order explains."""
+    """The positions in the history of the events that show the violation."""
     prefix: Sequence[int] = ()
-    """Invocation indexes of the longest valid order that precedes the contradiction."""
+    """The longest valid sequence of operations before the violation, as positions in the
+    history.
+    """
 
     def __post_init__(self) -> None:
         """Escape control characters, so that a key with a newline cannot add
@@ -48,7 +54,9 @@ class Finding:
         object.__setattr__(self, "sentence", printable(self.sentence))
 
     def in_doubt(self, reason: str) -> "Finding":
-        """Return this contradiction as UNKNOWN, because `reason` may explain it."""
+        """Return a copy of this finding with the verdict UNKNOWN, and with `reason` in its
+        message.
+        """
         sentence = f"not certain, because {reason}: {self.sentence}"
         return replace(self, verdict=Verdict.UNKNOWN, sentence=sentence)
 

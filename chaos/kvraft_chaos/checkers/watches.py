@@ -1,7 +1,8 @@
 """Checks watches against the store's change log, using etcd's watch guarantees.
 
-Each recorded watch result claims to contain all changes between the revisions `from` and `through`.
-The claim must hold even if the stream broke, so each result is checked separately.
+Each recorded watch result covers a range of revisions, given by its fields `from` and `through`.
+The result must contain every change in that range, even if the stream was interrupted. Each result
+is therefore checked separately.
 """
 
 from bisect import bisect_left, bisect_right
@@ -23,9 +24,9 @@ NAME = "watches"
 
 
 def check_watches(events: Iterable[Event], prefix: str) -> Finding:
-    """Check that watch events are ordered, unique, complete and equal to the change log.
+    """Check that watch events are ordered, unique, complete and equal to the store's change log.
 
-    A watch without `from` must start at the current revision.
+    A watch without a start revision must start at the store's current revision.
     """
     calls = timed_calls(events)
     watches = [call for call in calls if call.f == "watch" and call.is_ok]
@@ -75,7 +76,10 @@ def _out_of_itself(watch: TimedCall) -> str | None:
 
 
 def _behind(watch: TimedCall) -> str | None:
-    """Check that a watch that ran after all faults were healed has reached the last revision."""
+    """Check that a watch caught up to the revision that the call was waiting for.
+
+    Workloads wait for a revision only after all faults have been healed.
+    """
     until = watch.argument.get("until")
     if until is None or watch.result["through"] >= until:
         return None
@@ -107,8 +111,8 @@ def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
 
 
 def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that a watch without `from` starts after all writes acknowledged
-    before it was requested.
+    """Check that a watch without a start revision does not start before an already finished
+    write.
     """
     acknowledged = sorted(
         (write for write in writes(calls) if write.call.is_ok),

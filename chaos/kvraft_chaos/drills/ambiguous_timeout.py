@@ -26,9 +26,11 @@ QUESTION = "A payment of 30 timed out. Was the account charged? Should it be sen
 OPENING, PRICE = 100, 30
 NAIVE_TIMEOUT_S = 0.4
 TIMEOUT_S = 0.7
-"""Timeout for the calls that get no response. They must time out before a new leader is elected."""
+"""Timeout of the payments whose outcome is queried afterwards. It is short, so that a payment times
+out before a new leader is elected and a retry can succeed.
+"""
 ARRIVAL_S = 0.05
-"""Time to wait until a request has reached the leader but is not yet committed."""
+"""Time that a payment request needs to reach the leader. The write is not yet committed by then."""
 OUTAGE_S = 0.8
 """Duration of the outage in which requests arrive but responses are dropped."""
 
@@ -112,8 +114,9 @@ def _lose_the_answer(out: Output, environment: Environment, pay: Callable[[Event
 
 
 def _ask(out: Output, environment: Environment, kv: Client) -> list[Fate]:
-    """Return the outcomes of two timed-out payments: one lost its response,
-    the other its leader.
+    """Make two payments time out, and ask the store whether each was applied.
+
+    The first payment's response is dropped. The second payment goes to an isolated leader.
     """
     identities: list[Identity] = []
 

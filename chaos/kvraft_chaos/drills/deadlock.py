@@ -1,7 +1,8 @@
-"""Drill: three transfers form a cycle in which each holds a lock that another one needs.
+"""Drill: three money transfers deadlock, because each holds a lock that another one needs.
 
-With plain keys as locks, no transfer finishes. The store detects the cycle and rejects the one
-request that would close it. Locks that are acquired in one call cannot deadlock.
+With plain keys as locks, no transfer finishes. With kvraft's locks, the store detects the deadlock
+and rejects the request that would complete the cycle. Locks that are acquired together in one call
+cannot deadlock.
 """
 
 import time
@@ -19,18 +20,22 @@ QUESTION = (
 )
 RING = (("a", "b"), ("b", "c"), ("c", "a"))
 PATIENCE_S = 1.5
-"""Time after which a naive transfer gives up. No limit would be enough, as they are deadlocked."""
+"""Time after which a transfer that uses plain keys as locks gives up. Waiting longer would not
+help, because the transfers are deadlocked.
+"""
 TRY_AGAIN_S = 0.05
 WAIT_S = 5.0
 """Timeout for lock acquisitions that are expected to succeed quickly."""
 
 Transfer = Callable[[Output, Client, tuple[str, str], Barrier], int | None]
-"""A transfer, which returns the number of rejections before it succeeded, or None if it gave up."""
+"""A function that transfers money between two accounts. It returns how often its lock requests were
+rejected before it succeeded, or None if it gave up.
+"""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Run the transfers with keys as locks, with kvraft's locks, and with
-    both locks in one call.
+    """Run the transfers three times: with plain keys as locks, with kvraft's locks acquired one at
+    a time, and with both locks acquired in one call.
     """
     with environment.client() as kv:
         out.act("the naive program: keys as locks, acquired one at a time with retries")
@@ -84,7 +89,7 @@ def naive_transfer(
                 return 0
             time.sleep(TRY_AGAIN_S)
     finally:
-        all_hold_one.wait()  # keep the lock until all transfers have given up
+        all_hold_one.wait()  # hold the first lock until all transfers give up, to keep the deadlock
         kv.delete(first)
     out.say(who, f"gives up after {tries} tries: {pair[1]} was never free")
     return None
@@ -93,7 +98,7 @@ def naive_transfer(
 def store_transfer(
     out: Output, kv: Client, pair: tuple[str, str], all_hold_one: Barrier
 ) -> int | None:
-    """Lock one account after the other; on a deadlock, release and start again."""
+    """Lock the two accounts one at a time. On a deadlock error, release the lock and retry."""
     who = "->".join(pair)
     first, second = (f"account/{account}" for account in pair)
     refused = 0

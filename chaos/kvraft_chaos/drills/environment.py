@@ -1,4 +1,4 @@
-"""The environment of a drill: a cluster, concurrent actors, and a simulated card company."""
+"""The environment of a drill: a cluster, concurrent clients, and a simulated payment provider."""
 
 import contextlib
 import os
@@ -29,8 +29,8 @@ ELECTION_SECONDS = 5.0
 """Timeout for a leader election, which normally takes much less time."""
 
 COMMIT_MS = 250
-"""Latency that `slow_commits` adds to the leader's messages. Together with the heartbeat interval
-of 100 ms, it stays below the shortest election timeout.
+"""Latency that drills add to the leader's messages to slow down commits. This latency plus the
+heartbeat interval of 100 ms is below the shortest election timeout, so no election starts.
 """
 
 
@@ -66,7 +66,10 @@ class Environment:
 
     @contextlib.contextmanager
     def replies_lost(self, first: str) -> Iterator[None]:
-        """Drop all responses to clients within the block, starting with the node `first`."""
+        """Drop all responses to clients within the `with` block.
+
+        The fault is applied to the node named `first` before the other nodes.
+        """
         links = sorted(self._client_links(), key=self.cluster.link(client_link(first)).__ne__)
         for link in links:
             self.proxies.add_toxic(link, "timeout", "downstream", {"timeout": 0})
@@ -95,7 +98,9 @@ class Environment:
             yield
 
     def elected_without(self, name: str) -> tuple[str, float]:
-        """Wait for a leader among the other nodes; return its name and the seconds it took."""
+        """Wait until a node other than `name` is leader. Return that node and the seconds
+        waited.
+        """
         others = [each for each in self.cluster.names if each != name]
         leaders: list[str | None] = []
 
@@ -125,7 +130,7 @@ class Environment:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 text=True,
-                # only the drill receives Ctrl-C, and it then kills the child
+                # keep Ctrl-C from reaching the child, because the drill kills it itself
                 start_new_session=True,
             )
             self._children.append(child)
@@ -138,7 +143,7 @@ class Environment:
             child.wait()
             for pipe in (child.stdin, child.stdout):
                 if pipe is not None:
-                    with contextlib.suppress(OSError):  # the process has stopped reading
+                    with contextlib.suppress(OSError):  # the child's end of the pipe is closed
                         pipe.close()
         self._children = []
 
@@ -210,7 +215,7 @@ def plain_calls(endpoint: str) -> Iterator[PlainCalls]:
 Result = TypeVar("Result")
 
 ACT_SECONDS = 30.0
-"""Time after which an actor is considered stuck. Every call in a drill has a shorter timeout."""
+"""Time after which a drill's client thread is considered stuck. All its calls time out sooner."""
 
 
 def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
@@ -240,25 +245,27 @@ def together(calls: Sequence[Callable[[], Result]]) -> list[Result]:
 
 
 def barrier(people: int) -> threading.Barrier:
-    """Return a barrier that synchronizes the actors, so that their race occurs in every run."""
+    """Return a barrier for a drill's client threads, which makes their race occur in every run."""
     return threading.Barrier(people, timeout=ACT_SECONDS)
 
 
 # -- A card company: an external service with a text protocol that charges and refunds
-# The card company is independent of the store. Clients reach it through the fault proxy.
+# The simulated payment provider is independent of the store. Clients reach it through Toxiproxy.
 
 
 SLOW, FAST = "slow-line", "fast-line"
-"""Names of the two proxied links to the card company. Only the `SLOW` link gets added latency."""
+"""Names of the two proxies in front of the simulated payment provider. Only the first is
+delayed.
+"""
 HOST = "127.0.0.1"
 ANSWER_SECONDS = 10.0
 
 
 class CardCompany:
-    """A client of the simulated card company, with a record of the charges."""
+    """A client of the simulated payment provider, with a record of the charges."""
 
     def __init__(self, environment: Environment, ports: dict[str, int]) -> None:
-        """`ports` maps each link name to the port of its proxy."""
+        """`ports` maps the name of each proxy in front of the payment provider to its port."""
         self._proxies, self._ports = environment.proxies, ports
         self.charged: dict[str, int] = {}
         """The number of charges minus refunds, by customer name."""
@@ -272,7 +279,7 @@ class CardCompany:
         self._call(f"refund {name}", FAST)
 
     def slow_down(self, latency_ms: int) -> None:
-        """Add latency to the `SLOW` link."""
+        """Add latency to the slow one of the two connections to the payment provider."""
         self._proxies.latency(SLOW, latency_ms=latency_ms)
 
     def _call(self, words: str, line: str) -> None:
@@ -285,7 +292,7 @@ class CardCompany:
 
 @contextlib.contextmanager
 def card_company(environment: Environment) -> Iterator[CardCompany]:
-    """Start the card company's server and its two proxies."""
+    """Start the simulated payment provider and the two proxies in front of it."""
     ports = dict(zip((SLOW, FAST), free_ports(2), strict=True))
     company = CardCompany(environment, ports)
     lock = threading.Lock()

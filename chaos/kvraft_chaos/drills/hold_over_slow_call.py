@@ -1,8 +1,8 @@
-"""Drill: a buyer's claim on a seat expires during a slow call to a card company.
+"""Drill: a buyer's claim on a seat expires during a slow call to a payment provider.
 
-With an expiring key as a lock, two buyers are charged for one seat. A reservation can be confirmed
-only while it is held, so the late buyer gets a refund. A lock with keepalives is also safe, but
-makes each buyer wait for the calls of all other buyers.
+With an expiring key as a lock, two buyers are charged for one seat. With a reservation, the late
+buyer cannot confirm the expired reservation and gets a refund. A lock with keepalives is also safe,
+but makes each buyer wait for the payments of all other buyers.
 """
 
 import time
@@ -28,18 +28,18 @@ QUESTION = (
     "Bob wants the seat too. Who is charged, and who gets it?"
 )
 HOLD_S = 1.0
-"""TTL of the claim on the seat: the minimum that the store allows."""
+"""TTL of a buyer's lock or reservation on the seat. This is the minimum that the store allows."""
 SLOW_MS = 1_750
 TRY_AGAIN_S = 0.05
 ALICE, BOB = "alice", "bob"
 BUYERS = 3
 QUEUE_CALL_MS = 300
-"""Duration of each card payment in the last act, in which buyers want different seats."""
+"""Duration of each payment in the drill's last scenario, in which buyers want different seats."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sale:
-    """One seat that two buyers want."""
+    """The shared state of a scenario in which two buyers compete for one seat."""
 
     out: Output
     kv: Client
@@ -49,12 +49,13 @@ class Sale:
 
 
 Buy = Callable[[Sale, str], bool]
-"""A purchase, which returns whether the buyer was told that the seat is theirs."""
+"""A function that buys the seat, and returns whether the purchase appeared to succeed."""
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Sell a seat with an expiring key and with a reservation, then compare
-    locks and reservations.
+    """Sell one seat using an expiring key, and again using a reservation.
+
+    Then compare how long several buyers take with a lock and with reservations.
     """
     with environment.client() as kv, card_company(environment) as company:
         out.act("the naive program: an expiring key locks the seat during the payment")
@@ -81,7 +82,9 @@ def run(out: Output, environment: Environment) -> None:
 
 
 def _sell(sale: Sale, buy: Buy) -> tuple[int, int]:
-    """Return the number of buyers who were promised the seat, and the number of net charges."""
+    """Let both buyers try to buy the seat. Return the numbers of successes and unrefunded
+    charges.
+    """
     sale.company.charged.clear()
     sale.company.slow_down(SLOW_MS)
     told = together([partial(buy, sale, each) for each in (ALICE, BOB)])
@@ -119,7 +122,7 @@ def naive_buy(sale: Sale, buyer: str) -> bool:
 
 
 def store_buy(sale: Sale, buyer: str) -> bool:
-    """Hold the seat, pay, and confirm only if it is still held."""
+    """Reserve the seat, pay, and confirm the reservation. Refund the payment if it has expired."""
     _come(sale, buyer)
     seats = Reservations(sale.kv, sale.seat, 1)
     while not seats.hold(buyer, HOLD_S):

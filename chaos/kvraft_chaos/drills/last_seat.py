@@ -1,7 +1,7 @@
 """Drill: several buyers compete for the last seat.
 
 If checking and taking the seat are separate requests, every buyer who reads before the first write
-gets a ticket. In one transaction, only one buyer gets a ticket.
+gets a ticket. If both steps are in one transaction, only one buyer gets a ticket.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,11 +17,11 @@ QUESTION = "Two buyers read 'one seat left'. How many tickets are sold?"
 PAIR = ("alice", "bob")
 CROWD = tuple(f"buyer-{number:02}" for number in range(20))
 LATENCY_MS = 30
-"""Network latency of the clients in the act with many buyers."""
+"""Network latency added to the clients in the scenario with twenty buyers."""
 
 Buy = Callable[[Output | None, Client, str, str, Barrier], bool]
-"""A purchase, which returns whether the buyer got the seat.
-It prints only if it has an `Output`.
+"""A function that tries to buy the seat, and returns whether it succeeded. It prints its steps
+unless its first argument is None.
 """
 
 

@@ -26,8 +26,8 @@ Increment = Callable[[Client, str], None]
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Update a key with two clerks and then with several workers, with and
-    without compare-and-set.
+    """Show lost updates with two clients and then with several, with and without
+    compare-and-set.
     """
     with environment.client() as kv:
         out.act("the naive program: read, change, write")

@@ -45,12 +45,14 @@ def _wait(keys: TextIO) -> None:
 Figure = int | float | str
 """A measured value. A float is a duration in seconds."""
 WHO_WIDTH = 12
-"""Width of the column that shows the actor's name."""
+"""Width of the output column that names who performed each step of a drill."""
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The result of one check: that the naive program failed, or that a guarantee held."""
+    """One assertion of a drill: the naive program failed as predicted, or kvraft kept a
+    guarantee.
+    """
 
     side: str
     what: str
@@ -64,8 +66,8 @@ class Report:
     drill: str
     question: str
     figures: dict[str, tuple[Figure | None, Figure | None]] = field(default_factory=dict)
-    """Each measurement by name, as (naive program, store).
-    None means that a side was not measured.
+    """The drill's measurements by name. Each is a pair of values, for the naive program and for
+    kvraft, with None where nothing was measured.
     """
     checks: list[Check] = field(default_factory=list)
     lesson: str = ""
@@ -75,7 +77,10 @@ class Report:
 
     @property
     def passed(self) -> bool:
-        """Whether the drill finished, made checks for both sides, and passed all of them."""
+        """Whether the drill finished and all its checks passed.
+
+        There must be at least one check of the naive program and one of kvraft.
+        """
         sides = {check.side for check in self.checks}
         whole = bool(self.lesson) and sides == {"naive", "store"} and not self.interrupted
         return whole and all(check.held for check in self.checks)
@@ -107,7 +112,7 @@ class Output:
     """Prints one drill, and collects its report. Thread-safe."""
 
     def __init__(self, out: TextIO, wait: Callable[[], None] = no_wait) -> None:
-        """`wait` is called before each act, and blocks until the user wants to continue."""
+        """`wait` is called before each scenario, and blocks until the user wants to continue."""
         self._console = Console(
             file=out, highlight=False, soft_wrap=True, markup=False, emoji=False
         )
@@ -117,7 +122,7 @@ class Output:
         self.report = Report("", "")
 
     def open(self, drill: str, question: str) -> None:
-        """Print the drill's name and question."""
+        """Print the drill's name and the question that it answers."""
         self.report.drill, self.report.question = drill, question
         self._print(Text.assemble((drill, "bold"), "\n", (question, "italic")))
 
@@ -126,7 +131,7 @@ class Output:
         self._print(Text(text, "dim"))
 
     def act(self, title: str) -> None:
-        """Wait for the user, and print the title of the next act."""
+        """Wait for the user, and print the title of the drill's next scenario."""
         self._print(Text())
         if self._wait is not no_wait:
             self._print(Text("(any key for the next act, Ctrl-C to stop)", "dim"))
@@ -136,14 +141,14 @@ class Output:
         self._act_begun = time.monotonic()
 
     def say(self, who: str, what: str) -> None:
-        """Print an actor's action, with the time since the start of the act."""
+        """Print one step of the drill, with the time since the current scenario started."""
         at = f"{time.monotonic() - self._act_begun:6.2f} s  "
         self._print(Text.assemble((at, "dim"), (f"{who:<{WHO_WIDTH}} ", "cyan"), what))
 
     def figure(
         self, name: str, *, naive: Figure | None = None, store: Figure | None = None
     ) -> None:
-        """Record a measured figure."""
+        """Record a measurement of the naive program, of kvraft, or of both."""
         self.report.figures[name] = (naive, store)
 
     def check_naive(self, held: bool, what: str) -> None:  # noqa: FBT001 - reads as a sentence
@@ -155,7 +160,7 @@ class Output:
         self._check("store", what, held=held)
 
     def close(self, lesson: str, call: str) -> None:
-        """Print the measurements, the checks, the lesson and the recommended API call."""
+        """Print the drill's summary: measurements, checks, conclusion and recommended API call."""
         self.report.lesson, self.report.call = lesson, call
         table = Table(box=None, pad_edge=False, padding=(0, 3, 0, 0), title_justify="left")
         table.add_column("measured", style="bold")
@@ -195,7 +200,9 @@ def _shown(figure: Figure | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """One drill. `run` causes the failure on a cluster and prints the events."""
+    """A demonstration of one failure scenario. `run` executes it on a cluster and prints each
+    step.
+    """
 
     name: str
     question: str

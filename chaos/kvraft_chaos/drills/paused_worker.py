@@ -1,7 +1,7 @@
 """Drill: a worker is suspended until its lock expires, and then writes as if it held the lock.
 
-The store can reject the late write only if the write carries a fencing token. A guarded prefix also
-rejects writes that carry no token.
+The store can reject the late write only if the write carries a fencing token. If the key's prefix
+is guarded by the lock, the store also rejects writes that carry no token.
 """
 
 import json
@@ -25,8 +25,8 @@ WAIT_S = 8.0
 FIRST_TOKEN = 41
 """The fencing token of the first worker. The second worker gets 42."""
 NAMES = 40
-"""Maximum number of locks that `_run_tokens_to` acquires in one call.
-Each lock consumes a token.
+"""Maximum number of locks that the drill acquires in one call to advance the fencing token counter.
+Each lock advances the counter by one.
 """
 
 

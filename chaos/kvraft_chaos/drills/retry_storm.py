@@ -21,13 +21,15 @@ QUESTION = (
 )
 CALLERS = 20
 OUTAGE_S = 1.0
-"""Duration of the outage.
-Like many real outages, it is shorter than the client's attempt timeout.
+"""Duration of the outage. Like many real outages, it is shorter than the kvraft client's timeout
+for a single attempt.
 """
 NAIVE_TIMEOUT_S = 0.1
 """Timeout of each attempt of a naive caller. It is deliberately too short."""
 NAIVE_TRIES = 100
-"""Maximum number of attempts of a naive caller. On a slow machine, retries might never stop."""
+"""Maximum number of attempts of a naive caller. Without a limit, the retries might never stop on a
+slow machine.
+"""
 SENT_SECONDS = 3.0
 """Timeout for waiting until every caller has sent its first request."""
 
@@ -36,8 +38,9 @@ Caller = Callable[[int, Event], None]
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Let 20 callers each place one order during an outage, first naively and
-    then with the client.
+    """Let 20 callers each place an order during an outage.
+
+    The callers first use naive retries, and then the kvraft client.
     """
     with environment.client() as kv:
         out.act(f"the naive program: {CALLERS} callers, {NAIVE_TIMEOUT_S:g} s timeout, no backoff")
@@ -105,8 +108,8 @@ def _through_an_outage(
 ) -> None:
     """Run the callers during an outage that drops all responses.
 
-    With `all_sent`, the outage starts only after all requests were sent. This is needed for the
-    kvraft client, which checks that a node is reachable before it sends a request.
+    If the callback `all_sent` is given, the outage starts only once it returns true. The kvraft
+    client needs this, because it sends no request to a node that already appears unreachable.
     """
     outage = Event()
 

@@ -42,7 +42,7 @@ DRILLS: dict[str, Drill] = {
 
 
 NO_CLUSTER = (ClusterError, ToxiproxyError)
-"""The errors that `run` raises if the cluster does not start or recover."""
+"""The exceptions that a drill raises if its cluster fails to start or to recover."""
 LOOK_SECONDS = 0.05
 """Interval between checks for a stop signal during a drill."""
 

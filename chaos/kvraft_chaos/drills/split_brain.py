@@ -21,8 +21,8 @@ QUESTION = (
 KEY = "primary"
 ORDERS = 5
 EAST_TIMEOUT_S = 0.7
-"""Timeout of the isolated side's client. After the election, the old leader detects its lost quorum
-within 0.5 s.
+"""Timeout of the client that is connected to the isolated leader. Once the other nodes have elected
+a new leader, the isolated leader notices within 0.5 s that it has lost its quorum.
 """
 
 MaySell = Callable[[Client, str], bool]
@@ -30,7 +30,10 @@ MaySell = Callable[[Client, str], bool]
 
 @dataclass(frozen=True, slots=True)
 class _Sides:
-    """The two sides: `east` connects only to the old leader, and `west` to the other two nodes."""
+    """One client on each side of the partition.
+
+    `east` connects only to the old leader, and `west` to the other two nodes.
+    """
 
     old_leader: str
     east: Client
@@ -38,7 +41,7 @@ class _Sides:
 
 
 def run(out: Output, environment: Environment) -> None:
-    """Cut the leader off, sell on both sides, heal, and compare the nodes' states."""
+    """Isolate the leader, sell orders on both sides, heal the partition, and compare the nodes."""
     with _sides(environment) as sides:
         sides.east.put(KEY, "east")
         out.act("the leader is cut off, and the other nodes elect a new leader")
@@ -88,13 +91,16 @@ def _sides(environment: Environment) -> Iterator[_Sides]:
 
 
 def naive_may_sell(side: Client, name: str) -> bool:
-    """Decide whether this side is the primary with a serializable read, which may be stale."""
+    """Whether the store names this side as primary, according to a possibly stale local read."""
     entry = side.get(KEY, consistency="serializable")
     return entry is not None and entry.value.decode() == name
 
 
 def store_may_sell(side: Client, name: str) -> bool:
-    """Decide whether this side is the primary with a linearizable read. An error counts as no."""
+    """Whether the store names this side as primary, according to a linearizable read.
+
+    Returns False if the read fails.
+    """
     try:
         entry = side.get(KEY)
     except KvraftError:
@@ -103,8 +109,9 @@ def store_may_sell(side: Client, name: str) -> bool:
 
 
 def _sell(out: Output, sides: _Sides, may_sell: MaySell) -> int:
-    """Let each side sell if it considers itself the primary, and return the
-    number of double sales.
+    """Sell the orders on each side of the partition that believes it is the primary.
+
+    Returns the number of orders that were sold twice.
     """
     sold: dict[str, set[int]] = {}
     for name, side in (("east", sides.east), ("west", sides.west)):

@@ -1,4 +1,4 @@
-"""The model of exactly-once execution: sessions, idempotency keys and stored responses."""
+"""The reference model of request deduplication: sessions, idempotency keys, stored responses."""
 
 from dataclasses import dataclass, field
 
@@ -9,23 +9,27 @@ from kvraft_chaos.model.replies import outlined, with_both_keys
 
 
 def refused(reason: Reason) -> Refused:
-    """Return a refusal with an empty message, because the model does not compare messages."""
+    """Return a rejection with an empty message, because tests compare only the reason code."""
     return Refused(reason, "")
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The stored outcome of one request ID."""
+    """The stored response to one request, kept so that a retry is not executed again."""
 
     content: object
-    """The request's mutation, condition and fences, used to detect a reused request ID."""
+    """The original request's content, kept to detect a different request with the same request
+    ID.
+    """
     result: Result | None
-    """The result, or None if the ID was resolved first, so the request can never be applied."""
+    """The request's result, or None if the request was cancelled: a client asked for the outcome
+    before the request arrived, so the request must never be applied.
+    """
     revision: int
     done_ms: int
 
     def kept(self, limits: ApplyLimits) -> tuple[Result, bool]:
-        """Return the result as the store retains it, and whether any part was omitted."""
+        """Return the result as it is stored for retries, and whether it had to be shortened."""
         assert self.result is not None
         kept = outlined(self.result, limits.outcome_reply_bytes)
         return with_both_keys(kept), kept != self.result
@@ -42,13 +46,15 @@ class Session:
 
 @dataclass(slots=True)
 class Identities:
-    """All sessions and idempotency keys."""
+    """The deduplication state: all client sessions and idempotency keys, with stored responses."""
 
     next_session_id: int = 1
     sessions: dict[int, Session] = field(default_factory=dict)
     keys: dict[bytes, Outcome] = field(default_factory=dict)
     obsolete: list[tuple[int, int]] = field(default_factory=list)
-    """Outcomes that clients can no longer request. They count towards the limit until freed."""
+    """Stored responses that no client can request any more. They are freed gradually, and until
+    then they count towards the limit on stored responses.
+    """
 
     def begin_cluster(self, cluster_id: int) -> None:
         """Derive the first session ID from the cluster ID, so that clusters use different IDs.
@@ -58,7 +64,7 @@ class Identities:
         self.next_session_id += (cluster_id >> 42) << 32
 
     def count(self) -> int:
-        """Return the number of stored outcomes."""
+        """Return the number of responses that are stored for deduplication."""
         kept = sum(len(session.outcomes) for session in self.sessions.values())
         return len(self.keys) + kept + len(self.obsolete)
 
@@ -93,7 +99,11 @@ class Identities:
     def find(
         self, identity: RequestId, content: object, now_ms: int, limits: ApplyLimits
     ) -> Result | None:
-        """Return the stored response or a refusal, or None if the request must be executed."""
+        """Check whether a request is a duplicate.
+
+        Returns the stored response or a rejection, or None if the request is new and must be
+        executed.
+        """
         found = self._look_up(identity, now_ms, limits)
         if not isinstance(found, Outcome):
             return found
@@ -115,7 +125,10 @@ class Identities:
     def resolve(
         self, identity: RequestId, revision: int, now_ms: int, limits: ApplyLimits
     ) -> Result:
-        """Return the outcome of a request ID. An unknown ID is recorded as never applied."""
+        """Return the stored outcome of a request.
+
+        If the request has not arrived yet, record that it must never be applied.
+        """
         found = self._look_up(identity, now_ms, limits)
         if isinstance(found, Refused):
             return found
@@ -148,7 +161,10 @@ class Identities:
         return found
 
     def _drop(self, session_id: int, end: int | None) -> None:
-        """Mark a session's outcomes below sequence `end` as obsolete, or all if `end` is None."""
+        """Schedule a session's stored responses for deletion.
+
+        If `end` is given, only the responses with lower sequence numbers are affected.
+        """
         outcomes = self.sessions[session_id].outcomes
         for sequence in [each for each in outcomes if end is None or each < end]:
             del outcomes[sequence]

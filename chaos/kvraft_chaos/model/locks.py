@@ -1,4 +1,4 @@
-"""The model of leases, locks, fencing tokens and guarded prefixes."""
+"""The reference model of leases, locks, fencing tokens, and prefixes that require a token."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -39,16 +39,18 @@ NEVER = 1 << 80
 CHOSEN_IDS = 1 << 48
 """Lease IDs that the store assigns are below this value."""
 HOLDERS_TOLD = 16
-"""Maximum number of holders' tokens in the response to a waiting lock request."""
+"""Maximum number of current holders' fencing tokens that are reported to a waiting client."""
 
 
 def weight_of_place(place: Place) -> int:
-    """Return the cost of removing a lock request, counted as touched entries."""
+    """Return how much removing a lock request counts towards the work limit of one log entry."""
     return PLACE_ENTRIES + len(place.names)
 
 
 class Locks(State):
-    """The lease, lock and guard commands of the model."""
+    """The reference model's commands for leases, locks, and prefixes that require a fencing
+    token.
+    """
 
     # -- Leases
 
@@ -66,7 +68,11 @@ class Locks(State):
         return LeaseResult(lease_id, command.ttl_ms, command.ttl_ms)
 
     def keep_alive(self, command: LeaseKeepAlive) -> LeaseResult:
-        """Renew a lease. If the lease was created for a lock request, also confirm that request."""
+        """Renew a lease.
+
+        If the lease was created for a lock request, the renewal also acknowledges that request's
+        grant.
+        """
         lease = self.leases.get(command.lease_id)
         if lease is None:
             raise Refusal(Reason.LEASE_NOT_FOUND)
@@ -88,7 +94,7 @@ class Locks(State):
         self.leases[lease_id] = Lease(ttl_ms, self.now_ms + ttl_ms, implicit)
 
     def end(self, lease_id: int, cause: Cause) -> int:
-        """Remove a lease with its lock requests and keys, and return the number of keys."""
+        """Remove a lease, its lock requests and its keys. Return the number of deleted keys."""
         ending = Ending.LEASE_EXPIRED if cause == Cause.EXPIRED else Ending.LEASE_REVOKED
         for place in self.places_of(lease_id):
             self.leave(place, ending)
@@ -104,7 +110,9 @@ class Locks(State):
         return len(keys)
 
     def forget_orphans(self) -> None:
-        """Remove the implicit leases whose key was deleted or attached to another lease."""
+        """Remove each lease that was created for a key's TTL and is no longer attached to that
+        key.
+        """
         attached = {entry.lease_id for entry in self.entries.values()}
         for lease_id in [each for each, lease in self.leases.items() if lease.implicit]:
             if lease_id not in attached:
@@ -142,7 +150,10 @@ class Locks(State):
     # -- Expiry, which runs before the first command of a log entry
 
     def expire(self) -> None:
-        """Expire the overdue leases and lock requests, without granting locks to any of them."""
+        """Remove the expired leases and lock requests.
+
+        A lock that becomes free in the process is never granted to a request that is also expiring.
+        """
         leases, places = self.due()
         own = {place.lease_id for place in places if place.own_lease}
         self.ending_leases, self.ending_places = own | set(leases), set(places)
@@ -158,7 +169,9 @@ class Locks(State):
         self.ending_leases, self.ending_places = set(), set()
 
     def due(self) -> tuple[list[int], list[Place]]:
-        """Return the overdue leases and lock requests, oldest first, up to the per-entry limits."""
+        """Return the expired leases and lock requests, oldest first, as many as one log entry may
+        remove.
+        """
         now_ms, most = self.now_ms, self.limits.expiries_per_entry
         late = [
             (lease.deadline_ms, lease_id)
@@ -185,7 +198,7 @@ class Locks(State):
         return leases, places
 
     def weight_of(self, lease_id: int) -> int:
-        """Return the cost of removing a lease, counted as touched entries."""
+        """Return how much removing a lease counts towards the work limit of one log entry."""
         return len(self.keys_of(lease_id)) + sum(map(weight_of_place, self.places_of(lease_id)))
 
     # -- Holders and waiters
@@ -203,11 +216,11 @@ class Locks(State):
         return [place for place in self.places if place.lease_id == lease_id]
 
     def place_of(self, key: bytes) -> Place | None:
-        """Return the lock request with this acquisition key, or None."""
+        """Return the active lock request with this client-chosen ID, or None."""
         return next((place for place in self.places if place.request.key == key), None)
 
     def holder(self, fence: Fence) -> Place | None:
-        """Return the holder of a lock with exactly this token."""
+        """Return the lock request that currently holds the given fencing token, or None."""
         for place in self.holders(fence.lock):
             if place.tokens[place.names.index(fence.lock)] == fence.token:
                 return place
@@ -232,14 +245,18 @@ class Locks(State):
         return len(holders) < room
 
     def could_hold(self, place: Place) -> bool:
-        """Whether a waiter is first in all its queues and compatible with all current holders."""
+        """Whether a waiting lock request can be granted now.
+
+        The request must be first in the queue of each of its locks, and compatible with their
+        holders.
+        """
         return place.wait_until_ms > self.now_ms and all(
             self.queue(name)[0] is place and self.admits(name, place.request)
             for name in place.names
         )
 
     def grant_free_locks(self) -> None:
-        """Grant the locks that have become free, up to the limit for one log entry."""
+        """Grant free locks to their waiters, up to the maximum number of grants per log entry."""
         if self.grants_left <= 0:
             return
         grantable, self.grantable = sorted(self.grantable), set()
@@ -256,13 +273,13 @@ class Locks(State):
                 self.grant_place(head)
 
     def grant_pending(self) -> None:
-        """Make the grants that the previous log entry postponed."""
+        """Grant the locks that the previous log entry left out because of its limit on grants."""
         before = self.next_token
         self.grant_free_locks()
         self.revision += self.next_token != before
 
     def postpone_grants(self) -> None:
-        """Record the grants that exceeded this log entry's limit, for the next entry to make."""
+        """Remember which locks could still be granted, so that the next log entry grants them."""
         waited_for = {name for place in self.places if not place.tokens for name in place.names}
         heads = {self.queue(name)[0] for name in waited_for}
         self.grantable = {place.names[0] for place in heads if self.could_hold(place)}
@@ -302,7 +319,11 @@ class Locks(State):
     def end_place(
         self, place: Place, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
-        """Remove a lock request, and the lease created for it if the lock was never used."""
+        """Remove a lock request.
+
+        A lease that was created for the request is removed too if the client never received the
+        lock.
+        """
         used = place.tokens and ending != Ending.UNATTENDED
         self.leave(place, ending)
         if with_lease or (place.own_lease and not used):
@@ -321,7 +342,7 @@ class Locks(State):
         self.note(LockRequestState.ENDED, place, place.since_ms, ending)
 
     def remember(self, number: int, key: bytes, ending: Ending, kept_ms: int) -> None:
-        """Remember why a lock request finished, for as long as a duplicate of it may arrive."""
+        """Remember why a lock request finished, so that a delayed retry gets the same result."""
         self.ended.append(Ended(self.now_ms + kept_ms, number, key, ending))
 
     def forget_ended(self, commands: int) -> None:
@@ -359,7 +380,8 @@ class Locks(State):
         def wanted(request: Acquire) -> tuple[object, ...]:
             return request.names, request.mode, request.capacity, request.owner
 
-        # None asks for a new lease; a retry may also give that lease's ID
+        # The lease ID is None if the request asks for a new lease. A retry may instead name the
+        # lease that the first attempt created.
         lease_id = command.lease_id
         same_lease = place.own_lease if lease_id is None else lease_id == place.lease_id
         if wanted(command) != wanted(place.request) or not same_lease:
@@ -388,17 +410,21 @@ class Locks(State):
         return self.standing(place)
 
     def next_number(self) -> int:
-        """Allocate the number of a new lock request."""
+        """Allocate the sequence number of a new lock request."""
         self.next_place += 1
         return self.next_place - 1
 
     def check_memory(self) -> None:
-        """Reject a lock request if the limit on active and finished requests is reached."""
+        """Reject a new lock request if the store already tracks too many, counting finished
+        ones.
+        """
         if len(self.places) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
 
     def check_carrier(self, command: Acquire) -> None:
-        """Reject a lock request whose lease does not exist, cannot be created, or is full."""
+        """Reject a lock request if its lease does not exist, cannot be created, or has too many
+        locks.
+        """
         if command.lease_id is None:
             assert command.ttl_ms is not None
             self.check_grant(command.ttl_ms)
@@ -413,7 +439,11 @@ class Locks(State):
             raise Refusal(Reason.TOO_MANY_LOCKS)
 
     def check_locks(self, command: Acquire) -> None:
-        """Reject a request if its owner already requested the lock, or the lock modes conflict."""
+        """Reject a lock request that conflicts with existing requests for the same lock.
+
+        An owner may request a lock only once, and all requests must agree on the number of holders
+        allowed.
+        """
         involved = [each for each in self.places if set(each.names) & set(command.names)]
         if command.owner and any(each.request.owner == command.owner for each in involved):
             raise Refusal(Reason.ALREADY_HELD)
@@ -422,7 +452,7 @@ class Locks(State):
             raise Refusal(Reason.LOCK_MODE)
 
     def check_queue(self, command: Acquire) -> None:
-        """Reject a waiting request if a queue is full or waiting would deadlock."""
+        """Reject a lock request that has to wait if the queue is full or waiting would deadlock."""
         if any(len(self.queue(name)) >= self.limits.waiters_per_lock for name in command.names):
             raise Refusal(Reason.TOO_MANY_WAITERS)
         if command.owner and self.would_wait_for_itself(command):
@@ -446,7 +476,7 @@ class Locks(State):
     def in_the_way(self, place: Place) -> Iterable[Place]:
         """Return the lock requests that must finish before this one can be granted.
 
-        For a counted lock the result is empty, because a release by any holder makes room.
+        For a semaphore the result is empty, because no particular holder has to release it.
         """
         request = place.request
         if request.mode == LockMode.COUNTED and request.capacity > 1:
@@ -475,7 +505,7 @@ class Locks(State):
             place.attached_until_ms = self.now_ms + self.limits.attach_ms
 
     def confirm(self, command: Confirm) -> AcquireResult:
-        """Record that the client has received its lock grant."""
+        """Record that the client has acknowledged the grant of its lock."""
         place = self.place_of(command.key)
         if place is not None:
             self.confirm_place(place)
@@ -486,16 +516,20 @@ class Locks(State):
         return ended
 
     def confirm_place(self, place: Place) -> None:
-        """Let a holder keep its lock as long as its lease lasts.
+        """Mark a granted lock as acknowledged, so that it is held for as long as its lease lasts.
 
-        For a waiter, act as a keepalive.
+        If the request is still waiting, extend its keepalive deadline instead.
         """
         self.attach_place(place)
         if place.tokens:
             place.attached_until_ms = NEVER
 
     def release(self, command: Release) -> ReleaseResult:
-        """Release a lock request. An unknown request is recorded, so it cannot be granted later."""
+        """Release a lock, or cancel a waiting lock request.
+
+        If the request has not arrived yet, record it as released, so that it cannot be granted
+        later.
+        """
         if command.key is None:
             assert command.fence is not None
             place = self.holder(command.fence)
@@ -513,7 +547,9 @@ class Locks(State):
     # -- Queries
 
     def acquisition(self, key: bytes) -> AcquireResult | None:
-        """Return the state of the lock request with this key, or None if the key is unknown."""
+        """Return the state of the lock request with this client-chosen ID, or None if it is
+        unknown.
+        """
         place = self.place_of(key)
         return self.ending_of(key) if place is None else self.standing(place)
 
@@ -568,7 +604,10 @@ class Locks(State):
                 self.fenced.add(fence.lock)
 
     def check_guard(self, key: bytes) -> None:
-        """Reject a write without the lock that the key's longest guarded prefix requires."""
+        """Reject a write to a protected prefix unless the command has the required lock's token.
+
+        If several protected prefixes match the key, the longest one applies.
+        """
         deciding = [prefix for prefix in self.guards if key.startswith(prefix)]
         if not deciding:
             return
@@ -577,7 +616,7 @@ class Locks(State):
             raise Refusal(Reason.FENCE_REQUIRED)
 
     def guard_prefix(self, command: GuardPrefix) -> GuardResult:
-        """Add or remove a guarded prefix."""
+        """Add or remove the requirement that writes under a prefix carry a lock's fencing token."""
         prefix, before = command.prefix, self.guards.get(command.prefix)
         if command.lock is None and not command.per_key:
             self.guards.pop(prefix, None)
@@ -592,7 +631,10 @@ class Locks(State):
 
 
 def _kind(request: Acquire) -> tuple[bool, int]:
-    """Return the properties on which all requests for one lock must agree."""
+    """Return whether the request is for a semaphore, and its capacity.
+
+    All requests for one lock must agree on both.
+    """
     return request.mode == LockMode.COUNTED, request.capacity
 
 

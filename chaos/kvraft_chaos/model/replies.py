@@ -1,4 +1,4 @@
-"""The model of how the store shortens responses that exceed a size limit."""
+"""The reference model of how the store shortens responses that exceed a size limit."""
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
@@ -18,11 +18,14 @@ from kvraft.core.results import (
 
 T = TypeVar("T")
 MISMATCHES = 256
-"""Maximum number of clauses in a condition."""
+"""Maximum number of clauses in a condition, and thus of the type mismatches that it can report."""
 
 
 def trimmed(result: T, size: int) -> T:
-    """Omit the values that do not fit into a total of `size` bytes, in response order."""
+    """Limit the total size of the values in a result to `size` bytes.
+
+    Values are considered in order, and each value that no longer fits is omitted.
+    """
     left = size
 
     def trim(entry: KeyValue) -> KeyValue:
@@ -37,7 +40,7 @@ def trimmed(result: T, size: int) -> T:
 
 
 def outlined(result: Result, limit: int) -> Result:
-    """Omit values until the encoded result fits into `limit`, testing one value at a time."""
+    """Omit values from a result until its encoded size is at most `limit` bytes."""
     if size_of(result) <= limit:
         return result
     values = len(entries_of(result))
@@ -51,7 +54,10 @@ def outlined(result: Result, limit: int) -> Result:
 
 
 def with_both_keys(result: Result) -> Result:
-    """Restore the key of the previous entry, which `outlined` drops as a duplicate."""
+    """Restore the key in a write result's previous entry.
+
+    Shortening the result may have removed that key, because the new entry has the same key.
+    """
     if isinstance(result, PutResult | UpdateResult) and result.entry and result.previous:
         previous = result.previous._replace(key=result.entry.key)
         return replace(result, previous=previous)
@@ -89,7 +95,7 @@ def size_of(result: Result) -> int:
 
 
 def entries_of(result: Result) -> list[KeyValue]:
-    """Return all entries in a result, in response order."""
+    """Return all key-value entries in a result, in the order in which they appear."""
     found: list[KeyValue] = []
 
     def note(entry: KeyValue) -> KeyValue:
@@ -101,7 +107,7 @@ def entries_of(result: Result) -> list[KeyValue]:
 
 
 def without_values(result: Result, positions: Collection[int]) -> Result:
-    """Return the result without the values of the entries at these positions."""
+    """Return a copy of the result in which the entries at the given positions have no value."""
     numbers = count()
 
     def cut(entry: KeyValue) -> KeyValue:
@@ -114,7 +120,7 @@ def without_values(result: Result, positions: Collection[int]) -> Result:
 
 
 def changed(node: Any, change: Callable[[KeyValue], KeyValue]) -> Any:
-    """Return a copy of a result with `change` applied to each entry, in response order."""
+    """Return a copy of a result in which the function `change` has transformed each entry."""
     if isinstance(node, KeyValue):
         return change(node)
     if isinstance(node, tuple):

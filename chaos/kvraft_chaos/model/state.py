@@ -1,4 +1,4 @@
-"""The state of the model: the current data, and the history of all revisions."""
+"""The state of the reference model: the current data, and the history of all revisions."""
 
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from kvraft_chaos.model.identities import Identities
 from kvraft_chaos.model.values import Documents
 
 EVENT_BYTES = 200
-"""Bytes that each event adds to `history_bytes`, in addition to its key and values."""
+"""Bytes of overhead that each key change adds to the history's size, besides its key and values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,17 +49,21 @@ class Place:
 
     @property
     def own_lease(self) -> bool:
-        """Whether the request's lease was created for this request."""
+        """Whether the store created a lease for this lock request, instead of using an existing
+        one.
+        """
         return self.request.ttl_ms is not None
 
     @property
     def until_ms(self) -> int:
-        """The time at which the request expires, by its wait limit or its keepalive deadline."""
+        """The time at which the lock request expires: the earlier of its wait and keepalive
+        deadlines.
+        """
         return min(self.wait_until_ms, self.attached_until_ms)
 
 
 class Ended(NamedTuple):
-    """The record of a finished lock request, which is kept until `until_ms`."""
+    """The record of a finished lock request, kept for a limited time to answer delayed retries."""
 
     until_ms: int
     number: int
@@ -69,9 +73,9 @@ class Ended(NamedTuple):
 
 @dataclass(eq=False)
 class State:
-    """The model's state in plain dictionaries and lists.
+    """The reference model's state, in plain dictionaries and lists.
 
-    Lookups scan them instead of using indexes.
+    For simplicity, lookups scan these collections instead of using indexes.
     """
 
     index: int = 0
@@ -83,7 +87,7 @@ class State:
     members: dict[str, Member] = field(default_factory=dict)
     version: int = FIRST_VERSION
     next_version: int = FIRST_VERSION
-    """The command version that takes effect with the next log entry."""
+    """The version of the replicated command format that takes effect with the next log entry."""
     limits: ApplyLimits = field(default_factory=ApplyLimits)
     entries: dict[bytes, KeyValue] = field(default_factory=dict)
     invariants: dict[tuple[bytes, bool], SetInvariant] = field(default_factory=dict)
@@ -92,7 +96,7 @@ class State:
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
     places: list[Place] = field(default_factory=list)
-    """The active lock requests, sorted by number."""
+    """The granted and waiting lock requests, in order of arrival."""
     next_place: int = 1
     next_token: int = 1
     ended: list[Ended] = field(default_factory=list)
@@ -103,9 +107,9 @@ class State:
     history: list[Revision] = field(default_factory=list)
     """All key changes, including those that the store has compacted away."""
     past: list[dict[bytes, KeyValue]] = field(default_factory=list)
-    """A copy of all entries after each revision in `history`."""
+    """A full copy of the key-value data after each revision, for reads at past revisions."""
     forgotten: int = 0
-    """Number of revisions at the start of `history` that the store has compacted away."""
+    """Number of oldest revisions that count as compacted. The reference model still keeps them."""
     compacted: int = 1
     """The oldest revision that can be read."""
     history_bytes: int = 0
@@ -116,7 +120,7 @@ class State:
     changes: list[Revision] = field(default_factory=list)
     lock_changes: list[LockChange] = field(default_factory=list)
     expired: list[int] = field(default_factory=list)
-    """The IDs of the leases that expired."""
+    """The IDs of the leases that expired while the last log entry was applied."""
     grants_left: int = 0
     ending_leases: set[int] = field(default_factory=set)
     ending_places: set[Place] = field(default_factory=set)
@@ -151,7 +155,10 @@ class State:
         self.history_bytes += _bytes_of(change)
 
     def forget_history(self) -> None:
-        """Compact the history down to its limits, with bounded work for each log entry."""
+        """Compact old revisions until the history is within its limits.
+
+        The amount of compaction per log entry is bounded.
+        """
         limits = self.limits
         added = sum(len(change.events) for change in self.changes)
         budget = limits.history_removals + added + min(added, limits.history_removals)

@@ -1,7 +1,7 @@
-"""The model of the store, which applies log entries and computes the expected results.
+"""The reference model of the store, which applies log entries and computes the expected results.
 
-The model shares only the command and result types with the real state machine. Its refusals have no
-message.
+The model shares only the command and result types with the real state machine. When the model
+rejects a command, it gives a reason code but no message.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -42,7 +42,7 @@ from kvraft_chaos.model.values import Documents, Evaluation, Refusal, number_of,
 
 
 class Model(Locks):
-    """The complete model of the state machine."""
+    """The reference implementation of the state machine, which tests compare with the real one."""
 
     def apply(self, index: int, entry: c.Entry) -> list[Result]:
         """Apply a log entry: advance the time, process expiries, then execute each command."""
@@ -148,7 +148,7 @@ class Model(Locks):
         return PutResult(entry, old if command.return_previous else None)
 
     def compare_and_set(self, command: c.CompareAndSet) -> CasResult:
-        """Write a key if its entry is as expected."""
+        """Write a key only if its current value, version or revision matches the expectation."""
         old, expect = self.entries.get(command.key), command.expect
         wanted = {
             name: getattr(expect, name)
@@ -165,7 +165,7 @@ class Model(Locks):
         return CasResult(True, self.write(command, command.value, keep_lease=keep_lease))
 
     def update(self, command: c.Update) -> UpdateResult:
-        """Apply a list of actions to a key."""
+        """Apply update actions, such as append or add, to a key's value."""
         key, old = command.key, self.entries.get(command.key)
         before = None if old is None else old.value
         value, wrote = updated(before, command.actions, self.limits, self.documents)
@@ -183,7 +183,10 @@ class Model(Locks):
         return UpdateResult(self.write(command, value, keep_lease=command.keeps_lease), old)
 
     def keeps_lease(self, command: c.Put | c.CompareAndSet) -> bool:
-        """Whether a write keeps the key's lease. Rejects a write with several lease options."""
+        """Whether a write asks to keep the key's current lease.
+
+        Rejects the write if it combines several of the options lease ID, TTL and keep-lease.
+        """
         choices = (command.lease_id is not None, command.ttl_ms is not None, command.keep_lease)
         if sum(choices) > 1:
             raise Refusal(Reason.INVALID)
@@ -208,7 +211,10 @@ class Model(Locks):
     def lease_for(
         self, command: c.Put | c.CompareAndSet | c.Update, held: int, *, keep_lease: bool
     ) -> int:
-        """Return the lease ID for a written key. `held` is the key's current lease ID, or 0."""
+        """Return the ID of the lease to attach to a written key, or 0 for none.
+
+        `held` is the ID of the key's current lease, or 0.
+        """
         if command.lease_id is not None:
             lease = self.leases.get(command.lease_id)
             if lease is None:
@@ -230,7 +236,9 @@ class Model(Locks):
         return lease_id
 
     def touch(self, count: int) -> None:
-        """Count entries that a command reads or changes, and reject the command above the limit."""
+        """Count keys that a command reads or changes, and reject the command if there are too
+        many.
+        """
         self.touched += count
         if self.touched > self.limits.touched_entries:
             raise Refusal(Reason.TOO_MANY_ENTRIES)
@@ -279,7 +287,10 @@ class Model(Locks):
         return Evaluation(self.entries, self.documents, is_held).unmet(condition)
 
     def txn(self, txn: c.Txn) -> TxnResult:
-        """Execute the branch that the condition selects. Each operation sees the earlier writes."""
+        """Execute a transaction's `then` or `orelse` operations, depending on its condition.
+
+        Each operation sees the writes of the operations before it.
+        """
         unmet = None if txn.condition is None else self.unmet(txn.condition)
         operations = txn.then if unmet is None else txn.orelse
         return TxnResult(unmet, tuple(self.operation(each) for each in operations))
@@ -294,9 +305,10 @@ class Model(Locks):
         return cast("OperationResult", self.do(operation))
 
     def get_range(self, query: c.GetRange) -> Page:
-        """Read a range.
+        """Read a range of keys within a transaction.
 
-        All scanned keys count as touched, including keys that this command deleted.
+        Every scanned key counts towards the command's limit on keys, even one that it has just
+        deleted.
         """
         start, limit = query.start, query.limit
         keys = self.between(start, query.end)
@@ -311,7 +323,7 @@ class Model(Locks):
     # -- Invariants
 
     def set_invariant(self, command: c.SetInvariant) -> InvariantResult:
-        """Set or remove an invariant."""
+        """Set or remove a constraint on a key or prefix: a numeric range, or immutability."""
         place = (command.key, command.is_prefix)
         before = self.invariants.get(place)
         if (command.minimum, command.maximum, command.immutable) == (None, None, False):
@@ -328,7 +340,9 @@ class Model(Locks):
         return InvariantResult(*place)
 
     def demands_on(self, key: bytes) -> list[c.SetInvariant]:
-        """Return the invariants of a key."""
+        """Return the constraints that apply to a key, including those set on a prefix of the
+        key.
+        """
         return [
             demand
             for (start, is_prefix), demand in self.invariants.items()
@@ -341,7 +355,9 @@ class Model(Locks):
             raise Refusal(Reason.INVARIANT)
 
     def check_invariants(self, key: bytes, value: bytes) -> None:
-        """Refuse a value that an invariant forbids."""
+        """Reject a write that would change an immutable key or leave the key's allowed numeric
+        range.
+        """
         for demand in self.demands_on(key):
             low, high, number = demand.minimum, demand.maximum, number_of(value)
             if demand.immutable and key in self.entries:
@@ -365,7 +381,7 @@ class Model(Locks):
         return MemberResult(self.cluster_id, "", 0)
 
     def member_disk(self, command: c.MemberDisk) -> MemberResult:
-        """Record a new disk ID for a member."""
+        """Record the ID of the data directory that a cluster member now uses."""
         member = command.member
         if member.name not in self.members:
             raise Refusal(Reason.MEMBER_UNKNOWN)
@@ -373,13 +389,17 @@ class Model(Locks):
         return MemberResult(self.cluster_id, member.name, member.disk_id)
 
     def configure(self, command: c.Configure) -> MemberResult:
-        """Remove the members that are not listed, and add the new ones without a disk ID."""
+        """Replace the member list. New members have no data directory ID yet."""
         names = [peer.name for peer in command.peers]
         self.members = {name: self.members.get(name, c.Member(name, 0)) for name in names}
         return MemberResult(self.cluster_id, "", 0)
 
     def upgrade(self, command: c.Upgrade) -> UpgradeResult:
-        """Raise the command version from the next entry on, unless a member blocks the upgrade."""
+        """Switch to a newer version of the replicated command format, starting with the next log
+        entry.
+
+        The upgrade is rejected unless every member is ready for that version.
+        """
         if command.version > self.next_version:
             for member in self.members.values():
                 is_held = member.command_version >= HELD
@@ -411,7 +431,7 @@ class Model(Locks):
 
 
 def without_messages(result: Result) -> Result:
-    """Remove refusal messages from a result of the real store, for comparison with the model."""
+    """Remove error messages from a real state machine result, to compare it with the model's."""
     match result:
         case Refused(reason):
             return refused(reason)

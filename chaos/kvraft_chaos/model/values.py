@@ -1,4 +1,4 @@
-"""The model of conditions, and of the actions that update a value."""
+"""The reference model of transaction conditions, and of update actions such as append and add."""
 
 import json
 import re
@@ -22,7 +22,7 @@ MISSING: Any = object()
 
 
 class Refusal(Exception):  # noqa: N818 - a result, not an error
-    """The command is rejected and has no effect."""
+    """Raised when the reference model rejects a command. The command then has no effect."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason)
@@ -30,7 +30,7 @@ class Refusal(Exception):  # noqa: N818 - a result, not an error
 
 
 class Mismatch(Exception):  # noqa: N818 - a result, not an error
-    """A clause cannot compare the stored value, for example because it has another type."""
+    """A condition cannot be evaluated on the stored value, for example because of its type."""
 
 
 # -- Numbers and JSON, by Python's own parser
@@ -109,22 +109,28 @@ def bytes_of(value: Any, *, keeps_numbers: bool) -> bytes:
 
 
 class Documents:
-    """One command's byte budget for parsing and writing JSON, with a cache of parsed values."""
+    """Limits how many bytes of JSON one command may parse and write, and caches the parsed
+    values.
+    """
 
     def __init__(self, budget: int, *, keeps_numbers: bool = False) -> None:
-        """With `keeps_numbers`, numbers that no action changes keep their original text."""
+        """With `keeps_numbers`, unmodified JSON numbers are written back with their original
+        text.
+        """
         self._budget = budget
         self.keeps_numbers = keeps_numbers
         self._seen: dict[bytes, Any] = {}
 
     def spend(self, size: int, otherwise: Exception) -> None:
-        """Subtract `size` bytes from the budget, or raise `otherwise` if they exceed it."""
+        """Charge `size` bytes to the command's JSON budget. Raise `otherwise` if too little is
+        left.
+        """
         if size > self._budget:
             raise otherwise
         self._budget -= size
 
     def look(self, raw: bytes, over_budget: Exception, malformed: Exception) -> Any:
-        """Parse a value for reading. Each distinct value is charged to the budget once."""
+        """Parse a JSON value for read-only use. Repeated reads of a value are charged only once."""
         if raw not in self._seen:
             self.spend(len(raw), over_budget)
             try:
@@ -136,9 +142,9 @@ class Documents:
         return self._seen[raw]
 
     def take(self, raw: bytes, malformed: Reason = Reason.WRONG_TYPE) -> Any:
-        """Parse a value for modification.
+        """Parse a JSON value and return a copy that the caller may modify.
 
-        It leaves the cache, so a later parse is charged again.
+        The value is removed from the cache, so parsing it again is charged to the budget again.
         """
         try:
             return deepcopy(self.look(raw, Refusal(Reason.TOO_LARGE), Refusal(malformed)))
@@ -205,14 +211,16 @@ class Evaluation:
         return Unmet(deciding, tuple(self._mismatched), found)
 
     def _truth(self, part: Condition) -> tuple[bool, int]:
-        """Return whether a part is true, and the index of the clause that decided."""
+        """Evaluate part of a condition. Return its truth value and the index of the deciding
+        clause.
+        """
         if isinstance(part, Clause):
             return self._clause(part)
         if isinstance(part, Not):
             is_true, index = self._truth(part.part)
             return not is_true, index
         told = [self._truth(inner) for inner in part.parts]
-        # a true part decides an AnyOf, a false part decides an All
+        # An OR is decided by its first true operand, and an AND by its first false operand.
         deciding = isinstance(part, AnyOf)
         decided = [index for is_true, index in told if is_true == deciding]
         return (deciding, decided[0]) if decided else (not deciding, told[0][1])
@@ -241,7 +249,9 @@ class Evaluation:
         return compared(actual, clause.operator, clause.operands)
 
     def _value(self, clause: Clause) -> Any:
-        """Return the value that a clause compares, or MISSING if it is absent."""
+        """Return the stored value or metadata that a condition's clause tests, or MISSING if
+        absent.
+        """
         if clause.target == Target.COUNT:
             return sum(key.startswith(clause.key) for key in self._entries)
         entry = self._entries.get(clause.key)
@@ -261,18 +271,20 @@ class Evaluation:
 
 
 def type_of(value: Any) -> type:
-    """Return the comparison type of a value. Only values of one type are comparable."""
+    """Return the type by which a value is compared. Values of different types cannot be
+    compared.
+    """
     if isinstance(value, bool) or value is None:
         return type(value)
     if isinstance(value, int | float):
         return float
     if isinstance(value, bytes | str):
         return type(value)
-    raise Mismatch  # an array or an object
+    raise Mismatch  # JSON arrays and objects cannot be compared
 
 
 def compared(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
-    """Compare a value with the operands of a clause."""
+    """Apply a condition's comparison operator to a stored value and the given operands."""
     alike = [operand for operand in operands if type_of(operand) == type_of(actual)]
     if operator == Operator.IN:
         if not alike:
@@ -288,7 +300,7 @@ def compared(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
 
 
 def in_order(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
-    """Compare numbers, strings or bytes by their order."""
+    """Evaluate an ordering, range or prefix comparison on numbers, strings or bytes."""
     first = operands[0]
     if operator == Operator.BEGINS_WITH:
         if type_of(actual) is float:
@@ -309,14 +321,16 @@ def in_order(actual: Any, operator: Operator, operands: Sequence[Any]) -> bool:
 
 
 class Draft:
-    """A value during an update: bytes (None if absent), or parsed JSON with pending changes."""
+    """A key's value while update actions are applied to it, held either as bytes or as parsed
+    JSON.
+    """
 
     def __init__(self, value: bytes | None, documents: Documents) -> None:
         self.value, self.documents = value, documents
         self.tree, self.changed = MISSING, False
 
     def absent(self) -> bool:
-        """Whether there is no value."""
+        """Whether the key has no value at this point of the update."""
         return self.value is None and not self.changed
 
     def raw(self) -> bytes | None:
@@ -328,7 +342,7 @@ class Draft:
         return self.value
 
     def root(self) -> Any:
-        """Return the JSON value; an absent key is an empty object."""
+        """Return the value parsed as JSON. An absent key counts as an empty object."""
         if self.tree is MISSING:
             self.tree = {} if self.value is None else self.documents.take(self.value)
         return self.tree
@@ -341,13 +355,16 @@ BLIND_KINDS = (ActionKind.SET, ActionKind.DELETE, ActionKind.SET_IF_ABSENT)
 def updated(
     value: bytes | None, actions: Sequence[Action], limits: ApplyLimits, documents: Documents
 ) -> tuple[bytes | None, bool]:
-    """Return the value after the actions (None if absent), and whether any action wrote."""
+    """Apply update actions to a value.
+
+    Returns the new value, or None if the key is absent, and whether any action performed a write.
+    """
     draft, wrote = Draft(value, documents), False
     for action in actions:
         if action.kind in JSON_KINDS:
             wrote |= reshaped(draft, action)
             continue
-        # these actions ignore the old content, so pending JSON is not serialized
+        # These actions do not read the old value, so earlier JSON changes need not be serialized.
         if action.kind in BLIND_KINDS:
             after = replaced(action, absent=draft.absent())
         else:
@@ -370,7 +387,9 @@ def replaced(action: Action, *, absent: bool) -> Any:
 
 
 def acted(value: bytes | None, kind: ActionKind, operand: Any) -> Any:
-    """Return the value after one action, or MISSING if the action writes nothing."""
+    """Apply an APPEND, ADD, MIN or MAX action. Return the new value, or MISSING if it is
+    unchanged.
+    """
     if kind == ActionKind.APPEND:
         return (value or b"") + operand
     old = None if value is None else number_of(value)
@@ -390,7 +409,7 @@ def acted(value: bytes | None, kind: ActionKind, operand: Any) -> Any:
 
 
 def reshaped(draft: Draft, action: Action) -> bool:
-    """Apply a JSON action, and return whether it wrote anything."""
+    """Apply an action that sets, adds to or removes a JSON field. Return whether it wrote."""
     tokens = tokens_of(action.pointer)
     removing, absent = action.kind == ActionKind.JSON_REMOVE, draft.absent()
     if removing and absent:

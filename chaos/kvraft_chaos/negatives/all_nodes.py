@@ -11,7 +11,9 @@ from kvraft.consensus.quorum import Configuration
 
 
 def all_of_them(self: Configuration) -> int:
-    """Return the number of all voters as the quorum size."""
+    """Use the number of voters as the quorum size, instead of a majority. This is the injected
+    bug.
+    """
     return len(self.voters)
 
 

@@ -14,7 +14,9 @@ from kvraft_chaos.workloads.script import Answer, Call
 from kvraft_client import AsyncClient
 
 Connect = Callable[[Access, Sequence[str], int], AsyncClient]
-"""A client factory, called with the access settings, the endpoints and the client's number."""
+"""A function that creates a client from the connection settings, the endpoints and a client
+index.
+"""
 
 
 def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
@@ -23,7 +25,7 @@ def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncCli
 
 
 def pinned(access: Access, endpoints: Sequence[str], number: int) -> AsyncClient:
-    """Create a client for a single node, so that some clients stay with a partitioned node."""
+    """Create a client that uses only one node, so that it stays there even during a partition."""
     return access.async_client(endpoints[number % len(endpoints)])
 
 
@@ -43,7 +45,7 @@ class Negative:
     duration_ms: int
     steps: tuple[Step, ...] = ()
     command: tuple[str, ...] = KVRAFT
-    """The command that starts a node. It receives the options of `kvraft serve`."""
+    """The command that starts a node. The options of `kvraft serve` are appended to it."""
     connect: Connect = ordinary
     performer: Callable[[AsyncClient], Performer] = Performer
 
@@ -52,10 +54,10 @@ class Negative:
 
 
 class BlindRetries(Performer):
-    """Repeats a call if its outcome is unknown."""
+    """A deliberately wrong client that resends a request whenever its outcome is unknown."""
 
     async def perform(self, call: Call) -> Answer:
-        """Repeat the call until it succeeds."""
+        """Repeat the call until its outcome is known."""
         answer = await super().perform(call)
         while answer.type == "info":
             answer = await super().perform(call)
@@ -102,11 +104,15 @@ class Impatient(Performer):
 
 
 LOCAL_PATIENCE_S = 0.3
-"""Client timeout for `local-reads`. Without faults, a call takes about 0.01 s."""
+"""Client timeout in the test with nodes that serve stale local reads. It is far above the 0.01 s
+that a call takes without faults.
+"""
 PLAIN_PATIENCE_S = 0.4
-"""Client timeout for `plain-pysyncobj`, which sends every 0.1 s and needs 0.2 s per write."""
+"""Client timeout in the test with unmodified PySyncObj. That library replicates every 0.1 s, so a
+write takes about 0.2 s.
+"""
 PAUSE_MS = 1_600
-"""Duration of a client pause: longer than the 1 s lock TTL of `fenced-counter`."""
+"""Duration of a client pause. It exceeds the workload's lock TTL of 1 s, so the lock expires."""
 
 
 def _double(module: str) -> tuple[str, ...]:
@@ -114,7 +120,9 @@ def _double(module: str) -> tuple[str, ...]:
 
 
 def _paused(*clients: int, at_ms: int) -> tuple[Step, ...]:
-    """Return steps that pause these clients, so that other clients take over their locks."""
+    """Return plan steps that pause the given clients, so that other clients take over their
+    locks.
+    """
     return tuple(Step(at_ms, PAUSE_MS, "pause-client", {"client": each}) for each in clients)
 
 

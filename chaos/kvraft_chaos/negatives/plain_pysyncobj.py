@@ -1,6 +1,7 @@
-"""A negative control: a node that runs on unmodified PySyncObj, whose bugs a run must detect.
+"""A negative control: a node that uses the unmodified Raft library PySyncObj for consensus.
 
-`python -m kvraft_chaos.negatives.plain_pysyncobj` takes the options of `kvraft serve`.
+A chaos run must detect that library's consistency bugs. `python -m
+kvraft_chaos.negatives.plain_pysyncobj` takes the options of `kvraft serve`.
 """
 
 import functools
@@ -69,7 +70,7 @@ class PlainPeer(TCPNode):  # type: ignore[misc]  # the library carries no types
 
 
 class PlainTransport(TCPTransport):  # type: ignore[misc]  # the library carries no types
-    """PySyncObj's transport, extended to carry the requests that kvraft nodes forward."""
+    """PySyncObj's transport, extended to carry client requests that are forwarded to the leader."""
 
     on_message: Callable[[str, bytes], None]
     on_lost: Callable[[str], None]
@@ -86,7 +87,7 @@ class PlainTransport(TCPTransport):  # type: ignore[misc]  # the library carries
 
 
 class PlainMachine(SyncObj):  # type: ignore[misc]  # the library carries no types
-    """SyncObj with one replicated method."""
+    """A PySyncObj object whose only replicated method applies a kvraft log entry."""
 
     on_entry: Callable[[int, bytes], object]
 
@@ -109,12 +110,11 @@ def configuration(journal: Path, listen: str) -> SyncObjConf:
 
 
 # -- An adapter from plain PySyncObj to kvraft's consensus interface
-#
-# The replica, state machine and service are kvraft's, so a run finds exactly the bugs that
-# `kvraft.consensus` prevents. PySyncObj is configured more safely than is typical: the journal is
-# on disk, log compaction (which can lose data) is off, followers read through the log, and callers
-# are notified when leadership is lost. The leader reads its local state, because PySyncObj offers
-# no other kind of read.
+# Only the consensus layer is replaced, so a run finds exactly the bugs that kvraft's own consensus
+# layer prevents. PySyncObj is configured more safely than is typical: the journal is on disk, log
+# compaction (which can lose data) is off, followers read through the log, and callers are notified
+# when leadership is lost. The leader reads its local state, because PySyncObj offers no other kind
+# of read.
 
 
 PROTOCOL: Final = 1
@@ -126,11 +126,16 @@ NOT_APPLIED: Final = frozenset(
         FAIL_REASON.REQUEST_DENIED,
     }
 )
-"""The errors that PySyncObj documents as not applied. Other errors have an unknown outcome."""
+"""The PySyncObj errors that guarantee that a command was not applied. After any other error, the
+command's outcome is unknown.
+"""
 
 
 class _NoSnapshot:
-    """A snapshot sink that discards its data, because PySyncObj's compaction can lose data."""
+    """A snapshot writer that discards its data.
+
+    These nodes need no snapshots, because PySyncObj's log compaction can lose data and is disabled.
+    """
 
     def write(self, block: bytes) -> None:
         """Ignore the block."""
@@ -147,7 +152,7 @@ class _NoSnapshot:
 
 
 class PlainEngine:
-    """Implements the consensus interface of the replica, driver and server on plain PySyncObj."""
+    """Implements kvraft's consensus interface with the unmodified PySyncObj library."""
 
     def __init__(
         self, config: ServerConfig, endpoint: str, runtime: Runtime, application: Application
@@ -200,7 +205,11 @@ class PlainEngine:
         self._machine.entry(payload, callback=told)
 
     def read_barrier(self, done: BarrierDone) -> None:
-        """Complete at once on the leader. On a follower, replicate an empty entry first."""
+        """Call `done` when a read may be served.
+
+        The leader does so immediately, without a quorum. A follower first replicates an empty
+        entry.
+        """
         if self.role is Role.LEADER:
             done(None)
             return
@@ -258,16 +267,14 @@ class PlainEngine:
         return None if node is None else self._names[node.id]
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """Return a fixed disk ID for each peer, because PySyncObj has no
-        handshake to exchange IDs.
-        """
+        """Return made-up handshake data for each node, because PySyncObj has no peer handshake."""
         return {name: self._hello(name) for name in self._nodes}
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
         """Do nothing: the members never change."""
 
     def addresses(self) -> Mapping[str, str]:
-        """Return no addresses, so that the replica records none in the log."""
+        """Return an empty mapping, so that no member addresses are written to the Raft log."""
         return {}
 
     def set_members(
@@ -287,11 +294,11 @@ class PlainEngine:
         return {}
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
-        """Return a snapshot that writes nothing."""
+        """Return a snapshot writer that discards its data."""
         return 0, _NoSnapshot()
 
     def start(self) -> None:
-        """Start without a snapshot: the journal is replayed from its first entry."""
+        """Do nothing, because PySyncObj replays its journal from the first entry by itself."""
 
     def tick(self) -> None:
         self._machine.doTick(0.0)
@@ -341,7 +348,7 @@ class NoPeerPlane:
     counters: Mapping[str, int] = {}
 
     def __init__(self, address: Address) -> None:
-        """`address` is the address on which PySyncObj listens."""
+        """`address` is the peer address on which PySyncObj listens."""
         self.address = address
 
     async def start(self, consensus: Consensus) -> None:
@@ -355,13 +362,15 @@ class NoPeerPlane:
         """Do nothing."""
 
     def forget(self, peer: str, *_more: object, **_options: object) -> None:
-        """Fail: only kvraft's own consensus manages connections to peers."""
+        """Raise an error, because PySyncObj manages the peer connections and this must not be
+        called.
+        """
         raise AssertionError(f"a connection to {peer} was changed")
 
     reset = dial_at = dial_now = forget
 
     def corked(self, work: Callable[[object], None], argument: object) -> None:
-        """Call `work` directly, because this transport has no messages to batch."""
+        """Call the function directly, because this transport has no outgoing messages to batch."""
         work(argument)
 
     def failures(self) -> list[str]:
@@ -380,7 +389,7 @@ class PlainServer(kvraft.node.server.Server):
     ) -> RaftEngine:
         config = self._config
         engine = PlainEngine(config, config.advertise, driver, application)
-        # PlainEngine implements every method that the server calls
+        # The cast is safe, because the adapter implements every method that the server calls.
         return cast("RaftEngine", engine)
 
     def _build_transport(self) -> PeerTransport:

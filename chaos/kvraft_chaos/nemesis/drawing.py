@@ -1,8 +1,9 @@
 """Generates random fault plans from a seed.
 
-By default, faults that disable a node follow one another, so a quorum stays available. Faults that
-always break the quorum, such as `kill-all`, do not overlap with any other fault. In a storm, all
-faults may overlap. The same seed gives the same plan, but not the same timing of client operations.
+By default, faults that disable a node do not overlap with each other, so a quorum stays available.
+Faults that always break the quorum, such as `kill-all`, do not overlap with any other fault. With
+the `--storm` option, all faults may overlap. The same seed gives the same plan, but not the same
+timing of client operations.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,7 +16,9 @@ from kvraft_chaos.nemesis.plan import FAULTS, Plan, PlanError, Step, known_fault
 QUIET_MS = 2_000
 """Fault-free time at the start of a run, for writing data, and at the end, for recovery."""
 EVERY_MS = 1_300
-"""Average interval between faults. Faults last 1 to 5 s, so two or three overlap in a storm."""
+"""Average interval between fault starts. Faults last 1 to 5 s, so two or three are usually active
+at once if they are allowed to overlap.
+"""
 SHORTEST_RUN_MS = 2 * QUIET_MS + 1_000
 
 
@@ -83,7 +86,7 @@ def _successive(
         fault = bag.pop()
         arguments = _leaving_a_majority(fault, chance, names)
         cost = fault.cost(arguments)
-        if cost is Cost.MAJORITY:  # a fault that breaks the quorum waits for all earlier faults
+        if cost is Cost.MAJORITY:  # a quorum-breaking fault starts after all earlier faults end
             free_ms = max([free_ms, *(step.at_ms + step.for_ms for step in steps)])
         room_ms = end_ms - free_ms
         if room_ms < fault.shortest_ms and steps:
@@ -100,7 +103,7 @@ def _successive(
 def _leaving_a_majority(
     fault: type[Fault], chance: Random, names: tuple[str, ...]
 ) -> Mapping[str, Any]:
-    """Draw arguments with which the fault leaves a quorum, if such arguments exist."""
+    """Choose random arguments for a fault that keep a quorum available, if that is possible."""
     while True:
         arguments = fault.draw(chance, names)
         if fault.costs is Cost.MAJORITY or fault.cost(arguments) is not Cost.MAJORITY:

@@ -18,13 +18,15 @@ from kvraft_chaos.topology import around, client_link, peer_link, peer_links
 
 
 ROLES = ("leader", "follower")
-"""Roles that a plan can use instead of a node name. A role is resolved when its fault starts."""
+"""The roles by which a fault plan can select a node instead of naming it. The fault affects the
+node that has the role when the fault starts.
+"""
 
 
 class Argument(ABC):
     @abstractmethod
     def draw(self, chance: Random, names: tuple[str, ...]) -> Any:
-        """Return a random value as `plan.json` stores it."""
+        """Return a random value for this fault argument, in a form that can be stored as JSON."""
 
     @abstractmethod
     def problem(self, value: Any, names: tuple[str, ...]) -> str | None:
@@ -33,7 +35,7 @@ class Argument(ABC):
 
 @dataclass(frozen=True, slots=True)
 class NodeOrRole(Argument):
-    """An argument that identifies a node by its name or its role."""
+    """A fault argument that selects a node by its name or by its current role, such as `leader`."""
 
     roles: tuple[str, ...] = ROLES
 
@@ -48,7 +50,10 @@ class NodeOrRole(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Number(Argument):
-    """An integer argument. Random values are `low` to `high`, and valid ones `least` to `most`."""
+    """An integer argument of a fault.
+
+    Generated plans choose a value from `low` to `high`. Users may give any from `least` to `most`.
+    """
 
     low: int
     high: int
@@ -67,7 +72,7 @@ class Number(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Choice(Argument):
-    """An argument that is one of several fixed strings."""
+    """A fault argument that is one of several fixed strings."""
 
     words: tuple[str, ...]
 
@@ -80,7 +85,7 @@ class Choice(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Order(Argument):
-    """An argument that is a permutation of all node names."""
+    """A fault argument that lists all node names in some order."""
 
     def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
         return chance.sample(names, len(names))
@@ -93,7 +98,7 @@ class Order(Argument):
 
 @dataclass(frozen=True, slots=True)
 class Minority(Argument):
-    """An argument that names a minority: at least one node, and fewer than half of the nodes."""
+    """A fault argument that lists at least one node, but fewer than half of the nodes."""
 
     def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
         return sorted(chance.sample(names, chance.randint(1, (len(names) - 1) // 2)))
@@ -106,7 +111,7 @@ class Minority(Argument):
 
 
 def taking(**arguments: Argument) -> Mapping[str, Argument]:
-    """Return a fault's argument types by name."""
+    """Declare the arguments of a fault, as a mapping from argument name to argument type."""
     return arguments
 
 
@@ -138,13 +143,13 @@ class Fault(ABC):
 
     name: ClassVar[str]
     sentence: ClassVar[str]
-    """The description for `--list`."""
+    """The description of the fault that `kvraft chaos run --list` prints."""
     takes: ClassVar[Mapping[str, Argument]] = {}
     costs: ClassVar[Cost] = Cost.NOTHING
     shortest_ms: ClassVar[int] = SHORTEST_MS
-    """Minimum duration in a random plan. A shorter fault would have no effect."""
+    """Minimum duration of this fault in a generated plan. A shorter fault would have no effect."""
     tick_ms: ClassVar[int | None] = None
-    """Interval between calls of `tick` while the fault is active, or None for no calls."""
+    """For a periodic fault, the interval between its steps. None for other faults."""
 
     affected: tuple[str, ...] = ()
     """The names of the affected nodes. `inject` sets this attribute."""
@@ -165,7 +170,7 @@ class Fault(ABC):
 
     @classmethod
     def draw(cls, chance: Random, names: tuple[str, ...]) -> Mapping[str, Any]:
-        """Return random arguments for a plan."""
+        """Choose random arguments for this fault."""
         return {key: argument.draw(chance, names) for key, argument in cls.takes.items()}
 
     @abstractmethod
@@ -176,23 +181,30 @@ class Fault(ABC):
         """
 
     def tick(self, cluster: Target, number: int) -> None:  # noqa: B027 - most faults are not periodic
-        """Advance a periodic fault by one step. `number` counts the calls from 1."""
+        """Perform the next step of a periodic fault. `number` is the step's number, starting at
+        1.
+        """
 
     @abstractmethod
     def heal(self, cluster: Target) -> None:
-        """Undo this fault, but no other. It is called once, even if `inject` failed partway."""
+        """Undo this fault, and leave other active faults in place.
+
+        This method is called once for each injection, even if the injection failed partway.
+        """
 
 
 # -- Faults that undo their actions
-# Each undo action is registered before the change is made, so a partial change is undone too.
-# `heal` runs the undo actions in reverse order, and continues if one of them fails.
+# A fault registers an undo action before each change, so that a partial change is undone too.
+# Healing runs the undo actions in reverse order, and continues if one of them fails.
 
 
 Arguments = ParamSpec("Arguments")
 Stream = Literal["upstream", "downstream"]
 
 _NUMBERS = count(1)
-"""Gives each fault a unique number, so that faults on one link use different toxic names."""
+"""Gives each fault a unique number, so that overlapping faults name their Toxiproxy toxics
+differently.
+"""
 
 
 class ReversibleFault(Fault):
@@ -205,14 +217,18 @@ class ReversibleFault(Fault):
     def undo(
         self, act: Callable[Arguments, Any], *given: Arguments.args, **named: Arguments.kwargs
     ) -> None:
-        """Register the undo action for the next change. It must be safe if the change fails."""
+        """Register an action that undoes the change that the fault is about to make.
+
+        The action must be safe to run even if the change fails.
+        """
         self._acts.callback(act, *given, **named)
 
     def heal(self, cluster: Target) -> None:
         del cluster
         self._acts.close()
 
-    # Link faults. Each toxic has a unique name, so overlapping faults do not interfere.
+    # Network faults. Each Toxiproxy toxic has a unique name, so overlapping faults do not
+    # interfere.
 
     def toxic(
         self,
@@ -224,7 +240,9 @@ class ReversibleFault(Fault):
         *,
         label: str = "",
     ) -> None:
-        """Add a toxic to a link. `label` distinguishes several toxics of the same fault."""
+        """Add a Toxiproxy toxic to a link. `label` distinguishes several toxics of the same
+        fault.
+        """
         proxy, toxic = cluster.link(link), self._toxic(label, stream)
         self.undo(_take_off, cluster.proxies, proxy, toxic)
         cluster.proxies.add_toxic(proxy, kind, stream, attributes, toxic=toxic)
@@ -236,7 +254,7 @@ class ReversibleFault(Fault):
                 self.toxic(cluster, link, "timeout", stream, {"timeout": 0}, label=label)
 
     def clear(self, cluster: Target, links: Iterable[str], *, label: str = "") -> None:
-        """Remove this fault's toxics from these links while the fault is still active."""
+        """Remove this fault's Toxiproxy toxics from some links before the whole fault is healed."""
         for link in links:
             for stream in STREAMS:
                 _take_off(cluster.proxies, cluster.link(link), self._toxic(label, stream))
@@ -255,9 +273,9 @@ class ReversibleFault(Fault):
             cluster.proxies.set_enabled(cluster.link(link), enabled=True)
 
     def take_down(self, cluster: Target, node: str) -> None:
-        """Kill a node, and prevent its start until this fault ends."""
+        """Kill a node, and keep it stopped until this fault is healed."""
         if not cluster.running(node) and not cluster.holds.held(f"down {node}"):
-            # a fault must not hide an unexpected exit
+            # Report a node that has crashed, because restarting it would hide the crash.
             raise ClusterError(f"{node} exited unexpectedly")
         self.keep_down(cluster, node)
         if cluster.running(node):
@@ -268,7 +286,7 @@ class ReversibleFault(Fault):
         self.undo(self.bring_up, cluster, node)
 
     def bring_up(self, cluster: Target, node: str) -> None:
-        """Start a node, unless another fault keeps it down."""
+        """Restart a node, unless another active fault requires it to stay stopped."""
         if cluster.holds.let_go(f"down {node}", self) and not cluster.running(node):
             cluster.start(node)
 
@@ -285,7 +303,7 @@ class ReversibleFault(Fault):
 
 
 def resolve(cluster: Target, who: str) -> str:
-    """Resolve a node name or role from a plan to a node name.
+    """Return the node that a fault plan selects by name or by role (`leader` or `follower`).
 
     If no leader is found, the first node is treated as the leader.
     """

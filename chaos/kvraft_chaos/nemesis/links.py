@@ -135,21 +135,25 @@ WHERE = Choice(("peers", "clients"))
 
 
 class _BadLinks(ReversibleFault):
-    """A fault on the client or peer links (argument `where`) of one node or of all nodes."""
+    """A network fault on the client connections or peer connections of one node or of all nodes."""
 
     costs_of_all: ClassVar[Cost] = Cost.MAJORITY
-    """The effect on availability if the fault affects all nodes."""
+    """The fault's effect on the cluster's availability if it is applied to all nodes."""
 
     @classmethod
     def cost(cls, arguments: Mapping[str, Any]) -> Cost:
-        """Bad client links of one node cost nothing, because clients switch to another node."""
+        """Return the fault's effect on the cluster's availability.
+
+        Degrading one node's client connections has no effect, because clients switch to another
+        node.
+        """
         if arguments["node"] == "all":
             return cls.costs_of_all
         return Cost.NOTHING if arguments["where"] == "clients" else Cost.MINORITY
 
 
 class _Toxics(_BadLinks):
-    """A fault that adds one type of toxic to both directions of the affected links."""
+    """A fault that adds one type of Toxiproxy toxic to both directions of the affected links."""
 
     def add_toxics(
         self, cluster: Target, arguments: Mapping[str, Any], kind: str, **attributes: int
@@ -164,7 +168,7 @@ class _Toxics(_BadLinks):
 
 class Delay(_Toxics):
     name = "delay"
-    # the cluster is slow, but available unless another fault is active
+    # On all nodes, this fault slows the cluster down but does not break the quorum by itself.
     costs_of_all = Cost.MINORITY
     sentence = "messages are delayed, with latency and jitter in each direction"
     takes = taking(
@@ -192,7 +196,7 @@ class Bandwidth(_Toxics):
 
 class Slicing(_Toxics):
     name = "slicing"
-    # the cluster is slow, but available unless another fault is active
+    # On all nodes, this fault slows the cluster down but does not break the quorum by itself.
     costs_of_all = Cost.MINORITY
     sentence = "data arrives in small pieces, with pauses in between"
     takes = taking(
@@ -263,7 +267,10 @@ class Flapping(ReversibleFault):
 
 
 class SwizzleClog(ReversibleFault):
-    """A fault from FoundationDB's simulator, where it finds bugs that plain partitions miss."""
+    """Disconnects the nodes one by one, then reconnects them in a different order.
+
+    The idea comes from FoundationDB's simulator, where it finds bugs that plain partitions miss.
+    """
 
     name = "swizzle-clog"
     sentence = "nodes lose their links one after another, and regain them in another order"
@@ -271,7 +278,9 @@ class SwizzleClog(ReversibleFault):
     costs = Cost.MAJORITY
     tick_ms: ClassVar[int | None] = 400
     shortest_ms = 3_000
-    """Long enough to disconnect and reconnect every node."""
+    """Minimum duration of the fault, which is long enough to disconnect and reconnect every
+    node.
+    """
 
     def __init__(self) -> None:
         super().__init__()

@@ -52,7 +52,9 @@ FAULTS: dict[str, type[Fault]] = {
 
 
 def unsupported(names: Collection[str]) -> dict[str, str]:
-    """Map each of these faults that this machine cannot inject to the missing prerequisite."""
+    """Return the faults that this machine cannot inject, each with the prerequisite that it
+    lacks.
+    """
     words = {name: FAULTS[name].needs() for name in names}
     return {name: word for name, word in words.items() if word is not None}
 
@@ -68,10 +70,10 @@ def instrumentation_for(names: Collection[str]) -> Instrumentation:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One fault in a plan.
+    """One scheduled fault in a plan.
 
-    Its arguments identify nodes by name or by role (`leader`, `follower`). A role is resolved when
-    the fault starts.
+    The fault's arguments select nodes by name or by role (`leader`, `follower`). A role refers to
+    the node that has it when the fault starts.
     """
 
     at_ms: int
@@ -84,7 +86,10 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The workload, seed, nodes and faults of a run. Timing still varies between runs of a plan."""
+    """The workload, seed, nodes and fault schedule of a chaos run.
+
+    Repeating a plan repeats its faults, but not the exact timing of client operations.
+    """
 
     workload: str
     seed: int
@@ -92,7 +97,7 @@ class Plan:
     nodes: tuple[str, ...]
     steps: tuple[Step, ...]
     negative: str | None = None
-    """The name of a negative control, if any. The verdict of such a run must be invalid."""
+    """The name of a deliberate bug to enable, if any. The checkers must then report a violation."""
     http: bool = False
     """Whether clients reach the nodes by HTTP instead of gRPC."""
 
@@ -181,7 +186,7 @@ def _step(given: Any, where: str, names: tuple[str, ...], duration_ms: int) -> S
 
 
 def known_fault(fault: Any, where: str) -> str:
-    """Return the name if it names a fault, and raise PlanError otherwise."""
+    """Return the given fault name, or raise PlanError if no such fault exists."""
     if isinstance(fault, str) and fault in FAULTS:
         return fault
     raise PlanError(f"{where}: unknown fault {_short(fault)}; use one of {', '.join(FAULTS)}")
@@ -228,16 +233,16 @@ def _short(value: Any) -> str:
 
 
 SKIPPED = "skipped: "
-"""Prefix of the `detail` field in `faults.jsonl` for a skipped fault. The reason follows it."""
+"""The text that precedes the reason when `faults.jsonl` records a fault as skipped."""
 MS = 1_000_000
 """Nanoseconds in a millisecond."""
 
 
 class Stop(Protocol):
-    """The part of `threading.Event` that plan execution uses to wait and to detect a stop."""
+    """A stop signal for the fault injector. `threading.Event` implements this interface."""
 
     def wait(self, timeout: float) -> bool:
-        """Wait, and return whether the run was stopped meanwhile."""
+        """Wait up to `timeout` seconds, and return whether a stop was requested."""
 
 
 class HealError(Exception):
@@ -295,7 +300,7 @@ class _Execution:
         heappush(self._due, (due_ns, next(self._order), lambda: act(occurrence)))
 
     def _is_stopped_before_next(self) -> bool:
-        """Wait until the next step is due; return whether the run was stopped meanwhile."""
+        """Wait until the next fault action is due. Return True if the run was stopped first."""
         return self.stop.wait(max(self._due[0][0] - self.now_ns(), 0) / 1e9)
 
     def _inject(self, occurrence: _Occurrence) -> None:
@@ -305,7 +310,8 @@ class _Execution:
             self._mark("strike", occurrence, detail, Injection.SKIPPED)
             return
         self._active[occurrence.number] = occurrence
-        begun_ns = self.now_ns()  # the fault can take effect long before `inject` returns
+        # read the clock first, as the fault may act long before the call returns
+        begun_ns = self.now_ns()
         result = Injection.INJECTED
         try:
             detail = occurrence.fault.inject(self.cluster, occurrence.step.arguments)
@@ -328,7 +334,7 @@ class _Execution:
             occurrence.fault.tick(self.cluster, occurrence.ticks)
         except Exception as error:  # noqa: BLE001 - as above
             self._mark("strike", occurrence, f"failed: {_line(error)}", Injection.FAILED)
-            return  # stop ticking; the fault stays active until it is healed
+            return  # skip the remaining periodic steps; the fault is still healed on schedule
         self._schedule_tick(occurrence)
 
     def _heal(self, occurrence: _Occurrence) -> None:

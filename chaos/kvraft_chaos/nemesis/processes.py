@@ -1,4 +1,7 @@
-"""Faults of node processes, clients, disks and wall clocks, and operator actions."""
+"""Faults that affect node processes, clients, disks and wall clocks.
+
+Operator actions, such as leadership transfers, are also injected as faults.
+"""
 
 import asyncio
 import resource
@@ -84,7 +87,7 @@ class RestartStorm(ReversibleFault):
 
 
 # -- Pausing clients
-# The runner registers the clients that can be paused in `cluster.clients`.
+# Before the faults start, the run adds each client that can be paused to `cluster.clients`.
 
 
 LONGEST_PAUSE_SECONDS = 60.0
@@ -148,7 +151,9 @@ class ClockJump(ReversibleFault):
         by_s=Number(-3_600, 3_600, least=-365 * DAY_SECONDS, most=365 * DAY_SECONDS),
     )
     shortest_ms = 2_500
-    """Long enough for libfaketime, which rereads its control file once per second."""
+    """Minimum duration of a clock jump. libfaketime rereads the offset only once per second, so it
+    could miss a shorter jump.
+    """
 
     @staticmethod
     def needs() -> str | None:
@@ -179,7 +184,8 @@ class SlowDisk(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         """Set the node's fsync delay.
 
-        If such faults overlap, the latest delay lasts until all heal.
+        If several slow-disk faults overlap, the most recent delay applies until all of them are
+        healed.
         """
         node, sync_ms = resolve(cluster, arguments["node"]), arguments["sync_ms"]
         self.affected = (node,)
@@ -214,8 +220,8 @@ class FullDisk(ReversibleFault):
         return f"{node}: {disk.fill()}"
 
     def _make_room(self, cluster: Target, node: str, disk: NodeDisk) -> None:
-        """Free the disk, and kill the node if it is still running, so it
-        restarts without the limit.
+        """Free the disk space. If the node is still running, kill it to lift its file size
+        limit.
         """
         if cluster.holds.let_go(f"full {node}", self):
             disk.free()
@@ -251,7 +257,10 @@ class Snapshot(ReversibleFault):
 
 
 class Rejoin(ReversibleFault):
-    """Wipes one node at a time, because wiping two disks could lose acknowledged writes."""
+    """Kills a node, deletes its data, and lets it rejoin the cluster.
+
+    Only one node is wiped at a time, because wiping two could lose acknowledged writes.
+    """
 
     name = "rejoin"
     sentence = "a node is killed and its data is deleted; it then restarts with --rejoin"

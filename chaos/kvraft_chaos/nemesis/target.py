@@ -9,9 +9,9 @@ from typing import Literal, Protocol
 
 
 class Holds:
-    """A thread-safe record of the faults that maintain each condition, such as `down n1`.
+    """Thread-safe reference counts for effects that overlapping faults share.
 
-    A condition is undone only after the last of its faults has been healed.
+    For example, if two faults keep the same node down, it restarts only when both are healed.
     """
 
     def __init__(self) -> None:
@@ -19,14 +19,14 @@ class Holds:
         self._holders: dict[str, set[object]] = {}
 
     def take(self, thing: str, holder: object) -> None:
-        """Record that a fault maintains a condition. Repeating the call has no effect."""
+        """Record that a fault needs an effect, such as a stopped node. The call is idempotent."""
         with self._lock:
             self._holders.setdefault(thing, set()).add(holder)
 
     def let_go(self, thing: str, holder: object) -> bool:
-        """Remove a fault from a condition.
+        """Record that a fault no longer needs an effect, such as a stopped node.
 
-        Return True if the caller must now undo the condition.
+        Returns True if it was the last such fault, in which case the caller must undo the effect.
         """
         with self._lock:
             holders = self._holders.get(thing, set())
@@ -43,12 +43,12 @@ class Holds:
             return thing in self._holders
 
     def things(self) -> list[str]:
-        """Return all conditions that some fault maintains."""
+        """Return the effects, such as stopped nodes, that at least one active fault still needs."""
         with self._lock:
             return sorted(self._holders)
 
     def forget(self) -> None:
-        """Clear all records, before the whole cluster is repaired."""
+        """Clear all reference counts. This is done before all faults are undone at once."""
         with self._lock:
             self._holders.clear()
 
@@ -70,7 +70,7 @@ class Unsupported(Exception):  # noqa: N818 - the fault is skipped, which is not
 
 
 class Links(Protocol):
-    """The links of a cluster, as Toxiproxy controls them."""
+    """The interface for adding faults to a cluster's network links, modelled on Toxiproxy's API."""
 
     def toxics(self, name: str) -> list[str]: ...
 
@@ -90,13 +90,13 @@ class Links(Protocol):
 
 
 class NodeDisk(Protocol):
-    """The disk of one node."""
+    """The interface for injecting faults into the disk of one node."""
 
     def slow(self, sync_ms: int) -> None:
         """Delay every fsync by `sync_ms` milliseconds. 0 removes the delay."""
 
     def fill(self) -> str:
-        """Make the disk full, and return a description of the method used."""
+        """Make the node's disk appear full, and return a description of how that was done."""
 
     def free(self) -> None:
         """Undo `fill`."""
@@ -120,7 +120,7 @@ class Target(ABC):
         """The clients that faults can pause. The code that runs the clients registers them here."""
 
     def link(self, name: str) -> str:
-        """Return the Toxiproxy proxy name for a link name from `topology`."""
+        """Return the name of the Toxiproxy proxy that carries the given network link."""
         return name
 
     @abstractmethod
@@ -145,9 +145,10 @@ class Target(ABC):
 
     @abstractmethod
     def repair(self) -> None:
-        """Undo every possible fault, regardless of the undo actions that faults have recorded.
+        """Restore the cluster to a fault-free state, even if a fault failed to undo its own
+        changes.
 
-        A node that exited unexpectedly stays down, so that the run reports it.
+        A node that exited unexpectedly is not restarted, so that the run reports the crash.
         """
 
     @abstractmethod
@@ -164,7 +165,7 @@ class Target(ABC):
         raise Unsupported(f"the clock of {name} cannot be controlled")
 
     def disk(self, name: str) -> NodeDisk:
-        """Return the disk of a node."""
+        """Return the object that injects faults into a node's disk."""
         raise Unsupported(f"the disk of {name} cannot be controlled")
 
     def without_disk(self) -> list[str]:

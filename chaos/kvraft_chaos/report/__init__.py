@@ -1,4 +1,4 @@
-"""Reports of a run: a timeline and two plots, from the run directory alone."""
+"""Generates an HTML timeline and two plots from the files that a chaos run has written."""
 
 from kvraft_chaos.report.plots import write_plots
 from kvraft_chaos.report.timeline import write_timeline

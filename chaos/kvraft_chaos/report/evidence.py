@@ -18,11 +18,13 @@ class Family:
     light: str
     dark: str
     words: tuple[str, ...] = ()
-    """A fault belongs to the first family that has one of these words in the fault's name."""
+    """The keywords that assign a fault to this colour group. The first group with a keyword in the
+    fault's name is used.
+    """
 
 
-# The hues differ in lightness and remain distinguishable with common kinds of colour blindness.
-# They also differ from the colours of outcomes. Every fault has a text label as well.
+# The fault colours differ in lightness, so they remain distinguishable with common kinds of colour
+# blindness. They also differ from the colours of successful, failed and unknown operations.
 FAMILIES = (
     Family("disk", "#7d7a12", "#c9c35a", ("disk", "fsync")),
     Family("clock", "#b04f90", "#e39ac9", ("clock", "time")),
@@ -41,7 +43,7 @@ OTHER = Family("other", "#666666", "#a8a8a8")
 
 
 def family_of(fault: str) -> str:
-    """Return the name of a fault's family."""
+    """Return the category, such as `disk` or `partition`, that determines a fault's colour."""
     return next((each.name for each in FAMILIES if any(w in fault for w in each.words)), OTHER.name)
 
 
@@ -69,7 +71,7 @@ class Leadership:
 
 @dataclass(frozen=True)
 class Evidence:
-    """The contents of a run directory. The fault records and the verdict may be missing."""
+    """The data that a run recorded, as input for reports. Faults and the verdict may be missing."""
 
     events: Sequence[Event]
     marks: Sequence[Mark] = ()

@@ -18,7 +18,8 @@ WIDTH, HEIGHT = 880, 330
 FONT = "system-ui, -apple-system, 'Segoe UI', Roboto, Helvetica, Arial, sans-serif"
 COLOURS = {
     "edge": ("#dfdfdb", "#2b2f34"),
-    "ground": ("#ffffff", "#17191c"),  # must follow `edge`, whose CSS rule sets no fill
+    # the background colour must come after `edge` to override its `fill:none`
+    "ground": ("#ffffff", "#17191c"),
     "ink": ("#1b1d20", "#e9eaeb"),
     "soft": ("#5d636b", "#a4abb3"),
     "line": ("#e9e9e6", "#282c31"),
@@ -120,7 +121,9 @@ LEFT, RIGHT, BOTTOM = 62, WIDTH - 20, HEIGHT - 34
 BAND_ROW = 15
 BANDS_TOP = 44
 BAND_ROWS = 4
-"""Number of rows of fault bands that fit into the default height. More rows enlarge the picture."""
+"""Number of rows of fault bars that fit above a plot of default height. More rows make the picture
+taller.
+"""
 LABEL_MIN = 26.0
 LETTER = 6.1
 """Approximate width in pixels of a letter in an 11 px font, used to fit labels."""
@@ -145,7 +148,7 @@ class Frame:
 
 
 def framed(drawing: Drawing, evidence: Evidence) -> Frame:
-    """Draw the fault bands and the time axis, and return the frame of the plot area."""
+    """Draw the time axis and the shaded fault periods, and return the position of the plot area."""
     rows = stacked(evidence.fault_periods(), evidence.end_ns)
     top = (
         BANDS_TOP
@@ -155,7 +158,7 @@ def framed(drawing: Drawing, evidence: Evidence) -> Frame:
     grown = max(0, len(rows) - BAND_ROWS) * BAND_ROW
     drawing.grow(grown)
     frame = Frame(evidence, top, BOTTOM + grown)
-    # faint enough to keep the plot readable where bands overlap
+    # Keep the shading faint, so that the plot stays readable where several faults overlap.
     tint = min(0.1, 0.4 / max(1, len(rows)))
     for number, row in enumerate(rows):
         for fault in row:
@@ -213,8 +216,9 @@ def _axis(drawing: Drawing, frame: Frame) -> None:
 
 
 def nice_step(span: float, most: int) -> float:
-    """Return a step of 1, 2 or 5 times a power of ten that divides `span`
-    into at most `most` steps.
+    """Return a round tick spacing that divides an axis of length `span` into at most `most` parts.
+
+    The spacing is 1, 2 or 5 times a power of ten.
     """
     rough = span / most
     power = 10.0 ** math.floor(math.log10(rough))
@@ -222,7 +226,7 @@ def nice_step(span: float, most: int) -> float:
 
 
 def legend(drawing: Drawing, entries: Sequence[tuple[str, str]]) -> None:
-    """Draw a legend to the right of the title from pairs of (colour class, word)."""
+    """Draw a legend to the right of the title. Each entry is a CSS colour class and a label."""
     x = float(RIGHT)
     for kind, word in reversed(entries):
         x -= len(word) * 6.4
@@ -238,11 +242,13 @@ def legend(drawing: Drawing, entries: Sequence[tuple[str, str]]) -> None:
 
 OUTCOMES = (("ok", "ok"), ("fail", "failed"), ("info", "unknown"))
 GRAIN = 1.5
-"""At most one dot is drawn in each square of this many pixels, which limits the file size."""
+"""Grid size in pixels for the latency plot. Dots in the same grid cell are merged, which limits the
+file size.
+"""
 MANY_DOTS = 500
-"""Successful operations are drawn with smaller dots if there are more dots than this."""
+"""If the latency plot has more dots than this for successful operations, they are drawn smaller."""
 WINDOWS = 80
-"""Percentiles are computed for this many time windows."""
+"""Number of time windows into which a run is divided to compute latency percentiles."""
 WINDOW_MIN = 12
 """Minimum number of responses in a time window for its percentiles to be drawn."""
 BINS_MAX = 200
@@ -336,7 +342,10 @@ def _steps(
 def _percentiles(
     frame: Frame, pairs: Sequence[Pair], share: float
 ) -> list[list[tuple[float, float]]]:
-    """Return a percentile as polylines of (x, milliseconds), with gaps where data is sparse."""
+    """Return the line segments that plot a latency percentile over time.
+
+    Each point is (x, milliseconds). Time windows with too few responses leave a gap in the line.
+    """
     windows: dict[int, list[float]] = {}
     for pair in pairs:
         at = int((frame.x(_end(pair)) - LEFT) / (RIGHT - LEFT) * WINDOWS)
@@ -353,7 +362,7 @@ def _percentiles(
 
 
 def _decades(millis: Sequence[float]) -> tuple[float, float]:
-    """Return the powers of ten that enclose all values, at least two decades apart."""
+    """Return the bounds of the logarithmic latency axis: powers of ten at least 100 times apart."""
     low = max(min(millis, default=1.0), LATENCY_MIN_MS)
     high = min(max(millis, default=100.0), LATENCY_MAX_MS)
     first = math.floor(math.log10(low))

@@ -1,4 +1,4 @@
-"""timeline.html: a self-contained page made of the template in `page/` and the run's data."""
+"""Builds timeline.html, a self-contained page that shows the operations and faults of a run."""
 
 import html
 import json
@@ -14,11 +14,14 @@ from kvraft_chaos.report.evidence import FAMILIES, OTHER, Evidence, read
 from kvraft_chaos.run.directory import RunDirectory
 
 # -- The page's data, in columns, because 50,000 objects would be large and slow to parse
-# Times are in microseconds since the start of the run. Indexes refer to lines of history.jsonl.
+# In the page's data, times are microseconds since the start of the run, and event indexes are
+# positions in history.jsonl.
 
 
 OPERATIONS_MAX = 200_000
-"""Maximum number of operations on the page (about 30 MB), which a browser still draws smoothly."""
+"""Maximum number of operations on the timeline page. A page of that size is about 30 MB, which a
+browser still draws smoothly.
+"""
 VALUE_CHARS_MAX = 600
 """Maximum length of an argument or result on the page. Longer values are truncated."""
 TYPES = ("ok", "fail", "info")
@@ -101,7 +104,7 @@ def paired(events: Iterable[Event]) -> list[Pair]:
 
 
 def stretch(pairs: list[Pair], named: set[int]) -> list[Pair]:
-    """Return at most `OPERATIONS_MAX` operations, centred on the first contradiction if any."""
+    """Return as many operations as the timeline page can show, centred on the first violation."""
     if len(pairs) <= OPERATIONS_MAX:
         return pairs
     last = next((at for at, pair in enumerate(pairs) if _is_named(pair, named)), 0)
@@ -160,7 +163,11 @@ def _row(pair: Pair, tables: dict[str, Table], zero: int) -> dict[str, Any]:
 
 
 def _bounded(value: Any) -> Any:
-    """Return the value, or its JSON text if it is too long or contains NaN or Infinity."""
+    """Prepare a value for the timeline page.
+
+    A value that is too long is replaced by its truncated JSON text. A value that contains NaN or
+    Infinity is replaced by its JSON text too, because browsers cannot parse those as JSON.
+    """
     text = json.dumps(value, ensure_ascii=False)
     if len(text) <= VALUE_CHARS_MAX:
         return text if "NaN" in text or "Infinity" in text else value
@@ -209,9 +216,9 @@ def title(evidence: Evidence) -> str:
 
 
 def embedded(value: Any) -> str:
-    """Return JSON that can be embedded in a script element without ending it or starting another.
+    """Serialize a value as JSON that is safe inside an HTML script element.
 
-    In JSON `<`, `>` and `&` occur only within strings, where they can be escaped.
+    The characters `<`, `>` and `&` can occur only within JSON strings, so they can all be escaped.
     """
     text = json.dumps(value, separators=(",", ":"))
     return text.replace("<", r"\u003c").replace(">", r"\u003e").replace("&", r"\u0026")

@@ -25,7 +25,9 @@ class RunError(Exception):
 
 
 class Injection(StrEnum):
-    """The result of starting a fault, stored as the `value` of its `strike` record."""
+    """Whether a planned fault was injected, was skipped or failed, as recorded in
+    `faults.jsonl`.
+    """
 
     INJECTED = "injected"
     SKIPPED = "skipped"
@@ -34,27 +36,28 @@ class Injection(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """One line of `faults.jsonl`: a fault, a phase or an observation, timed
-    by the history's clock.
+    """One line of `faults.jsonl`, which logs faults, run phases and observations of the cluster.
+
+    Its timestamp comes from the same clock as the history's timestamps.
     """
 
     time_ns: int
     type: "MarkType"
     name: str
-    """The name of the fault, node or phase (`setup`, `faults`, `healed`, `finals`)."""
+    """The name of the fault, node or run phase that the record is about."""
     stroke: int | None = None
-    """The index of the fault in the plan, which links its `strike` and `heal` records."""
+    """The fault's position in the plan, which links the records of its start and its removal."""
     detail: str = ""
     nodes: tuple[str, ...] = ()
     """The names of the affected nodes."""
     value: Any = None
-    """A value that depends on the type of the record:
+    """Additional data, which depends on the type of the record:
 
-    - `strike`: an `Injection`.
-    - `leader`: the term.
-    - `recovered`: an object with `leader_ms`, `operations_ms` and `processor_percent`.
-    - `busy`: the milliseconds for which the average node waited for a CPU.
-    - `phase`, for `setup`: the addresses of the nodes if the cluster is external.
+    - `strike` (a fault started): whether the fault was injected, was skipped or failed.
+    - `leader` (a new leader was observed): the leader's term.
+    - `recovered`: the recovery times, and the share of CPU time that the nodes got.
+    - `busy`: the average time in milliseconds that a node waited for a CPU.
+    - `phase`: for the `setup` phase of a run on an external cluster, the node addresses.
     """
 
 
@@ -102,12 +105,12 @@ class RunDirectory:
 
 
 MarkType = Literal["strike", "heal", "leader", "lost", "back", "busy", "recovered", "phase"]
-"""The record types.
-`lost` and `back` mean that a node stopped or resumed responding as a member.
+"""The types of records in `faults.jsonl`. `strike` and `heal` mark the start and end of a fault.
+`lost` and `back` mean that a node became unavailable or available.
 """
 MARK_TYPES = get_args(MarkType)
 VALUES = {"leader": "a term", "busy": "milliseconds"}
-"""The record types whose value is a number, with its description for error messages."""
+"""The record types that require a numeric value, each with a description for error messages."""
 
 
 class Marks:
@@ -176,7 +179,10 @@ def _mark(given: Any, where: str) -> Mark:
 
 
 def _upgraded(mark: Mark) -> Mark:
-    """Convert a `strike` record of kvraft 0.3, whose result is only a prefix of `detail`."""
+    """Upgrade a fault record that kvraft 0.3 wrote.
+
+    That version marked a skipped or failed fault only by a prefix in the record's `detail` text.
+    """
     prefix = mark.detail.partition(":")[0]
     if mark.type == "strike" and mark.value is None and prefix in ("skipped", "failed"):
         return replace(mark, value=Injection(prefix))

@@ -1,7 +1,7 @@
-"""Computes and prints the verdict of a run, using only the files in its directory.
+"""Computes and prints the verdict of a chaos run, using only the files in its directory.
 
-A run that was killed leaves no node logs. Its verdict is invalid if the other files show a
-violation, and otherwise unknown.
+If the run was killed, the node logs are missing. The verdict is then invalid if the other files
+show a violation, and otherwise unknown.
 """
 
 import json
@@ -38,14 +38,14 @@ UNKNOWN_SHARE_MAX = 0.1
 so with more of them a checker would accept almost any history.
 """
 STATE_HASH = "state_hash"
-"""The operation name of the history events that hold the nodes' final state hashes."""
+"""The operation name under which each node's final state hash is recorded in the history."""
 SURPRISED = re.compile(r"Traceback \(most recent call last\)")
 STOPPED = re.compile(r" CRITICAL ")
 """Matches the log line of a node that exits on a fatal error. A killed node logs nothing."""
 STOPS_A_NODE = frozenset({"full-disk"})
 """The faults that are expected to make a node exit."""
 SHOWN = 3
-"""Maximum number of log lines in one finding."""
+"""Maximum number of node log lines that the crash check quotes."""
 
 Logs = Mapping[str, Sequence[str]]
 """The lines of each node's log file, by node name."""
@@ -117,7 +117,7 @@ def states(events: Iterable[Event], nodes: Sequence[str]) -> Finding:
 
 
 def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
-    """Check that the run reached its last phase, and injected at least one planned fault."""
+    """Check that the run finished, and that at least one of its planned faults was injected."""
     phases = [mark.name for mark in marks if mark.type == "phase"]
     if "end" not in phases:
         last = phases[-1] if phases else "starting"
@@ -149,22 +149,24 @@ def share(operations: int, unknown: int) -> Finding:
 LEADER_MS = 2 * Timing().election_max_ms
 """Time allowed for electing a leader: one election timeout, plus another for a split vote."""
 OPERATIONS_MS = 5_000
-"""Time allowed after the last heal until every new operation succeeds."""
+"""Time that the cluster gets to serve all requests again after the last fault is removed."""
 UNSERVED = frozenset(
     kind.__name__
     for kind in (Unavailable, NoQuorum, Unreachable, DeadlineExceeded, OutcomeUnknown, TimeoutError)
 )
-"""The names of the exception types that mean that no node served a request."""
+"""The names of the client exceptions that indicate that the cluster was unavailable."""
 
 Recovery = Mapping[str, int | None]
-"""The recovery times `leader_ms` and `operations_ms`. None means that recovery was not observed."""
+"""The times in milliseconds until a leader was elected and until operations succeeded again. A time
+is None if that recovery was not observed.
+"""
 
 
 def recovery(events: Iterable[Event], marks: Sequence[Mark]) -> Recovery:
-    """Return the times from the last heal until a leader existed and until operations succeeded.
+    """Return how long the cluster took to elect a leader and to serve requests after all faults.
 
-    The second time extends to the last unavailability error of an operation that started after the
-    heal.
+    The second time comes from probe requests. It is extended if a workload operation that started
+    after the last fault still found the cluster unavailable.
     """
     measured = next((mark.value for mark in marks if mark.type == "recovered"), None)
     healed_ns = phase_ns(marks, "healed")
@@ -212,7 +214,9 @@ def _compared(took_ms: int | None, limit_ms: int, what: str) -> tuple[str, bool]
 
 
 def _last_unserved(events: Iterable[Event], healed_ns: int, end_ns: int | None) -> Event | None:
-    """Return the completion of the last operation in this period that found no available node."""
+    """Return the last event in which an operation from this period found the cluster
+    unavailable.
+    """
     asked: set[int] = set()
     last: Event | None = None
     for event in events:
@@ -240,8 +244,8 @@ class Judgement:
     unknown: int
     recovery: Recovery
     silent_ms: int | None
-    """The longest period without a successful operation despite a quorum, or
-    None if not measured.
+    """The longest period in which no operation succeeded although a quorum was available, or None
+    if it was not measured.
     """
     findings: Sequence[Finding]
 
@@ -272,7 +276,10 @@ class Judgement:
 
 
 def judge(directory: RunDirectory) -> Judgement:
-    """Check a run and write `verdict.json`. Raise HistoryError or RunError for bad input."""
+    """Check a run and write `verdict.json`.
+
+    Raises HistoryError or RunError if the run's files are missing or malformed.
+    """
     plan, events, marks, logs = _read(directory)
     asked = sum(each.type == "invoke" and each.f != STATE_HASH for each in events)
     unknown = sum(each.completed is None and each.f != STATE_HASH for each in operations(events))
@@ -302,7 +309,7 @@ def judge(directory: RunDirectory) -> Judgement:
 
 def _command(plan: Plan, directory: RunDirectory, endpoints: str | None) -> str:
     words = ["kvraft", "chaos", "run", "--plan", str(directory.plan)]
-    if endpoints is not None:  # the --on options are not stored, because they may contain secrets
+    if endpoints is not None:  # omit the operator's `--on` commands, which may contain secrets
         words += ["--endpoints", endpoints]
     elif len(plan.nodes) != DEFAULT_NODES:
         words += ["--nodes", str(len(plan.nodes))]
@@ -354,7 +361,7 @@ COLOURS = {
 
 
 def summary(judgement: Judgement, directory: RunDirectory, *, verbose: bool) -> Iterator[Text]:
-    """Yield the lines of the summary. Valid findings are only named, unless `verbose` is set."""
+    """Yield the lines of a run's summary. Passed checks are explained only if `verbose` is set."""
     plan = judgement.plan
     title = f"  {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s"
     if plan.negative:

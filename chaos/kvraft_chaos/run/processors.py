@@ -12,7 +12,9 @@ from kvraft_chaos.observer import ObservedCluster
 from kvraft_chaos.run.directory import Marks
 
 STARVED_PERCENT = 50
-"""If nodes get less than this percentage of the CPU time they need, a delay proves no bug."""
+"""If nodes get less than this percentage of the CPU time they need, a missed time limit is blamed
+on the machine and not reported as a bug.
+"""
 
 
 class ProcessorShare:
@@ -23,7 +25,9 @@ class ProcessorShare:
         self._before = self._times()
 
     def percent(self) -> int | None:
-        """Return running time as a percentage of runnable time, or None if it is not known."""
+        """Return the percentage of the CPU time they needed that the processes got, or None if
+        unknown.
+        """
         ran, waited = (now - then for now, then in zip(self._times(), self._before, strict=True))
         return round(100 * ran / (ran + waited)) if ran > 0 and waited >= 0 else None
 
@@ -33,7 +37,9 @@ class ProcessorShare:
         return max(waited, 0) // (1_000_000 * max(len(self._pids), 1))
 
     def _times(self) -> tuple[int, int]:
-        """Return the total nanoseconds that the threads ran, and that they waited for a CPU."""
+        """Return the total running time and CPU wait time of the processes' threads, in
+        nanoseconds.
+        """
         ran = waited = 0
         for pid in self._pids:
             with suppress(OSError):  # the process may exit at any point
@@ -45,9 +51,9 @@ class ProcessorShare:
 
 
 LOOK_MS = 1_000
-"""Length of each period over which CPU waits are measured while faults are active."""
+"""Interval at which the nodes' time spent waiting for a CPU is measured during faults."""
 NOTED_MS = 100
-"""Minimum CPU wait in one period that is recorded in `faults.jsonl`."""
+"""The nodes' CPU wait time in an interval is recorded only if it is at least this long."""
 
 
 class Waits:
@@ -58,7 +64,10 @@ class Waits:
         self._begin()
 
     def look(self) -> None:
-        """Record the CPU wait if a measuring period is over. Call this several times per second."""
+        """Record how long the nodes waited for a CPU, if a measurement interval has passed.
+
+        Call this method several times per second.
+        """
         ms = round((time.monotonic() - self._begun) * 1_000)
         if ms >= LOOK_MS:
             waited_ms = min(self._share.waited_ms(), ms)

@@ -25,8 +25,8 @@ DEFAULT_SECONDS = 20.0
 DEFAULT_FAULTS = ("isolate-leader", "one-way", "halves", "kill", "pause", "delay", "resets")
 """The faults from which a run chooses if `--faults` is not given."""
 DEFAULT_COUNT = 4
-"""Number of default faults that a run uses, so that each can last a few seconds.
-A storm uses all.
+"""Number of fault kinds that a run picks if `--faults` is not given. It is small, so that each
+fault can last a few seconds. With `--storm`, all default faults are used.
 """
 DEFAULT_NODES = 3
 SEED_MAX = 1 << 31
@@ -51,7 +51,10 @@ class Request:
     possible: Mapping[str, type[Fault]] = field(default_factory=lambda: FAULTS)
 
     def plan_asked(self) -> Plan:
-        """Generate or read the plan. Raise RunError if an option is invalid."""
+        """Return the fault plan that the options ask for, either generated or read from a file.
+
+        Raises RunError if an option is invalid.
+        """
         plan = self._plan()
         if plan.http and self.names is not None:
             raise RunError("--http cannot be combined with --endpoints")
@@ -113,7 +116,7 @@ class Request:
                 raise RunError(f"{fault} is not possible with these --on commands: use {there}")
 
     def _negative(self, name: str, names: tuple[str, ...]) -> Plan:
-        """Return the fixed plan of a negative control."""
+        """Return the fixed fault plan that exposes the deliberate bug with this name."""
         negative = NEGATIVES.get(name)
         if negative is None:
             raise RunError(f"unknown negative control {name!r}: one of {', '.join(NEGATIVES)}")

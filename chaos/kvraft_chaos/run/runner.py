@@ -38,13 +38,14 @@ from kvraft_client import AsyncClient, KvraftError
 
 
 STOP_SECONDS = 5.0
-"""Time limit for cancelling the remaining tasks of a loop."""
+"""Time limit for cancelling an event loop's remaining tasks at shutdown."""
 
 
 class Loops:
-    """Provides one event loop for all clients, or one per client if clients must be pausable.
+    """Provides the event loops on which workload clients run.
 
-    Separate loops cost more CPU time, because gRPC wakes every loop of a process for each message.
+    All clients normally share one loop, because gRPC wakes every loop of a process for each
+    message. If the plan pauses individual clients, each client gets its own loop.
     """
 
     def __init__(self, *, own: bool) -> None:
@@ -52,7 +53,7 @@ class Loops:
         self._running: list[tuple[asyncio.AbstractEventLoop, threading.Thread]] = []
 
     def get(self) -> asyncio.AbstractEventLoop:
-        """Return a loop for the next client."""
+        """Return the event loop on which the next workload client should run."""
         if self._own or not self._running:
             loop = asyncio.new_event_loop()
             loop.set_exception_handler(_log_error)
@@ -62,7 +63,10 @@ class Loops:
         return self._running[-1][0]
 
     def close(self) -> None:
-        """Stop all loops before closing any, because they share gRPC's completion queue."""
+        """Stop and close the event loops.
+
+        All loops are stopped before any is closed, because they share gRPC's completion queue.
+        """
         for loop, _ in self._running:
             asyncio.run_coroutine_threadsafe(_end(loop), loop)
         for _, thread in self._running:
@@ -91,7 +95,10 @@ async def _end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Log a loop's errors, except the BlockingIOError from loops racing to read gRPC's socket."""
+    """Log an event loop's unhandled errors, except BlockingIOError.
+
+    That error is harmless: it occurs when several loops race to read gRPC's shared wakeup socket.
+    """
     if not isinstance(context.get("exception"), BlockingIOError):
         loop.default_exception_handler(context)
 
@@ -102,16 +109,16 @@ def _log_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
 PAUSE_SECONDS = 0.005
 """Pause between a client's calls, which leaves CPU time for the nodes and proxies."""
 END_SECONDS = 6.0
-"""Time that a client gets to finish its current call, including resolving an unknown outcome."""
+"""Time that a client gets at the end of a run to finish its current call and learn its outcome."""
 DROP_SECONDS = 5.0
 """Time that a client gets to release its locks and close its watches."""
 
 
 class Process:
-    """Records the calls of one client under a process number.
+    """Records the calls of one client in the history, under a Jepsen-style process number.
 
-    After an unknown outcome the client gets a new number, because that operation may still take
-    effect.
+    After a call with an unknown outcome, the client gets a new number, because that call may still
+    take effect concurrently with later ones.
     """
 
     def __init__(self, performer: Performs, recorder: Recorder) -> None:
@@ -143,7 +150,9 @@ class Process:
         ended: Callable[[], bool],
         pause_s: Callable[[], float] = lambda: PAUSE_SECONDS,
     ) -> None:
-        """Perform the calls of a script until it finishes or `ended` returns true."""
+        """Perform a workload's calls until there are no more, or the callback `ended` returns
+        true.
+        """
         answer: Answer | None = None
         while not ended():
             try:
@@ -155,7 +164,7 @@ class Process:
 
 
 class Client:
-    """Runs one workload script with its own kvraft client on an event loop."""
+    """One client of a workload, which makes its calls on an event loop with its own connection."""
 
     def __init__(
         self,
@@ -181,7 +190,9 @@ class Client:
         return work is not None and work.done() and work.exception() is not None
 
     def end(self) -> None:
-        """Ask the client to stop after its current call, without waiting for it."""
+        """Ask the client to stop after its current call. This method does not wait for it to
+        stop.
+        """
         self._ended.set()
 
     def join(self, within_s: float) -> bool:
@@ -218,24 +229,29 @@ class Client:
 
 
 START_SECONDS = 20.0
-"""Timeout for all nodes to respond after the last heal. Recovery is measured only from then on,
-because a node's startup time (about a second of CPU) depends on the machine.
+"""Time that nodes get to restart and respond after the last fault is removed. This time does not
+count as recovery time, because process startup depends on the speed of the machine.
 """
 PATIENCE_SECONDS = 15.0
-"""Timeout of the recovery measurement. It exceeds the allowed time, to measure late recoveries."""
+"""Maximum time to wait for the cluster to recover. It is longer than the allowed recovery time, so
+that a late recovery can still be measured.
+"""
 STATUS_SECONDS = 0.5
 PROBE_SECONDS = 1.0
 PROBE_KEY = "~recovery/{}"
-"""The key that recovery probes write. No workload uses it, and probes are not in the history."""
+"""The key that is written to test whether a node has recovered. No workload uses this key, and
+these writes are not recorded in the history.
+"""
 
 
 class Recovery:
-    """Measures recovery: polls nodes directly for the leader, and probes
-    through the client links.
+    """Measures how long the cluster takes to recover after the last fault.
+
+    It polls the nodes directly to find the leader, and sends test requests through the proxies.
     """
 
     def __init__(self, cluster: ObservedCluster, prefix: str = "") -> None:
-        """`prefix` is prepended to the probe keys."""
+        """`prefix` is prepended to the keys that the test requests write."""
         self._cluster, self._prefix = cluster, prefix
         self._share = ProcessorShare(cluster.pids())
 
@@ -253,7 +269,7 @@ class Recovery:
         """Measure the recovery times and the nodes' share of CPU time.
 
         `leader_ms` is the time until a majority follows one leader. `operations_ms` is the time
-        until every node serves a write and a read. Either is None after `PATIENCE_SECONDS`.
+        until every node serves a write and a read. A time is None if the measurement timed out.
         """
         begun = time.monotonic()
         with ThreadPoolExecutor(len(self._cluster.names) + 1) as pool:
@@ -317,7 +333,10 @@ def _status(client: NodeClient) -> NodeStatus | None:
 
 
 def _took(wait: Callable[[], None], begun: float) -> int | None:
-    """Call `wait`, and return the milliseconds since `begun`, or None if it timed out."""
+    """Call the blocking function `wait`, and return the milliseconds elapsed since `begun`.
+
+    Returns None if the function raises TimeoutError.
+    """
     try:
         wait()
     except TimeoutError:
@@ -354,11 +373,15 @@ def record_states(cluster: ObservedCluster, recorder: Recorder) -> None:
 
 
 LOOK_SECONDS = 0.05
-"""Interval between checks for finished faults, a failed client or a stop request."""
+"""Interval for checking whether the plan has finished, a client has failed or a stop is
+requested.
+"""
 SETUP_SECONDS = 20.0
 """Timeout of the workload's setup phase."""
 FINALS_SECONDS = 60.0
-"""Timeout of the final reads, most of which is for reading the store's change log."""
+"""Timeout of the verification reads at the end of a run. Reading the store's change log takes most
+of this time.
+"""
 HEALED_SECONDS = 1.0
 """Minimum time for which clients keep running after recovery, to detect late failures."""
 NEMESIS_SECONDS = 300.0
@@ -377,12 +400,16 @@ class Runner:
     marks: Marks
     loops: Loops
     stop: threading.Event
-    """Setting this event heals the faults and finishes the run early, with a verdict."""
+    """Setting this event stops the run early. The faults are healed and the history is still
+    checked.
+    """
     scope: Scope | None = None
     """The key prefix to which the run is confined, or None for the whole store."""
 
     def run(self) -> None:
-        """Run the plan. Raise RunError if the run itself fails, so that there is no verdict."""
+        """Execute the fault plan. Raise RunError if the test harness fails and no verdict is
+        possible.
+        """
         workload = WORKLOADS[self.plan.workload]()
         self.marks.add("phase", "setup", value=self.cluster.operated_at)
         with self._observed():
@@ -437,7 +464,9 @@ class Runner:
 
     @contextmanager
     def _clients(self, scripts: list[Script]) -> Iterator[list[Client]]:
-        """Run the clients until the block exits, and register them with the pause-client fault."""
+        """Run the workload's clients until the `with` block exits, and make them available for
+        pausing.
+        """
         clients = [
             self._client(str(number), number, script) for number, script in enumerate(scripts)
         ]
@@ -457,7 +486,7 @@ class Runner:
                 client.join(max(deadline - time.monotonic(), 0.0))
 
     def _inject(self, clients: list[Client]) -> None:
-        """Execute the fault plan, and heal all faults. Stop early if `_ends` returns true."""
+        """Execute the fault plan and heal all faults, stopping early if the run has to end."""
         heal = threading.Event()
         errors: list[BaseException] = []
         faults = partial(execute_plan, self.plan, self.cluster, self.marks.write, heal)
@@ -474,7 +503,7 @@ class Runner:
             raise RunError(f"fault injection failed: {errors[0]}") from errors[0]
 
     def _recover(self) -> None:
-        """Wait until all nodes respond after the last heal, then measure the recovery."""
+        """Wait until all nodes respond after the last fault, then measure the recovery time."""
         recovery = Recovery(self.cluster, self.scope.prefix if self.scope else "")
         silent = recovery.silent()
         self._phase("healed")
@@ -485,15 +514,16 @@ class Runner:
             pass
 
     def _ends(self, clients: list[Client]) -> bool:
-        """Wait briefly, then report whether the run was stopped, the history
-        is full or a client failed.
+        """Wait briefly, then return whether the run has to end early.
+
+        A run ends early if it was stopped, its history is full, or one of its clients failed.
         """
         stopped = self.stop.wait(LOOK_SECONDS) or self.recorder.is_nearly_full
         return stopped or any(client.failed for client in clients)
 
 
 def pauses_clients(plan: Plan) -> bool:
-    """Whether each client needs its own loop, because the plan pauses clients."""
+    """Whether the plan pauses clients, in which case each client needs its own event loop."""
     return any(step.fault == PauseClient.name for step in plan.steps)
 
 

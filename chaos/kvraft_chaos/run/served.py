@@ -17,11 +17,14 @@ from kvraft_chaos.run.processors import STARVED_PERCENT
 from kvraft_chaos.workloads.perform import CALL_SECONDS
 
 SILENT_MS = 2 * Timing().election_max_ms + round(1_000 * CALL_SECONDS)
-"""The longest allowed period without a successful operation. It covers two election timeouts (one
-more for a split vote) and the timeout of a call that was sent to the old leader.
+"""The longest allowed period without a successful operation while a quorum is available. It covers
+one election timeout, a second one for a split vote, and the timeout of a call that was sent to the
+old leader.
 """
 NOTICED_NS = 600_000_000
-"""Maximum delay between a fault and the status poll that finds the node unresponsive."""
+"""A node that becomes unresponsive within this time after a fault ends is still considered a victim
+of that fault, because status polls detect unresponsive nodes with a delay.
+"""
 
 MS = 1_000_000
 
@@ -36,9 +39,11 @@ class Silence:
     begun_ns: int
     ended_ns: int
     around: tuple[int, ...]
-    """The indexes of the successful events just before and after the period."""
+    """The history positions of the last success before the outage and the first success after
+    it.
+    """
     waited_ms: int
-    """The time within the period that the nodes spent waiting for a CPU."""
+    """The time during the outage that the nodes spent waiting for a CPU."""
 
     @property
     def ms(self) -> int:
@@ -46,17 +51,21 @@ class Silence:
 
     @property
     def is_of_the_machine(self) -> bool:
-        """Whether CPU starvation explains the period.
+        """Whether the outage can be blamed on an overloaded machine.
 
-        It does if the period without the CPU waits is within the limit. It also does if the nodes
-        waited for most of the period, because elections then time out repeatedly.
+        That is the case if the outage is within the limit after subtracting the time that nodes
+        waited for a CPU. It is also the case if the nodes waited for most of the outage, because
+        elections then time out repeatedly.
         """
         served_percent = 100 * (self.ms - self.waited_ms) / self.ms
         return self.ms - self.waited_ms <= SILENT_MS or served_percent < STARVED_PERCENT
 
 
 def served(silence: Silence | None, marks: Iterable[Mark]) -> list[Finding]:
-    """Return the availability finding, or no finding if the run has no data on node presence."""
+    """Check that no outage lasted too long while a quorum was available.
+
+    Returns no finding if the run did not record when nodes were responsive.
+    """
     if not _is_measured(marks):
         return []
     if silence is None:
@@ -72,10 +81,10 @@ def served(silence: Silence | None, marks: Iterable[Mark]) -> list[Finding]:
 
 
 def longest_silence(plan: Plan, events: Iterable[Event], marks: Sequence[Mark]) -> Silence | None:
-    """Return the longest period without a success while a quorum was available.
+    """Return the longest period in which no operation succeeded although a quorum was available.
 
-    Only the fault phase is considered. Returns None if there was never a quorum, or if the run has
-    no data on node presence.
+    Only the phase with faults is considered. Returns None if there was never a quorum, or if the
+    run did not record when nodes were responsive.
     """
     if not _is_measured(marks):
         return None
@@ -122,13 +131,13 @@ def _needs_majority(event: Event, argument: Any) -> bool:
 
 
 # -- Periods with a quorum, according to the faults and the status polls
-# A node counts as unavailable while a fault affects it, and afterwards until it responds again. A
-# node that stops responding without a fault still counts as available, so that the check reports
-# the outage.
+# A node is excluded from the available quorum while a fault affects it, and afterwards until it
+# responds again. A node that stops responding without a fault is not excluded, so that the check
+# reports the resulting outage.
 
 
 def _majorities(plan: Plan, marks: Sequence[Mark]) -> Iterator[Span]:
-    """Yield the periods in which one fixed majority was up, connected and reachable by clients."""
+    """Yield the periods in which the same majority of nodes stayed up, connected and reachable."""
     phases = {mark.name: mark.time_ns for mark in marks if mark.type == "phase"}
     if "faults" not in phases:
         return

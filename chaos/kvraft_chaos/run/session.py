@@ -24,18 +24,22 @@ from kvraft_chaos.workloads.scope import Scope
 LATEST = "latest"
 
 View = Callable[[Scoreboard], AbstractContextManager[Callable[[Mark], None]]]
-"""A progress display. Its context manager yields a callback for each `faults.jsonl` record."""
+"""A factory for a run's progress display. It returns a context manager that yields a callback,
+which is called for each fault, phase change and observation.
+"""
 
 
 @contextmanager
 def found_proxies() -> Iterator[Proxies]:
-    """Return the Toxiproxy server that the environment selects."""
+    """Yield a client for the Toxiproxy server that the environment variables select."""
     with found_server(os.environ) as proxies:
         yield proxies
 
 
 def make_directory(path: Path) -> RunDirectory:
-    """Create the run directory, and point the symbolic link `latest` in its parent to it."""
+    """Create the run directory, and point a symbolic link named `latest` next to it at the
+    directory.
+    """
     if path.exists() and (not path.is_dir() or any(path.iterdir())):
         raise RunError(f"{path} already exists and is not empty: choose another --out")
     path.mkdir(parents=True, exist_ok=True)
@@ -43,7 +47,7 @@ def make_directory(path: Path) -> RunDirectory:
     if latest.is_symlink() or not latest.exists():
         new = path.parent / f".{LATEST}-{os.getpid()}"
         new.symlink_to(path.name)
-        new.replace(latest)  # atomic, because the runs of a campaign update the link concurrently
+        new.replace(latest)  # atomic, because parallel runs may update the link at the same time
     return RunDirectory(path)
 
 
@@ -87,7 +91,7 @@ def run_on(
 
 @contextmanager
 def told_as_run_error() -> Iterator[None]:
-    """Convert cluster, proxy and healing errors to RunError."""
+    """Convert errors from the cluster, from Toxiproxy and from fault removal to RunError."""
     try:
         yield
     except (ClusterError, ToxiproxyError, HealError) as error:
@@ -117,7 +121,9 @@ def _play(
 
 @contextmanager
 def _cluster(plan: Plan, server: Proxies, directory: RunDirectory) -> Iterator[ChaosCluster]:
-    """Start a cluster in a temporary folder, and keep only its logs."""
+    """Start a cluster in a temporary directory. When the run ends, keep only the nodes' log
+    files.
+    """
     negative = NEGATIVES[plan.negative] if plan.negative else None
     with tempfile.TemporaryDirectory(prefix="kvraft-chaos-") as folder:
         cluster = ChaosCluster(

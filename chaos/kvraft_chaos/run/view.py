@@ -1,4 +1,4 @@
-"""Displays the progress of a run, from its history and its `faults.jsonl` records."""
+"""Displays the progress of a chaos run: its operations, faults and leader changes."""
 
 import threading
 import time
@@ -18,7 +18,9 @@ from kvraft_chaos.nemesis.plan import Plan
 from kvraft_chaos.run.directory import Mark
 
 RATE_SECONDS = 2.0
-"""Window of the displayed throughput: long enough to be steady, short enough to show a fault."""
+"""Time window over which the displayed throughput is averaged. It is long enough to give a steady
+number, and short enough to show the effect of a fault.
+"""
 LAST_EVENTS = 8
 
 
@@ -55,7 +57,7 @@ class Scoreboard:
         self._counted = 0
         self._counts: Counter[str] = Counter()
         self._recent: deque[int] = deque()
-        """The times of the completions in the last `RATE_SECONDS`."""
+        """The completion times of recent operations, for computing the current throughput."""
 
     def saw(self, mark: Mark) -> None:
         """Update the state from a `faults.jsonl` record."""
@@ -126,10 +128,12 @@ DRAWN_A_SECOND = 5
 
 
 class Watching:
-    """The terminal progress display that is passed to `session.run` as its view."""
+    """Shows the progress of a chaos run in the terminal."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
-        """With `lines`, print one line per record even on a terminal, instead of a live panel."""
+        """With `lines`, progress is printed line by line instead of in a live panel, even on a
+        terminal.
+        """
         self._console, self._lines = console, lines or not console.is_terminal
         self._title = f" {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s "
 

@@ -3,7 +3,8 @@
 It behaves like Toxiproxy 2.12, and one conformance suite tests both. The known differences are:
 
 - There is no `/metrics` endpoint.
-- Toxicity is drawn once per connection and toxic, and not again when another toxic changes.
+- Whether a toxic affects a connection (its `toxicity` probability) is not decided again when
+  another toxic changes.
 - The same seed gives the same jitter.
 - `reset_peer` also resets connections that were already open.
 - Removing a toxic does not hang if the receiver has stopped reading (Toxiproxy #558).

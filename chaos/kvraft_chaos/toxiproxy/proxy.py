@@ -1,4 +1,4 @@
-"""A proxy with its listener, connections and toxics."""
+"""One TCP proxy of the built-in Toxiproxy replacement: its listener, connections and faults."""
 
 import asyncio
 import socket
@@ -25,7 +25,9 @@ HELD_BYTES = 4 << 20
 
 
 class _Socket:
-    """The last stage of a pipe, which writes to the destination and closes it at end of stream."""
+    """Writes data that has passed all toxics to the destination socket, and closes it at the
+    end.
+    """
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self.transport = transport
@@ -39,7 +41,9 @@ class _Socket:
 
 
 class Pipe:
-    """Reads from `source` and writes to `destination`; toxics may change at any time."""
+    """One direction of a proxied connection. It passes data through the toxics, which can
+    change.
+    """
 
     def __init__(
         self,
@@ -65,7 +69,7 @@ class Pipe:
         self._head().feed(data, self.loop.time())
 
     def end(self) -> None:
-        """Handle the end of the source's data."""
+        """Pass the source socket's end of stream on through the toxics."""
         self._head().end()
 
     def add(self, toxic: Toxic) -> None:
@@ -75,8 +79,10 @@ class Pipe:
         self._stages.append(stage)
 
     def update(self, toxic: Toxic) -> None:
-        """Rebuild a changed toxic's stage with a new toxicity draw, and feed
-        it the buffered data.
+        """Apply a toxic's new settings to this connection, keeping the data that it had buffered.
+
+        Whether the toxic affects this connection is decided again, using its `toxicity`
+        probability.
         """
         place = self._place(toxic)
         old = self._stages[place]
@@ -96,10 +102,10 @@ class Pipe:
                 stage.feed(data, arrived)
 
     def remove(self, toxic: Toxic) -> None:
-        """Remove a toxic's stage, and forward the data that it had buffered.
+        """Remove a toxic from this connection, and forward the data that the toxic had buffered.
 
-        Removing a `timeout` toxic closes the connection, as the real server does, because the
-        stream would otherwise continue with a gap.
+        Removing a `timeout` toxic closes the connection, as Toxiproxy does. That toxic drops data,
+        so the stream would otherwise continue with a gap.
         """
         place = self._place(toxic)
         stage = self._stages.pop(place)
@@ -126,7 +132,7 @@ class Pipe:
         self._throttle()
 
     def block(self, *, blocked: bool) -> None:
-        """Note whether the destination's buffer is full."""
+        """Pause reading from the source while the destination's write buffer is full."""
         self._blocked = blocked
         self._throttle()
 
@@ -160,7 +166,9 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 class _Side(asyncio.Protocol):
-    """One socket of a proxied connection. The data that it receives is fed into its pipe."""
+    """One of the two sockets of a proxied connection. Its data goes through the toxics to the
+    other.
+    """
 
     def __init__(self, connection: "Connection") -> None:
         self.connection = connection
@@ -195,7 +203,7 @@ class _Side(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._ended()
-        return True  # the other direction may still have data
+        return True  # keep the socket half-open, as the other direction may still have data
 
     def connection_lost(self, _exc: Exception | None) -> None:
         self._ended()
@@ -216,7 +224,7 @@ class _Side(asyncio.Protocol):
 
 
 class Connection:
-    """A client connection and its upstream connection, which is opened after the accept."""
+    """A proxied connection: an accepted client socket and the socket to the upstream server."""
 
     def __init__(self, proxy: "Proxy") -> None:
         self.proxy = proxy
@@ -227,7 +235,7 @@ class Connection:
 
     def made(self, side: _Side) -> None:
         if side is self.client:
-            # the proxy was disabled just after accepting this connection
+            # The proxy may have been disabled just after it accepted this connection.
             if not self.proxy.enabled:
                 self.abort()
                 return
@@ -282,7 +290,7 @@ class Connection:
 
 
 class Proxy:
-    """Forwards every connection to its upstream, through the toxics."""
+    """A TCP proxy that forwards connections to an upstream address and applies toxics (faults)."""
 
     def __init__(self, name: str, listen: str, upstream: str, random: Random) -> None:
         self.name = name
@@ -302,7 +310,8 @@ class Proxy:
         address = split_address(self.listen)
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         try:
-            # asyncio's server is not used, because it leaks a connection accepted while it closes.
+            # A plain socket is used, because asyncio's server leaks a connection that it accepts
+            # while closing.
             self._listener = socket.create_server(address, family=family)
         except OSError as error:
             reason = str(error.strerror).lower()

@@ -1,4 +1,4 @@
-"""The embedded server: Toxiproxy's HTTP API and its proxies on one event loop."""
+"""The server of the built-in Toxiproxy replacement. One event loop runs its API and proxies."""
 
 import asyncio
 import json
@@ -118,7 +118,7 @@ Route = Callable[[Request, list[str]], Awaitable[Response]]
 
 
 class Api:
-    """All proxies of a server, and the handlers of API requests."""
+    """Implements Toxiproxy's HTTP API, and owns the proxies that the API creates."""
 
     def __init__(self, seed: int | None = None) -> None:
         self.random = Random(seed)
@@ -310,7 +310,7 @@ TURNS_TO_CLOSE = 5
 async def serve(
     host: str, port: int, stop: asyncio.Event, started: Callable[[int], None], seed: int | None
 ) -> None:
-    """Serve until `stop` is set; `started` is called with the port."""
+    """Serve the API until `stop` is set. Call `started` with the port once the server listens."""
     api = Api(seed)
     writers: set[asyncio.StreamWriter] = set()
 
@@ -335,7 +335,10 @@ async def serve(
 
 
 class EmbeddedToxiproxy:
-    """The server in a thread of this process: `with EmbeddedToxiproxy() as server: server.url`."""
+    """Runs the built-in Toxiproxy replacement in a background thread.
+
+    Use it as a context manager. The attribute `url` is the address of its API.
+    """
 
     def __init__(self, host: str = "127.0.0.1", port: int = 0, seed: int | None = None) -> None:
         self.url = ""

@@ -1,4 +1,4 @@
-"""The seven toxics: their JSON in the HTTP API, and their effect on a stream of bytes."""
+"""Toxiproxy's seven network faults (toxics): their JSON format and their effect on the data."""
 
 import asyncio
 import math
@@ -41,7 +41,10 @@ class ApiError(Exception):
 
 @dataclass(slots=True)
 class Toxic:
-    """A toxic of a proxy. All connections share the object, so changes apply to all of them."""
+    """The settings of one network fault on a proxy.
+
+    All connections of the proxy share this object, so a change applies to all of them.
+    """
 
     name: str
     type: str
@@ -97,7 +100,10 @@ def number(body: dict[str, Any], name: str, default: float) -> float:
 
 
 def merged_attributes(toxic_type: str, body: dict[str, Any], old: dict[str, int]) -> dict[str, int]:
-    """Merge a request's int64 attributes into `old`. Like Toxiproxy, ignore unknown names."""
+    """Return a toxic's attributes, updated with the values from an API request.
+
+    Unknown attribute names are ignored, as in Toxiproxy.
+    """
     given = json_object(body.get("attributes") or {})
     merged = {name: old.get(name, 0) for name in ATTRIBUTES[toxic_type]}
     for name in merged:
@@ -125,29 +131,30 @@ def parse_toxic(body: Any) -> Toxic:
 
 
 # -- Toxics as stages of a pipe: each receives chunks and passes some on
-# Stages run in event loop callbacks and never block. Each chunk carries its arrival time, so
-# latencies do not accumulate: chunks that arrive together are also released together.
+# Each toxic is one stage in a chain that a connection's data passes through. Stages run in event
+# loop callbacks and never block. A chunk's delay is measured from its arrival, so delays do not add
+# up: chunks that arrive together are also released together.
 
 
 class Sink(Protocol):
-    """Receives a stage's output: the next stage or the socket."""
+    """The receiver of a toxic's output: the next toxic in the chain, or the destination socket."""
 
     def feed(self, data: bytes, arrived: float, /) -> None: ...
     def end(self) -> None: ...
 
 
 Item = tuple[bytes | None, float]
-"""A chunk and its arrival time. A chunk of None marks the end of the stream."""
+"""A chunk of data and its arrival time. None instead of data marks the end of the stream."""
 
 
 class Flow(Protocol):
-    """The part of a pipe's interface that its stages use."""
+    """The operations that a toxic can perform on the connection that it is applied to."""
 
     loop: asyncio.AbstractEventLoop
     random: Random
 
     def held(self, change: int) -> None:
-        """Report a change in the number of bytes that a stage has buffered."""
+        """Report a change in the number of bytes that a toxic has buffered, for flow control."""
         ...
 
     def reset(self) -> None:
@@ -156,7 +163,10 @@ class Flow(Protocol):
 
 
 class Stage:
-    """A stage that forwards all data. It is also used where a toxic's toxicity draw fails."""
+    """The base class for applying a toxic to a connection. It forwards all data unchanged.
+
+    It is also used directly for connections that a toxic with a `toxicity` below 1 does not affect.
+    """
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         self.toxic = toxic
@@ -174,7 +184,7 @@ class Stage:
             self.output.end()
 
     def drain(self) -> list[Item]:
-        """Cancel the stage's timers, and return the data that it has not forwarded."""
+        """Cancel the toxic's timers, and return the data that it has buffered but not forwarded."""
         return []
 
     def attribute(self, name: str) -> int:
@@ -182,7 +192,7 @@ class Stage:
 
 
 class Paced(Stage, ABC):
-    """An API error, with the same message and HTTP status as in Toxiproxy."""
+    """Base class of toxics that queue chunks of data and forward each at a computed time."""
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         super().__init__(toxic, flow, output)
@@ -192,7 +202,7 @@ class Paced(Stage, ABC):
 
     @abstractmethod
     def due(self, data: bytes | None, arrived: float, now: float) -> float:
-        """Return the release time of the first queued chunk. It is called once for each chunk."""
+        """Return the time at which to forward the next queued chunk. Called once for each chunk."""
 
     def feed(self, data: bytes, arrived: float, /) -> None:
         if not self.closed:
@@ -287,7 +297,9 @@ class Slicer(Paced):
             super().enqueue(part, arrived)
 
     def sliced(self, data: bytes) -> list[bytes]:
-        """Split data near the middle until each part has at most average + variation bytes."""
+        """Split data recursively until no part exceeds `average_size` plus `size_variation`
+        bytes.
+        """
         variation = max(self.attribute("size_variation"), 0)
         if len(data) <= max(self.attribute("average_size"), 1) + variation:
             return [data]
@@ -304,7 +316,7 @@ class Slicer(Paced):
 
 
 class Timed(Stage):
-    """A stage that ends the connection after some time."""
+    """Base class of toxics that close the connection after a timeout."""
 
     timer: asyncio.TimerHandle | None = None
 
@@ -320,7 +332,9 @@ class Timed(Stage):
 
 
 class Timeout(Timed):
-    """Drops all data, and closes the connection after the timeout. A timeout of 0 never closes."""
+    """Drops all data, and closes the connection after a timeout. With a timeout of 0, it stays
+    open.
+    """
 
     def __init__(self, toxic: Toxic, flow: Flow, output: Sink) -> None:
         super().__init__(toxic, flow, output)
@@ -336,8 +350,9 @@ class Timeout(Timed):
 
 
 class ResetPeer(Timed):
-    """Resets the connection after the timeout, which starts at the first byte
-    or the end of the stream.
+    """Resets the connection after a timeout.
+
+    The timer starts when the first data or the end of the stream arrives.
     """
 
     armed = False
@@ -381,6 +396,10 @@ STAGES: dict[str, type[Stage]] = {
 
 
 def make_stage(toxic: Toxic, flow: Flow, output: Sink) -> Stage:
-    """Return the toxic's stage with probability `toxicity`, and otherwise a pass-through stage."""
+    """Create the object that applies a toxic to one connection.
+
+    The toxic is active with the probability `toxicity`. Otherwise the data passes through
+    unchanged.
+    """
     kind = STAGES[toxic.type] if flow.random.random() < toxic.toxicity else Stage
     return kind(toxic, flow, output)

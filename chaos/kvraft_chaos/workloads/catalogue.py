@@ -1,4 +1,4 @@
-"""Every workload by its name."""
+"""The table of all chaos workloads, by name."""
 
 from kvraft_chaos.workloads.keys import Append, Bank, Mix, Register, UniqueSet, Watch
 from kvraft_chaos.workloads.locks import FencedCounter, Lease, Lock

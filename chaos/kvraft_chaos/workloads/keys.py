@@ -1,4 +1,4 @@
-"""Workloads on keys: registers, a mix of all calls, appends, a set, a bank, and watches."""
+"""Workloads that use keys: registers, mixed operations, appends, a set, a bank, and watches."""
 
 from collections.abc import Mapping, Sequence
 from itertools import count
@@ -30,8 +30,9 @@ CALLS_AN_EPOCH = 2_000
 
 
 class Register(Workload):
-    """Each `cas` expects the revision that its client saw last, so some
-    succeed and some conflict.
+    """Clients get, put and compare-and-set a few shared keys.
+
+    Each compare-and-set expects the revision that its client saw last, so some of them conflict.
     """
 
     name = "register"
@@ -79,7 +80,7 @@ def _choose(chance: Random, key: str, value: str, seen: Mapping[str, Any] | None
 
 
 def _learn(call: Call, answer: Answer, seen: dict[str, Mapping[str, Any]]) -> None:
-    """Remember the newest entry of the key that this client knows."""
+    """Remember the key's latest value and revision, for this client's next compare-and-set."""
     assert call.key is not None
     if not answer.ok:
         return
@@ -97,9 +98,11 @@ def _learn(call: Call, answer: Answer, seen: dict[str, Mapping[str, Any]]) -> No
 
 MIX = "mix/"
 MIX_KEYS = 6
-"""Number of keys in use at a time. It is small, so that calls conflict and lists are cheap."""
+"""Number of keys in use at a time. It is small, so that calls conflict and listing keys is
+cheap.
+"""
 MIX_CHOICES = {"get": 5, "put": 4, "delete": 2, "cas": 2, "list": 3, "past": 1}
-"""The relative frequency of each call. `past` is a `list` at a previously seen revision."""
+"""The relative frequency of each operation. `past` lists the keys at an earlier revision."""
 
 
 class Mix(Workload):
@@ -119,7 +122,7 @@ class Mix(Workload):
             self._learn((yield self._choose(chance, prefix, f"v{call_number}")))
 
     def finals(self) -> Script:
-        """Read the remaining keys and the change log."""
+        """Read the final keys and the store's change log, for the checkers."""
         yield Call("list", MIX)
         yield Call("log", MIX)
 
@@ -154,10 +157,10 @@ class Mix(Workload):
 APPENDS = "append/"
 SUM = "sum"
 LISTS = 3
-"""Number of lists in use at a time."""
+"""Number of keys to which clients append at a time."""
 APPENDS_AN_EPOCH = 400
-"""Number of calls after which clients switch to new lists. Each list stays below a kilobyte, so
-that the store can keep every version and untruncated stored responses.
+"""Number of calls after which clients append to new keys. This keeps each value below a kilobyte,
+so the store can retain every version and can replay complete responses to retries.
 """
 APPEND_CHOICES = {"append": 5, "add": 2, "get": 3}
 """The relative frequency of each call."""
@@ -188,7 +191,7 @@ class Append(Workload):
                     yield Call("update", key, {"append": f"{call_number};"})
 
     def finals(self) -> Script:
-        """Read all lists and the change log."""
+        """Read the final lists and the store's change log, for the checkers."""
         yield Call("list", APPENDS)
         yield Call("log", APPENDS)
 
@@ -226,7 +229,7 @@ class UniqueSet(Workload):
                 yield Call("cas", f"{bucket}{call_number}", argument)
 
     def finals(self) -> Script:
-        """Read the whole set and the change log."""
+        """Read the final set and the store's change log, for the checkers."""
         yield Call("list", SET)
         yield Call("log", SET)
 
@@ -242,10 +245,12 @@ ACCOUNTS = 8
 OPENING = 100
 """Opening balance of every account."""
 MOST = 60
-"""Maximum amount of a transfer. It often exceeds the payer's balance."""
+"""Maximum amount of a transfer. It is large enough that transfers often exceed the payer's
+balance.
+"""
 BANK_CHOICES = {"transfer": 6, "list": 2, "txn": 1, "past": 1}
-"""The relative frequency of each call. `list` and `txn` read all current balances, and `past` reads
-them at a previously seen revision.
+"""The relative frequency of each bank operation. `list` reads all balances with a range read, and
+`txn` with a transaction. `past` reads them at an earlier revision.
 """
 
 
@@ -274,7 +279,7 @@ class Bank(Workload):
                 self._revision = max(self._revision, answer.result.get("revision", 0))
 
     def finals(self) -> Script:
-        """Read the balances and the change log."""
+        """Read the final balances and the store's change log, for the checkers."""
         yield Call("list", ACCOUNT)
         yield Call("log", BANK)
 
@@ -301,7 +306,10 @@ def account(place: int) -> str:
 
 
 def transfer(name: str, payer: int, payee: int, money: int) -> dict[str, Any]:
-    """Return a transfer transaction. It also writes the key `name`, which reveals duplicates."""
+    """Return a transaction that transfers money.
+
+    It also writes a unique marker key, `name`, so that a transfer applied twice can be detected.
+    """
     return {
         "when": [["number", account(payer), ">=", money]],
         "then": [
@@ -318,7 +326,9 @@ def transfer(name: str, payer: int, payee: int, money: int) -> dict[str, Any]:
 WATCHED = "watch/"
 WATCHED_KEYS = 6
 PUTS = 3
-"""Maximum number of puts in one transaction. Their watch events share a revision."""
+"""Maximum number of puts in one transaction. Such puts produce watch events with the same
+revision.
+"""
 WATCHERS = 2
 """Number of clients that watch. The other clients write."""
 TAKE = 20
@@ -326,14 +336,15 @@ TAKE = 20
 TAKE_MS = 500
 """Maximum time for which a watcher waits for events in one call."""
 ANEW_SHARE = 0.1
-"""Probability that a watcher opens a new watch to continue from its current revision."""
+"""Probability that a watcher closes its watch and resumes from the same revision on a new one."""
 CAUGHT_UP_MS = 10_000
 """Timeout for the final watch, which reads the whole history after all faults are healed."""
 
 
 class Watch(Workload):
-    """Watchers resume from their last revision, on the same or a new watch,
-    and must miss no event.
+    """Some clients write keys while the others watch them.
+
+    A watcher must not miss any event, even when it resumes on a new watch.
     """
 
     name = "watch"
@@ -354,7 +365,7 @@ class Watch(Workload):
 
 
 def _follow(chance: Random) -> Script:
-    """Follow the watched keys, occasionally restarting at the first or the current revision."""
+    """Watch the keys continuously. Occasionally restart from revision 1 or the latest revision."""
     begins: int | None = None
     while True:
         anew = chance.random() < ANEW_SHARE

@@ -24,9 +24,13 @@ RENEWALS = 3
 RENEW_MS = (50, 500)
 REVOKED_SHARE = 0.2
 LOOK_MS = 50
-"""Interval between polls of an expiring key, and thus the precision of the observed expiry."""
+"""Interval between reads of a key that is about to expire. It limits how precisely the expiry time
+is measured.
+"""
 LOOKS = 120
-"""Maximum number of polls of an expiring key. After that, only the final change log is checked."""
+"""Maximum number of reads while waiting for a key to expire. If the key outlasts them, its deletion
+is checked only in the store's change log at the end of the run.
+"""
 HEALED_LEASES = 3
 
 
@@ -95,9 +99,13 @@ def _looked_at(prefix: str) -> Script:
 
 NAMES = ("lock/a", "lock/b", "lock/c")
 GUARDED = "guarded/"
-"""Each key under this prefix is written with the fencing token of the lock with the same name."""
+"""The prefix of the keys that lock holders write. Each lock has one key, named after the lock, and
+every write to it carries the holder's fencing token.
+"""
 TTL_MS = 1_000
-"""The minimum TTL that the store allows, so that locks expire during faults."""
+"""The TTL of the locks. It is the minimum that the store allows, so that locks expire during
+faults.
+"""
 WAIT_MS = (0, 500, 2_000)
 """The possible wait limits of an acquire call. With 0, the client does not wait."""
 HOLD_MS = 20
@@ -105,11 +113,16 @@ USES = 4
 """Maximum number of operations that a client performs while it holds a lock."""
 LAPSED_SHARE = 0.04
 LAPSE_MS = (1_050, 1_400)
-"""The range of times for which a client keeps a lock without renewal. It exceeds the TTL."""
+"""The minimum and maximum time for which a client deliberately holds a lock without renewing it.
+Both exceed the lock's TTL.
+"""
 
 
 class Lock(Workload):
-    """Some holders let their lease expire and continue to write, which the store must refuse."""
+    """Clients compete for a few locks.
+
+    Some holders let their lease expire and continue to write. The store must reject those writes.
+    """
 
     name = "lock"
     sentence = "many clients on few locks: one holder at a time, tokens grow, late writes refused"
@@ -145,9 +158,9 @@ class Lock(Workload):
 def acquired(
     name: str, wait_ms: int, ttl_ms: int, *, renewed: bool
 ) -> Generator[Call, Answer, int | None]:
-    """Acquire a lock, and return its token or None.
+    """Acquire a lock, and return its fencing token, or None if the call did not succeed.
 
-    If `renewed` is false, the lock uses an explicitly granted lease that the client never renews.
+    If `renewed` is false, the lock is attached to a separate lease that the client never renews.
     """
     argument = {"wait_ms": wait_ms, "ttl_ms": ttl_ms}
     if not renewed:
@@ -176,21 +189,27 @@ def _written(name: str, token: int, value: str) -> Call:
 
 
 COUNTERS = 3
-"""Number of counters: half the number of clients, so that a paused holder usually has a waiter."""
+"""Number of counters. There are two clients per counter, so another client is usually waiting for
+the lock when its holder is paused.
+"""
 COUNTER = "counter/"
 COUNTER_TTL_MS = 1_000
-"""The minimum TTL that the store allows, so that locks expire during faults."""
+"""The TTL of the locks. It is the minimum that the store allows, so that locks expire during
+faults.
+"""
 COUNTER_WAIT_MS = 1_500
 MOST_OF_A_HOLD = 12
 STALLED_SHARE = 0.05
 STALL_MS = (1_100, 1_600)
-"""The range of stall times. It exceeds the TTL, so the lock expires before the client writes."""
+"""The minimum and maximum time for which a lock holder deliberately stalls before a write. Both
+exceed the lock's TTL, so the lock has expired by the time of the write.
+"""
 
 
 class FencedCounter(Workload):
-    """Clients increment counters without rechecking their lock.
+    """Clients increment counters under locks, without checking that they still hold the lock.
 
-    The store must reject late writes.
+    The store must reject a write whose lock has expired.
     """
 
     name = "fenced-counter"
@@ -200,7 +219,7 @@ class FencedCounter(Workload):
         names = (f"{number}-{each}" for each in count())
         while True:
             counter = f"{COUNTER}{chance.randrange(COUNTERS)}"
-            # A stalling holder must not renew its lock, so it uses an explicitly granted lease.
+            # A client that is going to stall disables automatic renewal, so that its lock expires.
             stalls = chance.random() < STALLED_SHARE
             token = yield from acquired(
                 counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls

@@ -1,9 +1,9 @@
-"""Executes the calls of a workload script with `kvraft_client`, and returns their outcomes.
+"""Executes the calls of a workload with `kvraft_client`, and returns their outcomes.
 
-The client retries a mutation with the same request ID until it gets a response or times out. If the
-outcome is then unknown, this module asks the store for it once, with `Resolve`. That usually
-returns the stored response or guarantees that the mutation will never be applied. Otherwise the
-outcome is recorded as unknown.
+The client retries a write with the same request ID until it gets a response or times out. After a
+timeout, this module asks the store once what happened to that request ID. The store then either
+returns the stored response or guarantees that the write will never be applied. If that query fails
+too, the outcome is recorded as unknown.
 """
 
 import asyncio
@@ -61,10 +61,11 @@ class CallHandler:
 
     ask: Callable[[Call], Awaitable[Any]]
     tell: Callable[[Any], Any]
-    """Converts the result to JSON."""
+    """Converts the client's result to the JSON value that the history records."""
     retold: bool = False
-    """Whether the call is a single mutation whose unknown outcome can be resolved. If so, `tell`
-    must also accept the stored response.
+    """Whether the store can be asked for the call's outcome after a timeout, which requires the
+    call to be a single write. If so, the result formatter must also accept the response that the
+    store saved.
     """
     reads: bool = False
     """Whether the call is read-only. A failed read is recorded as `fail`, never as unknown."""
@@ -78,15 +79,16 @@ Seen = list[int | str | None]
 
 
 class OpenWatch:
-    """A watch that a background task reads, so that a timeout never cancels a
-    read of the stream.
+    """A watch whose events a background task collects.
+
+    Callers wait for that task instead of the stream, so their timeouts never cancel a stream read.
     """
 
     def __init__(self, watch: AsyncWatch) -> None:
         self.begins: int | None = None
         """The first revision that the watch covers, or None until the watch is established."""
         self.next_revision: int | None = None
-        """The first revision that `take` has not returned yet."""
+        """The first revision whose events have not been handed to the workload yet."""
         self._watch = watch
         self._events: list[Seen] = []
         self._news = asyncio.Event()
@@ -98,7 +100,10 @@ class OpenWatch:
             self._reading.result()
 
     async def wait(self, events: int, until: int | None, limit_s: float) -> None:
-        """Wait up to `limit_s` for `events` events, and for the watch to reach revision `until`."""
+        """Wait until enough events have arrived and the watch has reached the revision `until`.
+
+        Returns after `limit_s` seconds at the latest.
+        """
 
         def enough() -> bool:
             through = self._watch.revision
@@ -141,7 +146,7 @@ class OpenWatch:
 
 @dataclass(slots=True)
 class OpenResources:
-    """The locks and watches of one process. Call `drop` before closing the client."""
+    """The locks and watches that one client has open. Call `drop` before closing the client."""
 
     client: AsyncClient
     locks: dict[tuple[str, int], AsyncLock] = field(default_factory=dict)
@@ -150,10 +155,10 @@ class OpenResources:
     """The open watches, by key prefix."""
 
     async def drop(self) -> None:
-        """Close all watches, and release the locks whose lease the client manages.
+        """Close all watches, and release the locks that the client library renews automatically.
 
-        Locks on an explicitly granted lease are left to expire, because the checker assumes that
-        they are held until the history shows a release.
+        Locks on a lease that the workload granted itself are left to expire. The checker assumes
+        that such a lock is held until its lease expires or the history shows a release.
         """
         locks, self.locks = self.locks, {}
         watches, self.watches = self.watches, {}
@@ -358,7 +363,7 @@ def _steps(steps: Sequence[Sequence[Any]]) -> list[Operation]:
 
 
 def txn_json(result: TxnResult) -> dict[str, Any]:
-    """Format the result of a transaction, which may come from a stored response."""
+    """Convert a transaction's result to its history format, leaving out incomplete step results."""
     said: dict[str, Any] = {"succeeded": result.succeeded, "revision": result.revision}
     if not result.results_omitted and not any(map(_lacks_values, result.results)):
         said["results"] = [_result_json(each) for each in result.results]
@@ -366,7 +371,9 @@ def txn_json(result: TxnResult) -> dict[str, Any]:
 
 
 def _lacks_values(result: OperationResult) -> bool:
-    """Whether the result comes from a stored response that omitted large values."""
+    """Whether values are missing from the result. The store omits large values in replayed
+    responses.
+    """
     entries = result.entries if isinstance(result, ListResult) else (result,)
     return any(isinstance(each, Entry) and each.value_omitted for each in entries)
 
@@ -387,11 +394,12 @@ def _result_json(result: OperationResult) -> dict[str, Any]:
 
 
 # -- The store's change log for a prefix, which shows the outcome of every write
+# The `log` operation returns every change of the keys under a prefix:
 #
 #     log (key: the prefix) -> [[revision, key, value | null], ...]
 #
-# The result has every change under the prefix. In a shared store, the arguments `since` and
-# `within` give the first revision and the key prefix of the run.
+# If the run shares a store with other users, the argument `since` is the run's first revision, and
+# `within` is the run's key prefix.
 
 
 FIRST_REVISION = 2
@@ -399,7 +407,9 @@ FIRST_REVISION = 2
 LOG_SECONDS = 60.0
 """Timeout for reading the whole change log. Reading 100,000 changes takes a few seconds."""
 END = "chaos-log-end"
-"""The key that `log` writes as an end marker. All earlier acknowledged writes precede it."""
+"""A marker key that is written before the change log is read. Once a watch reaches the marker, it
+has delivered all earlier acknowledged writes.
+"""
 
 Row = tuple[int, str, str | None]
 
@@ -411,7 +421,8 @@ def log_handlers(client: AsyncClient) -> Mapping[str, CallHandler]:
         marker = f"{within}{END}"
         end = (await client.put(marker, b"", timeout=CALL_SECONDS)).mod_revision
         rows: list[Row] = []
-        # Watch all keys of the run, because the end marker is outside the prefix.
+        # Watch all keys of the run, because the key that marks the end is outside the requested
+        # prefix.
         async with (
             asyncio.timeout(LOG_SECONDS),
             client.watch(prefix=within, start_revision=since, patience=LOG_SECONDS) as watch,
@@ -482,7 +493,7 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
 
 
 RELEASE_SECONDS = 1.0
-"""Timeout of a release call. Other clients can observe the release even if the call times out."""
+"""Timeout for releasing a lock. The release may take effect even if the call times out."""
 
 
 def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
@@ -533,7 +544,7 @@ class _Locks:
         lock = self._client.lock(
             name,
             wait=argument["wait_ms"] / 1_000,
-            ttl=argument.get("ttl_ms", 1_000) / 1_000,  # ignored if the call names a lease
+            ttl=argument.get("ttl_ms", 1_000) / 1_000,  # ignored if a lease ID is given
             lease=argument.get("lease_id"),
             timeout=CALL_SECONDS,
         )
@@ -601,13 +612,15 @@ def _counted_on(lock: AsyncLock | None) -> bool | None:
 Result = TypeVar("Result")
 
 CHUNK = 20
-"""Amount of quota that a region takes from the pool at a time: enough for several spends."""
+"""Amount of quota that a region takes from the shared pool at a time. It covers several
+requests.
+"""
 WORK_TTL_SECONDS = 1.0
 """TTL of a queue worker's lock: the minimum allowed, so that locks expire during faults."""
 
 
 def done_key(prefix: str, item: str) -> str:
-    """Return the key that records a processed item. It is outside the queue's prefix."""
+    """Return the key that marks a queue item as processed. It is outside the queue's prefix."""
     return f"{prefix}-done/{item}"
 
 
@@ -653,9 +666,7 @@ class _Recipes:
         await self._asked_again(lambda: self._queue(call).add(of, item.encode(), item))
 
     async def queue_work(self, call: Call) -> int:
-        """Process items, writing each item's result key in the transaction
-        that removes the item.
-        """
+        """Process queue items. The transaction that removes an item also marks it as processed."""
         prefix, worker = key_of(call), call.argument["worker"]
 
         async def handle(_key: str, body: bytes) -> list[Operation]:
@@ -667,7 +678,9 @@ class _Recipes:
             raise _open(unknown) from unknown
 
     async def _asked_again(self, ask: Callable[[], Awaitable[Result]]) -> Result:
-        """Make an idempotent request. After an unknown outcome, resolve it and retry once."""
+        """Make an idempotent request. If it times out, ask the store for its outcome and retry
+        once.
+        """
         try:
             return await ask()
         except OutcomeUnknown as unknown:
@@ -677,12 +690,13 @@ class _Recipes:
         except OutcomeUnknown as unknown:
             raise _open(unknown) from unknown
         except KvraftError as error:
-            if was_done:  # the first attempt was applied, so the call must not count as failed
+            # the first attempt took effect, so report an unknown outcome, not a failure
+            if was_done:
                 raise OutcomeUnknown(str(error), reason=error.reason) from error
             raise
 
     async def _told(self, ask: Callable[[], Awaitable[bool]]) -> bool:
-        """Make one transaction, and resolve its outcome if that is unknown."""
+        """Run one transaction and return whether it succeeded. After a timeout, ask the store."""
         try:
             return await ask()
         except OutcomeUnknown as unknown:
@@ -711,16 +725,21 @@ class _Recipes:
 
 
 def _open(unknown: OutcomeUnknown) -> OutcomeUnknown:
-    """Copy the error without its request ID, which identifies only one step of a recipe call."""
+    """Copy an unknown-outcome error without its request ID.
+
+    A recipe call makes several requests, so one request's outcome does not describe the whole call.
+    """
     return OutcomeUnknown(str(unknown), reason=unknown.reason, endpoint=unknown.endpoint)
 
 
 SETTLE_SECONDS = CALL_SECONDS
-"""Timeout for resolving an unknown outcome. It is short, because the client is idle meanwhile."""
+"""Timeout for asking the store whether a timed-out request took effect. It is short, because the
+client makes no other calls meanwhile.
+"""
 
 
 class Performer:
-    """Performs the calls of one client process, with its own client."""
+    """Executes the operations of one workload client through the kvraft client library."""
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -770,7 +789,7 @@ def _answer(handler: CallHandler, fate: Applied | Refused | NeverApplied) -> Ans
     match fate:
         case Applied():
             return Answer("ok", handler.tell(fate.result))
-        case Refused(reason="CONFLICT"):  # a conflict is a normal result of a cas
+        case Refused(reason="CONFLICT"):  # a failed comparison is a valid result, not an error
             return Answer("ok", handler.tell(CasResult(False, fate.current)))
         case Refused():
             return Answer("fail", error=f"{fate.reason}: {fate.message}")

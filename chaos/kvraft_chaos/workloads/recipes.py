@@ -1,4 +1,4 @@
-"""A workload for the seats, quota and work queue recipes."""
+"""A workload that tests the client library's seat booking, quota and work queue recipes."""
 
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -13,23 +13,31 @@ SEATS_PREFIX, QUOTA, QUEUE = "seats", "quota", "queue"
 SEATS = 2
 """Number of seats per show. There are more clients than seats, so some guests are rejected."""
 GUESTS = 10
-"""Number of guests that each client sends to a show. Faults leak seats, so shows must change."""
+"""Number of bookings that each client attempts for one show before it moves to the next. Shows must
+change because a fault can keep a client from giving its seat back.
+"""
 REGIONS = ("eu", "us", "ap")
 TOTAL = 2_000
 MOST = 7
 """Maximum amount of quota that one call spends."""
 SPENDS = 2
-"""Number of quota spends that a client makes after each guest."""
+"""Number of requests that spend quota after each seat booking."""
 ERRANDS_SHARE = 0.3
-"""Probability of using the work queue in a round. It takes ten times as long as other calls."""
+"""Probability that a client uses the work queue after a seat booking. It is low because queue
+operations take ten times as long as other calls.
+"""
 QUEUE_KEYS = ("red", "green")
 ENDINGS = 40
-"""Maximum number of final attempts to drain the queue. A worker's lock may have to expire first."""
+"""Maximum number of attempts to drain the work queue at the end of a run. Several may be needed,
+because another worker's lock may have to expire first.
+"""
 ENDING_MS = 100
 
 
 class Recipe(Workload):
-    """Exercises the recipes of `kvraft_client` without modification."""
+    """Tests the client library's seat booking, quota and work queue recipes as applications use
+    them.
+    """
 
     name = "recipe"
     sentence = "seats, quota and work queue: sums never change, every effect happens once"
@@ -68,8 +76,8 @@ class Recipe(Workload):
 
 
 def _visit(show: str, guest: str, chance: Random) -> Script:
-    """Take a seat for a guest and give it back. Stop if a call does not succeed."""
-    for _ in range(chance.randint(1, 2)):  # a repeated request must get the same result
+    """Book a seat for a guest, then cancel the booking. Stop if a call does not succeed."""
+    for _ in range(chance.randint(1, 2)):  # sometimes book twice, to test idempotency
         answer = yield Call("seats_take", show, {"guest": guest})
         if not answer.ok:
             return
@@ -79,7 +87,7 @@ def _visit(show: str, guest: str, chance: Random) -> Script:
 
 def _spend(request: str, chance: Random) -> Call:
     region = chance.choice(REGIONS)
-    if chance.random() < 0.1:  # give back rarely, so that regions keep a share
+    if chance.random() < 0.1:  # return quota to the pool only rarely, so regions keep some
         return Call("quota_give_back", QUOTA, {"region": region, "amount": 1})
     amount = chance.randint(1, MOST)
     return Call("quota_spend", QUOTA, {"region": region, "amount": amount, "request": request})

@@ -1,6 +1,6 @@
 """Confines a run's keys and lock names to one prefix, so that it can share a store with others.
 
-The prefix is invisible to scripts, histories and checkers.
+The prefix is added to requests and removed from responses, so workloads and checkers never see it.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from kvraft_chaos.workloads.script import Answer, Call
 
 
 class Performs(Protocol):
-    """Performs calls on the cluster."""
+    """The interface for executing a workload's operations on a cluster."""
 
     async def perform(self, call: Call) -> Answer:
         """Perform a call, and return its outcome."""
@@ -22,7 +22,7 @@ class Performs(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The part of a shared store that one run uses."""
+    """The key prefix and starting revision that separate one run from other users of the store."""
 
     prefix: str
     """The prefix of all keys and lock names of the run."""
@@ -31,7 +31,9 @@ class Scope:
 
 
 class Scoped:
-    """Adds the prefix to the keys in requests, and removes it from the keys in responses."""
+    """Adds a run's key prefix to the keys in requests, and removes it from the keys in
+    responses.
+    """
 
     def __init__(self, performer: Performs, scope: Scope) -> None:
         self._performer, self._scope, self._prefix = performer, scope, scope.prefix

@@ -42,7 +42,8 @@ Script = Generator[Call, Answer, None]
 class Workload(ABC):
     """The base class of workloads. Each instance is used for one run.
 
-    State that a workload learns from responses affects only its choice of calls, never its checks.
+    A workload may use earlier responses to choose its next calls. Its checks must depend only on
+    the recorded history.
     """
 
     name: ClassVar[str]
@@ -56,10 +57,7 @@ class Workload(ABC):
 
     @abstractmethod
     def script(self, number: int, chance: Random) -> Script:
-        """Yield an endless sequence of calls for client `number`.
-
-        The run stops it between calls.
-        """
+        """Yield the calls of the client with this number, until the run stops the generator."""
 
     def finals(self) -> Script:
         """Yield the calls that one client makes after all faults are healed
@@ -69,4 +67,6 @@ class Workload(ABC):
 
     @abstractmethod
     def check(self, events: Sequence[Event]) -> list[Finding]:
-        """Check a history from its events alone, so that stored files can be checked too."""
+        """Check a recorded history. The check must use only the events, so that it works on saved
+        files.
+        """
