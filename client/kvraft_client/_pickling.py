@@ -1,4 +1,6 @@
-"""A helpful error for pickling an object that only works in the process that created it."""
+"""Raises a clear error when a program tries to pickle an object that works only in the process that
+created it.
+"""
 
 from typing import ClassVar, NoReturn, Self
 

@@ -11,20 +11,23 @@ from kvraft_client.environment import boot_time
 
 _LOG = logging.getLogger("kvraft_client")
 STARTUP_S = 10.0
-"""Seconds for which a background thread waits for uWSGI's first workers. The wait is limited
-because the application's import may be waiting for that thread.
+"""Maximum seconds for which a background thread in uWSGI's master waits until the first workers
+have been forked. The wait is limited because the application may be waiting for that thread during
+import, which would delay the fork forever.
 """
 POLL_S = 0.1
 
 _uwsgi: Any = sys.modules.get("uwsgi")
-"""The module that uWSGI provides to the applications that it loads; otherwise None."""
+"""The `uwsgi` module, which uWSGI provides to the applications that it loads. None outside
+uWSGI.
+"""
 
 
 def is_uwsgi_master() -> bool:
-    """Whether this is the process from which uWSGI may fork a worker at any moment.
+    """Whether this process is uWSGI's master, which may fork a worker at any moment.
 
-    That process must keep neither connections nor threads: uWSGI forks without holding the global
-    interpreter lock, and the worker deadlocks if another thread holds it at that moment.
+    The master must not keep connections or threads. uWSGI forks without holding the GIL, so the
+    worker deadlocks if another thread holds the GIL during the fork.
     """
     # A project may have its own module named uwsgi.
     if _uwsgi is None or not hasattr(_uwsgi, "worker_id"):
@@ -33,10 +36,11 @@ def is_uwsgi_master() -> bool:
 
 
 def wait_for_first_workers() -> None:
-    """Keep a background thread of the master from connecting while the first workers are forked.
+    """Delay a background thread in uWSGI's master until the first workers have been forked.
 
-    A scheduler that is started at import would otherwise connect at exactly that moment. Fork
-    hooks do not make that safe: a module that the thread is importing stays locked in the worker.
+    A scheduler that is started at import would otherwise connect during those forks. Fork hooks
+    would not help, because the import lock of a module that the thread is loading stays held in the
+    worker.
     """
     if not is_uwsgi_master() or not threading.current_thread().daemon:
         return

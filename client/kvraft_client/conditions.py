@@ -24,7 +24,9 @@ from kvraft_client.arguments import (
 from kvraft_client.errors import InvalidRequest
 
 Scalar = bytes | int | float | str | bool | None
-"""An operand: bytes for a value, int for a number, any JSON scalar for a JSON member."""
+"""The right side of a comparison: bytes for `value()`, an int for `number()`, or any JSON scalar
+for `json()`.
+"""
 JsonScalar = int | float | str | bool | None
 Data = str | bytes
 
@@ -145,7 +147,9 @@ def _condition(given: object) -> Condition:
 
 
 def _joined(kind: type[All] | type[AnyOf], condition: Condition) -> tuple[Condition, ...]:
-    """Return the parts of a condition of the given kind, so that `a & b & c` is not nested."""
+    """Return the operands of an AND or OR condition, so that `a & b & c` becomes one flat list
+    instead of nested pairs.
+    """
     if isinstance(condition, All | AnyOf) and isinstance(condition, kind):
         return condition.parts
     return (condition,)
@@ -226,8 +230,8 @@ class Place(Generic[Operand]):
 
 
 NO_ZERO = "a version or revision is never 0, not even for an absent key: write "
-"""Start of the warning about comparing a version or revision with 0; the correct condition is
-appended. In etcd, an absent key has version 0. In kvraft, `!= 0` is true for an absent key.
+"""The first part of the warning for code that compares a version or revision with 0. Users of etcd
+expect an absent key to have version 0, but in kvraft `!= 0` is true for an absent key.
 """
 _FROM_ONE = frozenset({Target.VERSION, Target.MOD_REVISION, Target.CREATE_REVISION})
 
@@ -246,8 +250,9 @@ def asks_for_zero(target: Target, operator: Operator, operands: tuple[Scalar, ..
 
 _ORDERS = frozenset({Operator.LT, Operator.LE, Operator.GT, Operator.GE, Operator.BETWEEN})
 _DIGITS = 3
-"""Longest digit string that triggers the warning about comparing numbers as text. Longer strings
-are often years, dates or IDs of a fixed width, which compare correctly as text.
+"""The client warns that numbers are being compared as text only if the operand has at most this
+many digits. Longer operands are often years, dates or fixed-width IDs, which compare correctly as
+text.
 """
 
 

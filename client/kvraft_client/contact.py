@@ -15,7 +15,9 @@ class ChannelHealth:
     """Tracks whether one gRPC channel is working, based on the results of its calls."""
 
     def __init__(self, now: Callable[[], float]) -> None:
-        """Assume that the channel works. `now` returns the time in seconds."""
+        """Initially assume that the channel works. `now` is a function that returns the time in
+        seconds.
+        """
         self._now = now
         self._lost_at: float | None = None
 
@@ -31,8 +33,8 @@ class ChannelHealth:
             self._lost()
 
     def stream_ended(self, error: grpc.RpcError) -> None:
-        """Record the end of a pipeline stream. This counts as a connection failure, unless the node
-        does not support pipelines.
+        """Record that the stream for multiplexed calls has closed. This counts as a connection
+        failure, unless the node closed the stream because it does not support multiplexing.
         """
         if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
             self._lost()

@@ -47,9 +47,11 @@ def offset_s() -> float:
     """
     clock = getattr(time, "clock_gettime", None)
     real = time.time() if clock is None else clock(time.CLOCK_REALTIME)
-    machine = sys.modules.get("time_machine")  # time-machine also fakes `clock_gettime`.
+    # The time-machine library also fakes `clock_gettime`, so ask that library for the real time.
+    machine = sys.modules.get("time_machine")
     if machine is not None:
-        with suppress(ValueError):  # Raised if time-machine is not active.
+        # time-machine raises ValueError if it is not currently faking the time.
+        with suppress(ValueError):
             real = machine.escape_hatch.time.time()
     try:
         offset = real - time.time()
@@ -67,21 +69,22 @@ def offset_s() -> float:
 
 
 OWNER_BYTES = 64
-"""The store's limit for an owner ID."""
+"""Maximum length in bytes that the store allows for a lock owner's ID."""
 _HOST_CHARACTERS = 24
-"""Characters of the host name kept in an owner ID."""
+"""Maximum number of characters of the host name in a lock owner's ID."""
 _NAME_CHARACTERS = 16
-"""Characters of the task's or thread's name kept in an owner ID."""
+"""Maximum number of characters of the task or thread name in a lock owner's ID."""
 
 _current: ContextVar[tuple[ref[Any], int, bytes] | None] = ContextVar("kvraft_owner", default=None)
-"""The current owner ID, with the task or thread and the process ID that it was created for. Child
-tasks and forked processes inherit this variable, and must not reuse the ID.
+"""Caches the lock owner ID of the current task or thread. Child tasks and forked processes inherit
+this variable but need their own ID, so the cache also records the task or thread and the process
+ID.
 """
 
 
 def owner_of(runner: Any, name: str) -> bytes:
-    """Return the owner ID of a task or thread. The ID is human-readable, because operators see it
-    in lock queues.
+    """Return the ID that identifies a task or thread as a lock owner. The ID is human-readable,
+    because operators see it when they list a lock's holders and waiters.
     """
     known = _current.get()
     if known is not None and known[0]() is runner and known[1] == os.getpid():
@@ -124,7 +127,7 @@ def check_room(threads: int = THREADS_OF_A_CALL) -> None:
             ended.release()
 
     started = 0
-    gate.acquire()  # Hold the threads, so that all of them exist at the same time.
+    gate.acquire()  # Keep the test threads blocked, so that all of them exist at the same time.
     try:
         for _ in range(threads):
             _thread.start_new_thread(wait, ())
@@ -142,7 +145,8 @@ def check_room_for_grpc() -> None:
     """Raise Exhausted unless the process can start the threads that gRPC needs for its first
     channel.
     """
-    pool = min(max(os.cpu_count() or 1, 4), 16)  # The same formula as gRPC's `MakeThreadPool`.
+    # gRPC sizes its thread pool with this formula, in `MakeThreadPool`.
+    pool = min(max(os.cpu_count() or 1, 4), 16)
     check_room(pool + 2 + THREADS_OF_A_CALL)
 
 
@@ -151,8 +155,8 @@ def check_room_for_grpc() -> None:
 
 _INIT = "grpc.experimental.gevent"
 _QUEUE = queue.SimpleQueue
-"""The queue class at import time. If gevent replaces the class later, this package's threads and
-gevent's greenlets cannot exchange items.
+"""The `SimpleQueue` class as it was when this module was imported. If gevent patches the class
+later, this package's threads and gevent's greenlets can no longer pass items to each other.
 """
 
 
@@ -223,15 +227,16 @@ class SnapshotFile:
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        """Open the partial file."""
+        """Open the temporary file that receives the backup until it is complete."""
         if not os.fspath(path):
             raise InvalidRequest("the backup path is empty: pass the path of a file")
         self.path = Path(path)
-        # Check the original string, because `Path` drops a trailing separator.
+        # Look for a trailing slash in the original string, because `Path` removes trailing slashes.
         if os.fspath(path).endswith(os.sep):
             raise InvalidRequest(f"cannot write {path}: the path names a directory, not a file")
         if not self.path.name or (self.path.exists() and not self.path.is_file()):
-            # Renaming would replace a device such as /dev/null with the backup.
+            # Refuse special files, because the final rename would replace a device such as
+            # /dev/null with the backup.
             raise InvalidRequest(f"cannot write {self.path}: it exists and is not an ordinary file")
         # Use a unique name, so that concurrent backups do not mix. Resolve symbolic links first,
         # because the rename would otherwise replace the link instead of its target.
@@ -292,8 +297,9 @@ class SnapshotFile:
             raise OSError(error.errno, error.strerror, str(self._partial)) from error
 
     def abort(self) -> None:
-        """Remove the partial file; after `commit` this does nothing."""
-        # Closing flushes the buffer, which fails if the disk is still full.
+        """Remove the incomplete backup file. Does nothing if the backup was committed."""
+        # Ignore errors, because closing flushes the buffer, which fails again if the disk is still
+        # full.
         with suppress(OSError):
             self._file.close()
         self._partial.unlink(missing_ok=True)

@@ -12,7 +12,7 @@ from kvraft_client.requests import Data, as_bytes
 
 
 FENCES_MAX = 64
-"""The maximum number of fences that the store accepts on one mutation."""
+"""The maximum number of fencing tokens that the store accepts on one mutation."""
 TOKEN_MAX = (1 << 63) - 1
 """The largest fencing token. Tokens are positive int64 values."""
 
@@ -34,7 +34,9 @@ class Fence(_Pair):
     """
 
     cluster_id: int = 0
-    """The ID of the cluster that issued the token, or 0 if unknown. Not an element of the tuple."""
+    """The ID of the cluster that issued the token, or 0 if unknown. This attribute is not part of
+    the `(lock, token)` tuple.
+    """
 
     def of(self, cluster_id: int) -> Self:
         """Internal: set `cluster_id`.
@@ -52,7 +54,9 @@ class Fencing(Protocol):
 
     @property
     def fences(self) -> tuple[Fence, ...]:
-        """One fence for each lock name. Raises LockLost if the lock is no longer held."""
+        """A `(name, token)` pair for each held lock. Raises LockLost if the lock is no longer
+        held.
+        """
 
     def stale(self) -> None:
         """Record that the store rejected the lock's fencing token."""
@@ -84,8 +88,8 @@ def fence_of(name: Data, token: int) -> Fence:
 
 
 def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
-    """Flatten a `fence=` argument into fences. Raises LockLost if one of the locks is no longer
-    held.
+    """Convert a `fence=` argument to a flat tuple of `(name, token)` pairs. Raises LockLost if one
+    of the locks is no longer held.
     """
     found = [each for part in _parts(fence) for each in _fences(part)]
     if len(found) > FENCES_MAX:
@@ -94,8 +98,8 @@ def fences_of(fence: FenceLike | None) -> tuple[Fence, ...]:
 
 
 def tell_stale(fence: FenceLike | None) -> None:
-    """Mark a lock as lost after the store rejected its fence. Does nothing for several locks,
-    because the rejected lock is not known.
+    """Mark a lock as lost after the store rejected its fencing token. Does nothing if the write
+    passed several locks, because the client cannot tell which token was rejected.
     """
     parts = _parts(fence)
     if len(parts) == 1 and isinstance(parts[0], Fencing):

@@ -1,13 +1,13 @@
 """Prevents a forked process from using its parent's clients.
 
-A session numbers the mutations of one process, so a shared client would give different mutations
-the same request ID. In addition, gRPC works in the child only if no thread was inside gRPC during
-the fork (src/core/lib/surface/fork_posix.cc); otherwise a new client hangs or crashes. The parent
-must therefore be disconnected when it forks.
+Request IDs are sequence numbers within a client's session, so two processes that shared a client
+would give different mutations the same request ID. In addition, gRPC hangs or crashes in the child
+if any thread was inside gRPC during the fork (src/core/lib/surface/fork_posix.cc). The parent must
+therefore be disconnected when it forks.
 
-`os.fork` runs Python's fork hooks, which briefly disconnect the parent's clients. A fork made in C,
-such as uWSGI's, runs no hooks. The child detects such a fork by its process ID (`detect_fork`), and
-uWSGI's master disconnects after every call (`_uwsgi`).
+`os.fork` runs Python's fork hooks, which briefly disconnect the parent's clients. A fork from C
+code, as in uWSGI, runs no hooks. In that case, the child detects the fork by its changed process ID
+(`detect_fork`). uWSGI's master process also disconnects after every call (`_uwsgi`).
 """
 
 import os
@@ -23,7 +23,7 @@ class Inherited(Protocol):
     """An object that belongs to the process that created it."""
 
     def leave(self) -> None:
-        """Disconnect before a fork, and keep all threads out of gRPC until `go_on`."""
+        """Disconnect before a fork, and block new gRPC calls until the fork has finished."""
 
     def go_on(self) -> None:
         """Let calls continue in the parent after a fork."""
@@ -74,7 +74,8 @@ class _Forks:
                     self.is_grpc_broken = True
             for reset in self.resets:
                 reset()
-            # Set last, so that other threads block on the lock until the reset is complete.
+            # Update the process ID last, so that other threads wait on the lock until the child's
+            # state has been reset.
             self.pid = os.getpid()
 
 

@@ -1,4 +1,4 @@
-"""Immutable results that describe locks, guards, elections and contention."""
+"""Immutable results that describe locks, prefixes guarded by locks, elections and contention."""
 
 from dataclasses import dataclass
 from typing import Literal

@@ -1,4 +1,5 @@
-"""Run records: the stored state of a job or call that runs once, under `kvraft/once/NAME/KEY`.
+"""Run records, which store the state of a job or idempotent call under the key
+`kvraft/once/NAME/KEY`.
 
 A record is written before the work starts, and replaced when the work finishes. `kv.once` and
 `kvraft_client.idempotency` use the same format.
@@ -22,27 +23,29 @@ from kvraft_client.policy.retry import Outcome
 from kvraft_client.values import Entry
 
 MARKER_PREFIX = b"kvraft/once/"
-"""Key prefix of run records. The job's name, a slash and the job's key follow, with slashes in the
-key escaped as `%2F`.
+"""Prefix of the keys that store the state of run-once jobs and idempotent calls. The full key is
+`kvraft/once/NAME/KEY`, with slashes in KEY escaped as `%2F`.
 """
 
 
 def marker_of(name: bytes, key: bytes) -> bytes:
-    """Return the store key of a run record. Escaping keeps the result unambiguous if `name` or
-    `key` contains slashes.
+    """Return the store key that holds the state of a job. Slashes in `key` are escaped, so that the
+    result can be split into name and key again.
     """
     return MARKER_PREFIX + name + b"/" + key.replace(b"%", b"%25").replace(b"/", b"%2F")
 
 
 def names_of(marker: bytes) -> tuple[bytes, bytes]:
-    """Split the store key of a run record into the job's name and key."""
+    """Split the store key that holds a job's state into the job's name and its idempotency key."""
     name, _, key = marker.removeprefix(MARKER_PREFIX).rpartition(b"/")
     return name, key.replace(b"%2F", b"/").replace(b"%25", b"%")
 
 
 @dataclass(frozen=True, slots=True)
 class RunRecord:
-    """A run record, written by the process that held `lock` with the fencing token `token`."""
+    """The stored state of one execution of a job or idempotent call. The executing process holds
+    the lock named `lock`, with the fencing token `token`.
+    """
 
     state: JobState | Literal["again"]
     """The state of the run. "again" means that the next call runs the job again."""
@@ -52,11 +55,11 @@ class RunRecord:
     name.
     """
     run: int = 0
-    """A sequence number that distinguishes the runs under the same lock."""
+    """A sequence number that distinguishes executions that were started under the same lock."""
     by: str = ""
-    """The owner ID of the process and its task or thread."""
+    """The ID of the process, and of its task or thread, that started the run."""
     at: str = ""
-    """The start time of the run, by the clock of its process."""
+    """The start time of the run, according to the clock of the process that started it."""
     request: str = ""
     """A hash of the request."""
     error: str = ""
@@ -64,18 +67,21 @@ class RunRecord:
     lacks: str = ""
     """The reason why a completed run has no stored result."""
     fingerprint: str = ""
-    """A digest of the objects and secrets in the key. Release 0.3.0 neither writes nor reads this
-    field and the fields below.
+    """A hash of the objects and secrets that make up the idempotency key. Release 0.3.0 neither
+    writes nor reads this field and the fields below.
     """
     final_fingerprint: str = ""
-    """The fingerprint at the end of the run, if the function changed an object in its key."""
+    """The hash of the idempotency key's objects after the function has finished. It differs from
+    `fingerprint` if the function changed one of those objects.
+    """
     arguments: str = ""
-    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
-    call.
+    """A hash that detects the reuse of an idempotency key for a different call. See the field of
+    the same name in `Digests`.
     """
     answer_type: str = ""
-    """The name of the class that `answer` represents, if the result is known to be complete. If
-    `lacks` is also set, only a reader that can rebuild this class may return the result.
+    """The class name of the result stored in `answer`, if the stored JSON is known to represent the
+    result completely. If the record also says that the result is missing (`lacks`), only a reader
+    that can rebuild this class may use the stored JSON.
     """
 
     @property
@@ -94,18 +100,18 @@ class RunRecord:
             found["answer"] = self.answer
         try:
             return json.dumps(found, default=_plain, allow_nan=False, ensure_ascii=False).encode()
-        # Caused by NaN, a reference cycle, or a lone surrogate.
+        # Encoding fails with these errors for NaN, a reference cycle, or a lone surrogate.
         except (ValueError, RecursionError) as error:
             raise TypeError(str(error)) from error
 
 
 Mark = RunRecord
-"""The name in version 0.3, which pickles of a `Job` refer to."""
+"""The name of this class in version 0.3, kept so that old pickles of a `Job` still load."""
 
 
 def _plain(value: Any) -> Any:
-    """Convert a pydantic model or a numpy scalar for `json.dumps`. A model must survive a round
-    trip.
+    """Convert a pydantic model or a numpy scalar for `json.dumps`. Raises TypeError if a model
+    would change when converted to JSON and back.
     """
     if not hasattr(value, "model_dump"):
         return plain_json(value)
@@ -116,7 +122,9 @@ def _plain(value: Any) -> Any:
 
 
 def record_from(marker: Entry) -> RunRecord:
-    """Parse a run record. Raises InvalidRequest if the entry holds other data."""
+    """Parse the stored state of a job or idempotent call. Raises InvalidRequest if the entry holds
+    other data.
+    """
     try:
         found = json.loads(marker.value)
         known = {name: found[name] for name in RunRecord.__slots__ if name in found}
@@ -128,19 +136,25 @@ def record_from(marker: Entry) -> RunRecord:
 
 
 class Digests(NamedTuple):
-    """The hashes that a repeated call must share with the recorded call that has the same key."""
+    """Hashes of a call's arguments. If a call reuses an idempotency key, its hashes must match
+    those stored for the first call.
+    """
 
     request: str = ""
     """A hash of the request, as release 0.3.0 computes it."""
     fingerprint: str = ""
-    """A digest of the objects and secrets in the key that their text form does not identify. May be
-    empty.
+    """A hash that distinguishes objects and secrets in the idempotency key that have the same text
+    form. May be empty.
     """
     arguments: str = ""
-    """A second hash of the arguments, for equal arguments whose `request` hashes can differ."""
+    """A second hash of the arguments. A repeated call is also accepted if only this hash matches,
+    because equal arguments can produce different `request` hashes.
+    """
 
     def check(self, marker: bytes, recorded: RunRecord) -> None:
-        """Raise KeyReused unless this call repeats the recorded one."""
+        """Raise KeyReused if this call has different arguments than the earlier call with the same
+        idempotency key.
+        """
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
         if recorded.fingerprint and self.fingerprint not in accepted:
             raise KeyReused(
@@ -161,11 +175,12 @@ def new_record(
 
 
 def failed_record(begun: RunRecord, error: BaseException, *, again: bool = False) -> RunRecord:
-    """Return the record of a run that raised an exception. With `again`, the next call runs the job
-    again.
+    """Return the record of a run that raised an exception. If `again` is true, the record lets the
+    next call run the job again.
     """
     told = f"{type(error).__name__}: {error}"[:1_000]
-    # File names in the message may contain lone surrogates.
+    # Escape lone surrogates, which can appear in file names in the error message and cannot be
+    # encoded as UTF-8.
     text = told.encode(errors="backslashreplace").decode()
     return replace(begun, state="again" if again else "failed", error=text)
 
@@ -190,7 +205,9 @@ class Job:
 
 
 def lock_of(marker: bytes, mark: RunRecord) -> bytes:
-    """Return the name of the lock whose holder wrote a run record."""
+    """Return the name of the lock that the job's process held when it recorded the start of the
+    job.
+    """
     return mark.lock.encode() or names_of(marker)[0]
 
 
@@ -204,18 +221,19 @@ class StillRunning(NotApplied):
 
 
 class Unfinished(KvraftError):
-    """A call with this key started but did not complete successfully, so it may have had an effect.
+    """A call with this idempotency key started but did not complete successfully, so the call may
+    have had an effect.
 
-    The call is not repeated automatically. Check whether the effect happened, and then settle the
-    call or allow it to be repeated.
+    The call is not repeated automatically. Check whether the effect happened. If it did, mark the
+    call as done with `Runs.settle`. Otherwise, allow a new attempt with `Runs.repeat`.
     """
 
     outcome = Outcome.UNKNOWN
     reason = "UNFINISHED"
     state: JobState = "crashed"
-    """"failed" if the call raised an exception, or "crashed" if its process died or lost its lock.
-    "running" if the call finished in this process but the store has not confirmed the result; call
-    again to learn the outcome.
+    """The state of the unfinished call. "failed" means that the call raised an exception, and
+    "crashed" means that its process died or lost its lock. "running" means that the call finished
+    in this process but the store has not confirmed the result, so call again to learn the outcome.
     """
 
 
@@ -245,12 +263,14 @@ KEEP_MIN_S = 1
 KEEP_S = 86_400.0
 """Default and maximum retention of a result: one day, which is the store's longest TTL."""
 ANSWER_MAX_BYTES = 1_000_000
-"""Maximum size of a run record with its result. The store limits a value to 1 MiB."""
+"""Maximum size of the stored record of a call, including its result. The store limits a value to 1
+MiB.
+"""
 
 
 def as_keep(keep: float | None) -> float | None:
-    """Validate the `keep` argument before the work starts, so that the store does not reject the
-    result afterwards.
+    """Validate `keep`, the time for which a result is stored. This is checked before the work
+    starts, so that the store does not reject the result afterwards.
     """
     keep_s = None if keep is None else check_timeout(keep, "keep")
     if keep_s is not None and not KEEP_MIN_S <= keep_s <= KEEP_S:
@@ -263,7 +283,7 @@ def as_keep(keep: float | None) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Unkept:
-    """Stands in for a result that must not be stored, and gives the reason."""
+    """A placeholder for a function result that must not be stored. `why` gives the reason."""
 
     why: str
 
@@ -298,8 +318,8 @@ def answer_of(marker: bytes, done: RunRecord) -> Any:
 
 
 def settled(unfinished: RunRecord, answer: object) -> RunRecord:
-    """Return the record of a run that an operator resolves as done. Raises TypeError if `answer` is
-    not JSON-serializable.
+    """Return the record for a failed or crashed run that an operator marks as done. Raises
+    TypeError if `answer` is not JSON-serializable.
     """
     done = replace(unfinished, state="done", error="", answer=answer)
     is_complete = answer is not None and json.loads(done.text)["answer"] == answer
@@ -337,20 +357,22 @@ class Plan:
     wait: float | None = None
     keep: float | None = None
     fingerprint: str = ""
-    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
-    call.
+    """A hash that detects the reuse of an idempotency key for a different call. See the field of
+    the same name in `Digests`.
     """
     arguments: str = ""
-    """The hash of the same name in `Digests`, which detects the reuse of a key for a different
-    call.
+    """A hash that detects the reuse of an idempotency key for a different call. See the field of
+    the same name in `Digests`.
     """
     results: JsonResults = field(default_factory=JsonResults)
     final_fingerprint: Callable[[], str] = str
-    """Computes the fingerprint of the key's objects after the function has finished."""
+    """Computes the hash of the objects in the idempotency key after the function has finished,
+    because the function may change those objects.
+    """
 
 
 class Running(Fencing, Protocol):
-    """The run in which the current function is executing."""
+    """The execution of an idempotent function that is in progress in the current thread or task."""
 
     marker: bytes
 
@@ -364,8 +386,8 @@ running: ContextVar[Running | None] = ContextVar("kvraft_run", default=None)
 def text_of(what: str, given: object) -> str:
     """Convert one part of an idempotency key to text.
 
-    Rejects None and empty text, which unrelated calls would share, and objects whose text is not
-    stable between calls.
+    Rejects None and empty text, because unrelated calls would then share a key. Also rejects
+    objects whose text form changes between calls.
     """
     plain = plain_bytes(given)
     found = str(given) if plain is None else plain.decode(errors="surrogateescape")
@@ -373,7 +395,8 @@ def text_of(what: str, given: object) -> str:
         raise InvalidRequest(
             f"{what} is {given!r}, so unrelated calls would share one idempotency key"
         )
-    # The default repr of functions, objects and requests.
+    # Detect Python's default repr, as of functions and request objects, which does not identify the
+    # object across calls.
     is_shown = " at 0x" in found or found.startswith("<")
     if plain is None and (is_shown or isinstance(given, dict | set | frozenset)):
         kind = type(given).__name__

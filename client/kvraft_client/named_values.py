@@ -9,13 +9,15 @@ from typing import Any
 from kvraft_client.errors import InvalidRequest
 
 Values = Mapping[str, Any]
-"""Parameter values by name: text, bytes, a number, a bool, None or, for JSON, anything that
-`json.dumps` accepts.
+"""The values for `:name` placeholders, by name. A value can be text, bytes, a number, a bool or
+None. A JSON action accepts anything that `json.dumps` accepts.
 """
 
 
 class NamedValues(Values):
-    """The `values` of one call. Tracks which values the condition and actions have used."""
+    """The values for the `:name` placeholders of one call. Tracks which values the condition and
+    actions have used.
+    """
 
     def __init__(self, given: Values | None) -> None:
         if given is not None and not isinstance(given, Mapping):

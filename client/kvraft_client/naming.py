@@ -9,8 +9,8 @@ _KEY = "kvraft-cluster"
 
 
 def metadata_of(cluster: str) -> Metadata | None:
-    """Return the metadata to send with every call. Nodes of a different cluster reject such
-    calls.
+    """Return the gRPC metadata that carries the expected cluster name. A node of a different
+    cluster rejects calls with this metadata.
     """
     return ((_KEY, cluster),) if cluster else None
 

@@ -199,7 +199,8 @@ def messages(operations: Iterable[Operation]) -> Sequence[kv_pb2.Operation]:
     """
     if isinstance(operations, Operation):
         raise TypeError("a transaction takes a list of operations: then=[operation]")
-    given = tuple(operations)  # A generator can be consumed only once.
+    # Copy the operations first, because a generator can be consumed only once.
+    given = tuple(operations)
     for each in given:
         if not isinstance(each, Operation):
             raise TypeError(

@@ -8,8 +8,8 @@ from weakref import WeakSet
 from kvraft_client.config import ClientConfig
 
 Rule = Callable[[ClientConfig], ClientConfig]
-"""Maps a client's configuration to the configuration to use. Returns its argument for a client that
-is not redirected.
+"""A function that decides whether a test redirects a client. It returns a configuration for an
+in-memory store, or the client's own configuration unchanged.
 """
 
 
@@ -17,7 +17,9 @@ class Redirectable(Protocol):
     """A client whose connections can be redirected to an in-memory store."""
 
     def reconfigure(self) -> None:
-        """Switch to the configuration that `redirected` now returns."""
+        """Switch to or from an in-memory store, after a test has started or stopped redirecting
+        clients.
+        """
 
 
 _clients: WeakSet[Redirectable] = WeakSet()
@@ -25,18 +27,24 @@ _rules: list[Rule] = []
 
 
 def register(client: Redirectable) -> None:
-    """Reconfigure a client whenever a redirection starts or ends."""
+    """Register a client, so that it is reconfigured whenever a test starts or stops redirecting
+    clients to an in-memory store.
+    """
     _clients.add(client)
 
 
 def redirected(config: ClientConfig) -> ClientConfig:
-    """Return the configuration that applies now to a client that was created with `config`."""
+    """Return the configuration that a client should use now. This is `config`, unless a test is
+    redirecting clients to an in-memory store.
+    """
     return _rules[-1](config) if _rules else config
 
 
 @contextmanager
 def redirecting(rule: Rule) -> Iterator[None]:
-    """Apply a rule to all clients of this process for the duration of a block."""
+    """Redirect the clients of this process according to `rule`, for the duration of a `with`
+    block.
+    """
     _rules.append(rule)
     try:
         _reconfigure()

@@ -105,12 +105,14 @@ _PREAMBLE = re.compile(r"^failed to connect to all addresses; last error: [A-Z_]
 message already names the endpoint.
 """
 _TOO_MANY_CALLS = "Concurrent RPC limit exceeded!"
-"""The message with which a node's gRPC layer rejects a call before kvraft's code sees it."""
+"""The error message that a node's gRPC library returns when it has too many concurrent calls. Such
+a call never reaches kvraft's code.
+"""
 
 
 def failure_from(error: grpc.RpcError, endpoint: str, *, sent: bool) -> Failure:
-    """Convert a gRPC error to a Failure. Only an ErrorInfo with the domain "kvraft" is trusted to
-    state the reason and outcome.
+    """Convert a gRPC error to a Failure. The reason and the outcome are taken only from error
+    details that a kvraft node attached, which have the domain "kvraft".
     """
     code = error.code().name
     message = _PREAMBLE.sub("", error.details() or code)
@@ -276,14 +278,13 @@ class Conditional(Protocol):
 
 
 def _cluster_of(message: object) -> int:
-    """Return the cluster ID of a response or response header, or 0 if it has none."""
     cluster_id: int = getattr(getattr(message, "header", message), "cluster_id", 0)
     return cluster_id
 
 
 class Outlined(Protocol):
-    """A response header or a Resolve response. Both report whether large parts of a stored response
-    were omitted.
+    """A message that reports whether the store omitted large parts of a stored result. Both
+    response headers and the responses to `kv.outcome` do so.
     """
 
     @property
@@ -301,8 +302,8 @@ def optional_entry(
 
 
 def written(message: kv_pb2.PutResponse | kv_pb2.CompareAndSetResponse, value: bytes) -> Entry:
-    """Return the entry of a successful write. If a replayed response omits the value, fill in the
-    value that was written.
+    """Return the entry of a successful write. The response to a retry may omit a large value, in
+    which case the client fills in the value that it wrote.
     """
     entry = entry_from(message.entry, _cluster_of(message))
     return replace(entry, value=value, value_omitted=False) if entry.value_omitted else entry
@@ -312,7 +313,8 @@ def unmet_from(message: kv_pb2.Unmet, header: Outlined) -> Unmet:
     cluster_id = _cluster_of(header)
     entries = tuple(entry_from(each, cluster_id) for each in message.entries)
     omitted = header.reply_omitted and not entries
-    replayed = getattr(header, "replayed", False)  # A Resolve response has no `replayed` field.
+    # The response to `kv.outcome` has no `replayed` field.
+    replayed = getattr(header, "replayed", False)
     return Unmet(message.clause, tuple(message.mismatched), entries, omitted).given(before=replayed)
 
 
@@ -323,7 +325,9 @@ def demand(response: Conditional, key: bytes) -> None:
 
 
 def condition_failed(unmet: Unmet, key: bytes) -> ConditionFailed:
-    """Create the error that names the false clause."""
+    """Create the ConditionFailed error, whose message names the first false clause of the
+    condition.
+    """
     text = f"the condition of the request on {key!r} is false: clause {unmet.clause}"
     if unmet.mismatched:
         text += f"; type mismatch in clauses {list(unmet.mismatched)}"
@@ -396,7 +400,7 @@ def event_from(message: watch_pb2.Event, cluster_id: int) -> Event:
 
 
 def fate_from(message: session_pb2.ResolveResponse) -> Fate:
-    """Convert a Resolve response to Applied, Refused or NeverApplied."""
+    """Convert the store's response to `kv.outcome` to Applied, Refused or NeverApplied."""
     if not message.answered:
         return NeverApplied()
     kind = message.WhichOneof("reply")
@@ -458,8 +462,8 @@ def lock_state_from(message: lock_pb2.AcquireResponse) -> LockRequestState:
             attach_s = granted.attach_ms / 1_000 or ATTACH_S
             return Granted(granted.place, fences, granted.lease_id, attach_s)
         case "ended":
-            # Treat an unknown reason from a newer server as UNATTENDED, so that the client requests
-            # the lock again.
+            # A newer server may remove a lock request for a reason that this client does not know.
+            # Treat that reason as UNATTENDED, which makes the client request the lock again.
             return _ENDINGS.get(message.ended, Ending.UNATTENDED)
         case None:
             return Ending.UNATTENDED
@@ -490,8 +494,8 @@ def _place(message: lock_pb2.Place) -> LockPlace:
 
 
 def guard_proto(prefix: bytes, lock: bytes | None, *, per_key: bool) -> cluster_pb2.Guard:
-    """Build a Guard message. Without `lock` and `per_key`, the message removes the prefix's
-    guard.
+    """Build the message that makes writes under a prefix require a lock. If neither `lock` nor
+    `per_key` is given, the message removes that requirement.
     """
     made = cluster_pb2.Guard(prefix=prefix)
     if lock is not None:

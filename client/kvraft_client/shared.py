@@ -1,6 +1,8 @@
-"""The clients that the integrations share: one per process, and one per event loop.
+"""The clients that the idempotency, settings and scheduler integrations share. There is one client
+per process, and one per event loop.
 
-Each is created by `from_env` at its first use, and again after a fork or after it was closed.
+Each client is created from the environment variables on first use. It is created again after a
+fork, or after it was closed.
 """
 
 import asyncio
@@ -19,17 +21,20 @@ from kvraft_client.forks import detect_fork, reset_in_child
 from kvraft_client.variables import find_endpoints
 
 LOOP_END_S = 1.0
-"""Seconds that an event loop waits at shutdown for its liveness lock to be released. After that,
-the lock is left to expire.
+"""Seconds that an event loop waits at shutdown to release the lock that shows that its idempotent
+calls are still running. After that time, the lock is left to expire.
 """
 
 
 class _ProcessRuns(Runs):
-    """The runs of this process, with special handling for uWSGI's master."""
+    """Tracks the idempotent calls and jobs of this process, with special handling for uWSGI's
+    master process.
+    """
 
     def leave(self, owner: Any, *, is_marked: bool = True) -> None:
-        """In uWSGI's master, release the liveness lock after each run, because renewing it would
-        need a thread.
+        """Record that a run has finished. In uWSGI's master, also release the lock that shows that
+        the process is alive, because renewing the lock would need a thread, which is unsafe during
+        a fork.
         """
         super().leave(owner, is_marked=is_marked and not is_uwsgi_master())
 
@@ -40,8 +45,9 @@ class _LoopRuns:
     def __init__(self) -> None:
         self.by_endpoints: dict[tuple[str, ...], AsyncRuns] = {}
         self._created: list[AsyncRuns] = []
-        # asyncio has no shutdown hook, but a loop closes its asynchronous generators at shutdown. A
-        # background task would not work, because the program may wait for all tasks to finish.
+        # asyncio has no shutdown hook, so use an asynchronous generator, which the loop closes at
+        # shutdown. A background task would not work, because the program may wait for all tasks to
+        # finish.
         self._hook = self._close_at_shutdown()
         with suppress(StopIteration):
             self._hook.asend(None).send(None)

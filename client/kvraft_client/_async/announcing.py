@@ -80,7 +80,7 @@ class AsyncAnnouncement(ProcessLocal):
             await _end(lease)
             raise
         self._put_in_place(lease)
-        # The block exited concurrently, and may not have revoked this lease.
+        # The `with` block exited while this lease was being granted, so revoke the lease here.
         if self._stopping.is_set():
             await _end(lease)
         else:
@@ -96,7 +96,6 @@ class AsyncAnnouncement(ProcessLocal):
             await self._client.put(self.key, self.value, lease=lease)
 
     def _put_in_place(self, lease: AsyncLease | None) -> AsyncLease | None:
-        """Replace the current lease, and return the previous lease."""
         with self._caller.lock:
             before, self._lease = self._lease, lease
         return before
@@ -130,7 +129,9 @@ class AsyncAnnouncement(ProcessLocal):
 
 
 async def _end(lease: AsyncLease) -> None:
-    _ = lease.lost  # Reading `lost` suppresses the warning about an unnoticed loss of the lease.
+    # Reading `lost` marks the lease as monitored, so that leaving its block does not warn about an
+    # unnoticed loss.
+    _ = lease.lost
     await lease.__aexit__(None, None, None)
 
 

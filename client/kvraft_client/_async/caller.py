@@ -39,8 +39,9 @@ from kvraft_client.requests import check_size
 from kvraft_client.rpc import STATUS, CallFailed, Method, Request, Response
 
 # -- Probes: calls that need the same endpoint's status share one request.
-# After an idle period, hundreds of calls may start at once. One probe per call would cost more than
-# the calls themselves.
+# A probe is a status request that checks an endpoint before a call uses it. After an idle period,
+# hundreds of calls may start at once, and a separate probe for each would cost more than the calls
+# themselves.
 
 
 class AttemptError(Exception):
@@ -60,7 +61,8 @@ def attempt_failed(error: grpc.RpcError, address: str) -> AttemptError:
 
 
 def session_is_over(address: str) -> AttemptError:
-    """Return the failure for a request whose session belongs to a cluster that has been replaced.
+    """Return the error for a request whose session was opened before the cluster was restored or
+    recreated.
 
     The request must not be sent, because the new cluster may give the same session ID to another
     client.
@@ -79,7 +81,7 @@ def session_is_over(address: str) -> AttemptError:
 
 
 class _PendingProbe:
-    """A probe in progress. The probe succeeds, fails, or is abandoned by its sender."""
+    """A status request in flight to one endpoint, whose result other calls can wait for."""
 
     def __init__(self, limit_s: float) -> None:
         self.limit_s = limit_s
@@ -89,22 +91,22 @@ class _PendingProbe:
 
 
 class Probes:
-    """Lets concurrent calls share one status probe per endpoint."""
+    """Lets concurrent calls share one health check (a status request) per endpoint."""
 
     def __init__(self, ask: Callable[[str, float], Awaitable[None]]) -> None:
-        """Use `ask(address, timeout)` to send a probe. That function raises AttemptError on
-        failure.
+        """`ask(address, timeout)` must send a status request to an endpoint, and raise AttemptError
+        on failure.
         """
         self._ask = ask
         self._lock = backend.Lock()
         self._under_way: dict[str, _PendingProbe] = {}
 
     async def ask(self, address: str, limit_s: float) -> bool:
-        """Probe an endpoint, or wait for a probe in progress. Raises AttemptError if the probe
-        fails.
+        """Send a status request to an endpoint, or wait for one that another call has already sent.
+        Raises AttemptError if the request fails.
 
-        Return False if the shared probe was inconclusive, because its sender had a shorter timeout
-        or was cancelled.
+        Return False if the other call's request was inconclusive, because that call had a shorter
+        timeout or was cancelled.
         """
         with self._lock:
             question = self._under_way.get(address)
@@ -156,8 +158,8 @@ class Answered(Generic[Result]):
 
 
 class Caller:
-    """Owns a client's connections and its knowledge of the cluster, and sends calls with
-    retries.
+    """Sends a client's calls with retries. Owns the connections, and tracks the leader and the
+    health of each endpoint.
     """
 
     def __init__(self, config: ClientConfig) -> None:
@@ -185,7 +187,7 @@ class Caller:
         """
         self._is_used = self._has_left = False
         self.before_close: Callable[[], Awaitable[None]] | None = None
-        """Runs before the connections are closed, when the client is garbage-collected."""
+        """Cleanup to run if the client is garbage-collected, before its connections are closed."""
         self._closed = False
         self._discovery = Discovery(self, self._endpoints) if config.discover else None
         belongs_here(self)
@@ -214,20 +216,24 @@ class Caller:
             caller.end_call(before)
 
     def end_call(self, before: bool) -> None:  # noqa: FBT001 - the result of `nesting.enter`
-        """Finish a call that started with `nesting.enter`."""
+        """Mark the current thread as no longer inside a call, and close idle connections if the
+        process may be forked.
+        """
         self.nesting.leave(before)
         self.prepare_for_fork()
 
     def prepare_for_fork(self) -> None:
-        """Close idle connections if this process may be forked without notice."""
+        """Close idle connections in uWSGI's master process, which can fork at any time without
+        running Python's fork hooks.
+        """
         if is_uwsgi_master():
             backend.disconnect_if_idle(self.lock, self._channels, self.nesting)
 
     def here(self) -> "Caller":
-        """Return the Caller to use on this thread.
+        """Return the `Caller` object through which the current thread should send its call.
 
-        If the thread is already inside a call, for example in a signal handler, return a spare
-        Caller with separate connections.
+        This is normally `self`. If the new call interrupted another call on the same thread, as
+        from a signal handler, return a spare `Caller` with separate connections.
         """
         if is_finalizing():
             check_python()
@@ -252,11 +258,12 @@ class Caller:
         attempt_s: float | None = None,
         of_cluster: int = 0,
     ) -> Answered[Response]:
-        """Like `call`, but without the size check, and with an `effect` that reflects the request
-        ID.
+        """Send a request with retries, without checking its size. `effect` determines whether a
+        retry is safe.
 
-        Call `here` and `nesting.enter` first. If `of_cluster` is not 0 and that cluster has been
-        replaced, raise SessionExpired without sending.
+        The caller must first select this object with `here` and call `nesting.enter`. If
+        `of_cluster` is a nonzero cluster ID that differs from the current cluster's ID, raise
+        SessionExpired without sending.
         """
 
         def send(channel: backend.Channel, left_s: float) -> Awaitable[Response]:
@@ -301,7 +308,9 @@ class Caller:
         timeout: float | None = None,
         attempt_s: float | None = None,
     ) -> Answered[Result]:
-        """Like `call`, but each attempt runs `send(channel, timeout)`."""
+        """Call `send(channel, timeout)` with the same retries and failover as an ordinary
+        request.
+        """
         limit_s, caller = self.limit_s(timeout), self.here()
         before = caller.nesting.enter()
         try:
@@ -338,7 +347,7 @@ class Caller:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The endpoints in use."""
+        """The addresses of the endpoints that the client currently uses."""
         return self._endpoints.addresses
 
     @property
@@ -347,13 +356,17 @@ class Caller:
         return self._closed
 
     def limit_s(self, timeout: float | None) -> float:
-        """Validate a call's `timeout` argument, and apply the client's default."""
+        """Validate a call's `timeout` argument. Return the client's default timeout if the argument
+        is None.
+        """
         if timeout is None:
             return self.config.timeout_s
         return check_timeout(timeout)
 
     def attempts(self, effect: Effect, limit_s: float, settings: RetrySettings) -> Attempts:
-        """Create the retry state for a new call, using the client's shared retry budget."""
+        """Create the object that tracks the retries of a new call. All calls of the client share
+        one rate limit for retries.
+        """
         return self._begun(effect, self.now(), limit_s, settings)
 
     def _begun(
@@ -362,7 +375,9 @@ class Caller:
         return Attempts(effect, now, limit_s, settings, shared=self._budget)
 
     def after(self, failed: AttemptError, attempts: Attempts) -> float:
-        """Return how long to wait before the next attempt, or raise the call's error."""
+        """Handle a failed attempt. Return the seconds to wait before retrying, or raise the call's
+        final error.
+        """
         if self._discovery is not None:
             self._discovery.note(failed.failure)
         with self.lock:
@@ -382,7 +397,9 @@ class Caller:
         raise error_for(last, attempts.outcome) from failed.__cause__
 
     def _ready(self, effect: Effect, now: float) -> tuple[str, backend.Channel] | None:
-        """Return the next endpoint and its channel, or None if the endpoint must be probed first.
+        """Return the best endpoint and its channel, or None if the endpoint needs a health check
+        before it can be used.
+
         Must be called with `self.lock` held.
         """
         address = self._endpoints.choose(now)
@@ -395,11 +412,11 @@ class Caller:
         return None if asks_first else (address, channel)
 
     async def reach(self, attempts: Attempts) -> str:
-        """Choose an endpoint, and probe it first unless it is known to be connected and recently
-        active.
+        """Choose an endpoint for the next attempt. Unless the endpoint is connected and has
+        responded recently, send it a status request first.
 
-        The probe ensures that a non-retryable request is never sent on a connection that was not
-        established.
+        The status request detects a dead connection before the client sends a request that cannot
+        be retried.
         """
         before = self.nesting.enter()
         try:
@@ -425,7 +442,9 @@ class Caller:
                 asked.add(address)
 
     async def greet(self, address: str) -> None:
-        """Learn the node name and cluster ID at an endpoint. Failures are ignored."""
+        """Ask an endpoint for its node name and cluster ID, and remember both. Failures are
+        ignored.
+        """
         with suppress(AttemptError):
             await self._probes.ask(address, self.config.retry.probe_s)
 
@@ -443,7 +462,8 @@ class Caller:
             self.learn(address, kv_pb2.ResponseHeader())
             return
         wanted = self.config.cluster
-        # The node is too old to check cluster names; a newer node would have rejected the call.
+        # A current node of another cluster would have rejected the status request. A wrong name
+        # here therefore means that the node is too old to check cluster names.
         if wanted and status.cluster_name != wanted:
             text = (
                 f"cannot verify that {address} belongs to cluster {wanted}, because the node is "
@@ -478,7 +498,8 @@ class Caller:
             raise attempt_failed(error, address) from error
         self._learn_from(result, address)
         if attempts.effect is Effect.IDENTIFIED and attempts.maybe_applied_at is not None:
-            # The response may be a replay of that earlier attempt.
+            # An earlier attempt may have been applied, in which case this response is that
+            # attempt's stored result. Report the earlier send time.
             sent_at = attempts.maybe_applied_at
         return Answered(result, sent_at)
 
@@ -541,8 +562,8 @@ class Caller:
             return failure_from(error, address, sent=True)
 
     async def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all addresses not in `kept`. Calls on those connections fail
-        over.
+        """Close the connections to all addresses not in `kept`. Calls that were using those
+        connections are retried on another endpoint.
         """
         why = CallFailed(grpc.StatusCode.UNAVAILABLE, "the endpoint was removed", sent=False)
         with self.lock:
@@ -554,15 +575,16 @@ class Caller:
                 await backend.shielded(partial(channel.close, why))
 
     def reconfigure(self) -> None:
-        """Apply the start or end of a test fixture's redirection, and forget the previous
-        cluster.
+        """Switch to or from the in-memory store of a test fixture, and discard all knowledge of the
+        previous cluster.
         """
         config = redirection.redirected(self._own_config)
         if config is self.config or self._closed:
             return
         with self.lock:
             self.config, self.now = config, config.clock
-            # Keep the same addresses, because calls in progress may still report results for them.
+            # Keep the same endpoint addresses, because calls in progress will still look up their
+            # state.
             self._endpoints = Endpoints(self.addresses, backend.QUIET_S)
             self._budget = RetryBudget()
             channels = list(self._channels.values())
@@ -574,7 +596,9 @@ class Caller:
             backend.later([partial(each.close, why) for each in channels], channels)
 
     def leave(self) -> None:
-        """Close the connections before a fork. Calls block until `go_on`, and then reconnect."""
+        """Close the connections before a fork. Calls block until the fork has finished, and then
+        reconnect.
+        """
         self._has_left = backend.leave(self.lock, self._channels, self.nesting)
 
     def go_on(self) -> None:
@@ -588,7 +612,8 @@ class Caller:
 
         Return whether the parent had an open connection during the fork.
         """
-        # A thread of the parent may have held the old lock during the fork.
+        # Create a new lock, because a thread of the parent process may have held the old lock
+        # during the fork.
         self.lock = backend.Lock()
         self._pid, was_connected = os.getpid(), bool(self._channels)
         if self._is_used and self._parents is None:
@@ -604,7 +629,7 @@ class Caller:
             backend.later((self.before_close, self.close), list(self._channels.values()))
 
     async def close(self) -> None:
-        """Close every connection; calls in progress fail, later ones raise ClientClosed."""
+        """Close every connection. Calls in progress fail, and later calls raise ClientClosed."""
         self.prepare_for_fork()
         with self.lock:
             self._closed = True

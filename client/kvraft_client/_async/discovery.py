@@ -20,7 +20,7 @@ _LOG = logging.getLogger("kvraft_client")
 
 
 class Connections(Protocol):
-    """The part of `Caller` that discovery uses."""
+    """The client internals that endpoint discovery needs. Implemented by `Caller`."""
 
     config: ClientConfig
     lock: Any
@@ -40,15 +40,15 @@ class Connections(Protocol):
         """Whether the client was closed."""
 
     async def greet(self, address: str) -> None:
-        """Learn which node is at an endpoint."""
+        """Ask an endpoint for its node name and cluster ID, and remember both."""
 
     async def ask(
         self, address: str, method: Method[Request, Response], request: Request, timeout_s: float
     ) -> Response | Failure:
-        """Send a request to one endpoint, once."""
+        """Send a request to one specific endpoint, without retries."""
 
     async def close_all_but(self, kept: Collection[str]) -> None:
-        """Close the connections to all other addresses."""
+        """Close the connections to all addresses that are not in `kept`."""
 
 
 class Discovery:
@@ -69,13 +69,17 @@ class Discovery:
             self._task = backend.Task(self._run, "kvraft discovery")
 
     def note(self, failure: Failure) -> None:
-        """Poll early if a call's failure suggests a membership change."""
+        """Refresh the member list early if a call's failure suggests that the membership has
+        changed.
+        """
         if policy.is_hint(failure):
             self._due.set()
 
     async def stop(self) -> None:
-        """Stop polling and wait for the task to finish. Inside a nested call, do not wait, because
-        the task may be blocked by the interrupted call.
+        """Stop polling, and wait for the polling task to finish.
+
+        If this method interrupted another call, as from a signal handler, do not wait: the
+        interrupted call may be blocking the polling task.
         """
         self._stopped.set()
         self._due.set()
@@ -95,7 +99,9 @@ class Discovery:
             self._is_running = False
 
     async def _poll_once(self) -> bool:
-        """Poll once. Return False if the client was closed or garbage-collected."""
+        """Refresh the member list once. Return False if the client was closed or
+        garbage-collected.
+        """
         self._due.clear()
         caller = self._caller()
         if caller is None or caller.is_closed:

@@ -1,4 +1,6 @@
-"""A pool of leases that run records share, because the store allows far fewer leases than keys."""
+"""A pool of leases that expire the stored results of idempotent calls. Many results share one
+lease, because the store allows far fewer leases than keys.
+"""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -9,14 +11,17 @@ from kvraft_client.environment import boot_time
 from kvraft_client.errors import KvraftError, LeaseNotFound, Unavailable
 
 SHARED_FROM_S = 3_600.0
-"""Minimum retention time for using a shared lease. Records with a shorter retention get their own
-TTL, which expires more precisely.
+"""A stored result uses a shared lease if it must be kept for at least this many seconds. A result
+that is kept for less time gets its own TTL, which expires more precisely.
 """
 KEYS = 1_000
-"""Maximum number of keys on one shared lease. The store deletes all of them in one step."""
+"""Maximum number of keys on one shared lease. The number is limited because the store deletes all
+of a lease's keys in one step when the lease expires.
+"""
 FILLED_FOR = 0.01
-"""Fraction of its TTL during which a shared lease accepts new keys. The lease is then renewed once.
-If the process dies before that renewal, keys expire early by up to this fraction.
+"""New keys are attached to a shared lease only during this fraction of its TTL. The lease is then
+renewed once, so that every key lasts for the full TTL. If the process dies before that renewal,
+keys expire early by up to this fraction.
 """
 
 
@@ -28,14 +33,16 @@ class _SharedLease:
 
 
 class AsyncLeasePool:
-    """The shared leases of one process: one current lease for each retention time."""
+    """The leases that one process shares among stored results. For each retention period, one lease
+    accepts new keys.
+    """
 
     def __init__(self, kv: AsyncClient) -> None:
         self._kv, self._gate = kv, backend.TimedLock()
         self._current: dict[float, _SharedLease] = {}
 
     async def lease_for(self, keep: float) -> int:
-        """Return the ID of a lease for one more key that should be kept for `keep` seconds."""
+        """Return the ID of a shared lease for a new key that should expire after `keep` seconds."""
         if not await self._gate.acquire(keep):
             raise Unavailable("timed out waiting for a lease for the run record")
         try:
@@ -54,8 +61,8 @@ class AsyncLeasePool:
             self._gate.release()
 
     async def has(self, lease_id: int) -> bool:
-        """Return whether a lease still exists. A missing lease, as after a restore, is dropped from
-        the pool.
+        """Return whether a lease still exists in the store. If the lease is gone, for example after
+        a restore, remove it from the pool.
         """
         try:
             await self._kv.leases.describe(lease_id)

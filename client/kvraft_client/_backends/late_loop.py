@@ -29,14 +29,15 @@ if TYPE_CHECKING:
 
 _LOG = logging.getLogger("kvraft_client")
 POLL_SHARE = 0.1
-"""Interval between checks of the event loop, as a fraction of the shortest TTL. A loop that does
-not run a callback within one interval counts as blocked. Renewals are due after a third of the TTL,
-so about half of the TTL remains at that point.
+"""Interval at which the watchdog thread checks the event loop, as a fraction of the shortest lease
+TTL. The loop is considered blocked if it does not run a callback within one interval. Leases are
+renewed after each third of their TTL, so about half of the TTL is left when a blocked loop is
+detected.
 """
 
 
 class Connections(Protocol):
-    """The part of the async `Caller` that another thread may use."""
+    """The internals of the asyncio client that the watchdog thread may safely use."""
 
     config: ClientConfig
     lock: Any
@@ -44,7 +45,7 @@ class Connections(Protocol):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The endpoints in use."""
+        """The addresses of the endpoints that the client currently uses."""
 
     @property
     def is_closed(self) -> bool:
@@ -52,7 +53,7 @@ class Connections(Protocol):
 
 
 class HeldLease(Protocol):
-    """The part of `AsyncLease` that a renewal needs."""
+    """The interface through which the watchdog thread renews a lease."""
 
     cluster_id: int
 
@@ -81,7 +82,9 @@ class HeldLease(Protocol):
 
 
 class Grant(Protocol):
-    """The part of a granted lock request that its confirmation needs."""
+    """The interface through which the watchdog thread confirms to the store that the client has
+    received a lock.
+    """
 
     policy: Acquisition
     key: bytes
@@ -89,23 +92,26 @@ class Grant(Protocol):
 
 
 class LoopWatchdog:
-    """A watchdog thread that renews leases and confirms lock grants while a client's event loop is
+    """A watchdog thread that keeps a client's leases and locks alive while its event loop is
     blocked.
 
-    The thread maintains only leases and locks that the program has already acquired. A lock granted
-    to a waiting coroutine while the loop is blocked passes to the next waiter, because the
-    coroutine cannot use it.
+    The thread maintains only leases and locks that the program has already acquired. If the store
+    grants a lock to a waiting coroutine while the loop is blocked, the thread lets the lock pass to
+    the next waiter, because the coroutine cannot use the lock.
     """
 
     def __init__(self, caller: Connections) -> None:
         self._caller = caller
         config = caller.config
-        # A custom `network` opens asyncio channels, which a thread cannot use.
+        # Disable the watchdog if the application supplied its own `network` function, because that
+        # function opens asyncio channels, which a thread cannot use.
         self._limit_s = config.max_block_s if config.network is None else 0.0
         self._leases: set[HeldLease] = set()
         self._grants: set[Grant] = set()
         self._shortest_s = ATTACH_S
-        """The shortest TTL of all leases, capped at the deadline for confirming a lock grant."""
+        """The shortest TTL of all leases, or the time that the store allows for confirming a newly
+        granted lock if that is shorter.
+        """
         self._loop: asyncio.AbstractEventLoop
         self._is_watching = False
         self._news = threading.Event()
@@ -120,8 +126,9 @@ class LoopWatchdog:
             self._news.set()
 
     def confirm(self, grant: Grant) -> None:
-        """Confirm a lock grant if the event loop is blocked. Needed for locks on a shared lease,
-        whose renewals do not confirm grants.
+        """Register a newly granted lock, so that the thread confirms it to the store if the event
+        loop is blocked. This is needed only if the application supplied the lease, because renewing
+        such a lease does not confirm the lock.
         """
         self._look_after(self._grants, grant)
 
@@ -140,7 +147,8 @@ class LoopWatchdog:
             thread = threading.Thread(target=self._watch, name="kvraft late loop", daemon=True)
             try:
                 thread.start()
-            # The process cannot start more threads. The next lease will try again.
+            # The process cannot start more threads. The client tries again when the next lease is
+            # granted.
             except RuntimeError as error:
                 _LOG.debug(
                     "could not start the thread that renews leases while the event loop is "
@@ -169,8 +177,8 @@ class LoopWatchdog:
                 self._renew_while_blocked(turned, asked_at)
 
     def _pause_s(self) -> float:
-        """Drop lost leases and confirmed grants, and return the seconds until the next check.
-        Return 0 if the watchdog thread should exit.
+        """Stop tracking leases that are lost and locks that no longer need confirmation. Return the
+        seconds until the next check of the event loop, or 0 if the watchdog thread should exit.
         """
         with self._caller.lock:
             self._leases -= {each for each in self._leases if not each.remaining_s}
@@ -184,8 +192,8 @@ class LoopWatchdog:
             return self._shortest_s * POLL_SHARE
 
     def _renew_while_blocked(self, turned: threading.Event, blocked_at: float) -> None:
-        """Renew leases and confirm grants until the event loop runs again or `max_block` has
-        passed.
+        """Keep leases and locks alive until the event loop runs again, for at most `max_block`
+        seconds.
         """
         from kvraft_client._sync.caller import Caller  # noqa: PLC0415 - rarely needed
 
@@ -209,8 +217,8 @@ class LoopWatchdog:
             pass
 
     def _send(self, own: "ThreadCaller", blocked_at: float) -> None:
-        """Renew every lease that is due or was not renewed since the loop blocked, and confirm
-        pending grants.
+        """Renew each lease that is due for renewal or has not been renewed since the event loop
+        blocked. Also confirm newly granted locks to the store.
 
         A lease that has expired in the store is skipped. The event loop reports that loss to the
         program later.

@@ -1,9 +1,9 @@
 """Detects calls of the sync client that start inside another call on the same thread.
 
-Finalisers and signal handlers can run between any two steps of a thread. If they call the client,
-they must not wait for the call that they interrupted. A nested call therefore gets separate
-connections (`Caller.here`). The same applies to a call made on an I/O thread that other calls
-depend on.
+A `__del__` method or a signal handler can interrupt a thread at any point. If such code calls the
+client, the new call must not wait for the interrupted call, so it gets separate connections
+(`Caller.here`). A call made on one of gRPC's I/O threads also gets separate connections, because
+other calls depend on that thread.
 """
 
 import sys
@@ -13,21 +13,22 @@ from weakref import WeakSet
 
 
 class Nesting(threading.local):
-    """Tracks, per thread, whether the thread is inside a call on one Caller's connections."""
+    """Tracks whether each thread is currently inside a call that uses one client's connections."""
 
-    # Slots are shared by all threads; the other attributes are thread-local.
+    # In a `threading.local`, attributes in `__slots__` are shared by all threads, and all other
+    # attributes are thread-local.
     __slots__ = ("_callers", "servants")
 
     servants: "WeakSet[threading.Thread]"
     """The threads that do gRPC's I/O for these connections."""
     _callers: set[object]
-    """The IDs of the threads that are inside a call, and the streams that await their first
-    message.
+    """The activities that may be using a gRPC thread: the IDs of threads that are inside a call,
+    and the streams that have not received a message yet.
     """
 
     inside = True
-    """Whether this thread is inside a call. True until `__init__` has run, because a finaliser may
-    call the client before then.
+    """Whether this thread is inside a call. The default is True, to be safe if a `__del__` method
+    calls the client before `__init__` has run on this thread.
     """
 
     def __init__(self) -> None:
@@ -36,19 +37,23 @@ class Nesting(threading.local):
             self.servants, self._callers = WeakSet(), set()
         thread = threading.current_thread()
         serves = isinstance(thread, Serving) and thread.serves is self
-        # This may be a new gRPC thread for a pending call, on which `serve` has not been called
-        # yet.
+        # gRPC may have just started this thread for a pending call. Such a thread is not registered
+        # yet, so recognise it by its call stack.
         self.inside = serves or (bool(self._callers) and _is_of_grpc())
         self._is_servant = False
 
     def serve(self) -> None:
-        """Mark the current thread as an I/O thread that calls depend on."""
+        """Mark the current thread as a gRPC I/O thread, so that a client call made on this thread
+        uses separate connections.
+        """
         if not self._is_servant:
             self._is_servant = self.inside = True
             self.servants.add(threading.current_thread())
 
     def expect(self, stream: object) -> None:
-        """Register a stream whose first message may be handled on a new gRPC thread."""
+        """Register a stream that has just started, because gRPC may handle its first message on a
+        thread that is not registered yet.
+        """
         self._callers.add(stream)
 
     def heard(self, stream: object) -> None:
@@ -56,7 +61,9 @@ class Nesting(threading.local):
         self._callers.discard(stream)
 
     def enter(self) -> bool:
-        """Mark the current thread as inside a call, and return the previous state for `leave`."""
+        """Mark the current thread as inside a call. Return the previous state, which the caller
+        must pass to `leave`.
+        """
         before, self.inside = self.inside, True
         if not before:
             self._callers.add(threading.get_ident())
@@ -81,8 +88,8 @@ def _is_of_grpc() -> bool:
 
 
 class Serving(threading.Thread):
-    """An I/O thread of one Caller's connections. A call on those connections must never block this
-    thread.
+    """A thread that does I/O for a client's connections. A call on those connections must never run
+    on this thread, because the call would wait for itself.
     """
 
     def __init__(self, run: Callable[[], None], name: str, serves: Nesting) -> None:

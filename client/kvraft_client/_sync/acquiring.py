@@ -58,16 +58,18 @@ class PendingReleases:
         self._numbers = count()
         self._open: dict[int, backend.Task | None] = {}
         self._awaited: list[backend.Event] = []
-        """One event per caller of `settled`, set when no release is pending. A shared event would
-        be unsafe, because Ctrl-C could leave its internal lock held.
+        """One event for each thread or task that waits for all pending releases to finish. Waiters
+        do not share an event, because Ctrl-C in one waiter could leave the event's internal lock
+        held.
         """
 
     def release(self, key: bytes, *, owns_lease: bool, lease: Lease | None) -> None:
-        """Release a lock within the client's timeout, and keep retrying in the background if that
-        fails.
+        """Release a lock. If the release does not succeed within the client's timeout, keep
+        retrying in the background.
 
-        A lease created for the lock is revoked with the release. If all retries fail, the client
-        also stops renewing a shared `lease`, so that the lock expires.
+        If the lease was created just for this lock, the release also revokes the lease. If the
+        application supplied `lease` and all retries fail, the client stops renewing that lease, so
+        that the lock expires.
         """
         number = self._opened()
         try:
@@ -94,7 +96,8 @@ class PendingReleases:
         number = self._opened()
         task = backend.Task(run, "kvraft-release")
         with self._caller.lock:
-            if number in self._open:  # The background thread may have finished already.
+            # The background release may already have finished and removed its entry.
+            if number in self._open:
                 self._open[number] = task
 
     def _until_done(self, key: bytes, *, owns_lease: bool, lease: Lease | None) -> None:
@@ -157,7 +160,7 @@ class PendingReleases:
 
 
 KEY_BYTES = 16
-"""Length of the random key that identifies a lock request."""
+"""Length in bytes of the random ID by which the store recognises a retried lock request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +179,9 @@ class LockOptions:
 
     @property
     def shared_lease(self) -> Lease | None:
-        """The lease object that the application passed, or None for a lease ID or no lease."""
+        """The lease object that the application supplied for the lock. None if the application
+        supplied only a lease ID, or no lease.
+        """
         return self.lease if isinstance(self.lease, Lease) else None
 
     @property
@@ -211,8 +216,8 @@ class LockAcquirer:
         self.granted: Granted | None = None
         self.taker = backend.LockTaker()
         self.has_block = False
-        """Whether the lock is held by a `with` block, so that only the acquiring thread or task
-        will release it.
+        """Whether the lock was acquired by a `with` block. In that case, only the thread or task
+        that runs the block will release the lock.
         """
         self.own_lease: Lease | None = None
         self.confirmed_at: float | None = None
@@ -234,7 +239,8 @@ class LockAcquirer:
             try:
                 step = self._request_once(owner)
             except AlreadyHeld as error:
-                # The holder may be this client itself, with a release that is still being retried.
+                # The lock may be held by this client's own earlier request, whose release is still
+                # being retried in the background.
                 if has_settled or not releasing:
                     if who := self.taker.stands_still():
                         error.args = (f"{error}; the holder is either this task or {who}",)
@@ -258,11 +264,11 @@ class LockAcquirer:
         return self._caller.cluster_id
 
     def renewed_at(self) -> float | None:
-        """Return the send time of the last acknowledged renewal of the lock's own lease; a renewal
-        also confirms the grant.
+        """Return the send time of the last acknowledged request that showed the store that the
+        lock's owner is alive.
 
-        For a lock on a shared lease, return the time at which the watchdog thread confirmed the
-        grant.
+        If the lease was created for this lock, that request is a lease renewal. Otherwise it is the
+        grant confirmation that a background thread sends while the event loop is blocked.
         """
         return self.confirmed_at if self.own_lease is None else self.own_lease.renewed_at
 
@@ -283,7 +289,8 @@ class LockAcquirer:
         except BaseException as error:
             asked_once = self._sends == 1 and self.policy.phase is Phase.ASKING
             if not (isinstance(error, NotApplied) and asked_once):
-                self.withdraw()  # The request may be queued in the store or still in transit.
+                # Cancel the lock request, which may be queued in the store or still in transit.
+                self.withdraw()
             self._abandon()
             raise
         if step is not Step.HOLD:
@@ -365,8 +372,8 @@ class LockAcquirer:
         return step
 
     def _check_holders(self, tokens: Sequence[int]) -> None:
-        """Raise Deadlock if this blocking call prevents a holder in the same event loop from
-        releasing the lock.
+        """Raise Deadlock if a holder of the lock is a task on the event loop that this call is
+        blocking, because that task could never release the lock.
         """
         for each in tokens:
             holder = self._granted.get((self.cluster_id, each))
@@ -376,11 +383,11 @@ class LockAcquirer:
                 raise Deadlock(f"lock {self._options.label} is held by {who}")
 
     def _adopt(self, lease_id: int, sent_at: float) -> bool:
-        """Start renewing the lock's own lease at the first response, even while the request is
-        queued.
+        """Start renewing the lease that the store created for this lock request, even if the
+        request is still queued.
 
-        Return False if the lease ID has changed. In that case the store was restored or has
-        forgotten the request, and treated the retry as a new request.
+        Return False if the lease ID differs from the ID in an earlier response. In that case the
+        store was restored or has forgotten the request, and treated the retry as a new request.
         """
         if self._options.lease is not None:
             return True
@@ -390,8 +397,8 @@ class LockAcquirer:
         return self.own_lease.id == lease_id
 
     def _follow(self) -> Step:
-        """Wait until the queued request is granted or removed, reconnecting to any node after a
-        failure.
+        """Wait until the store grants the queued lock request or removes it from the queue. If the
+        stream breaks, reconnect to any node.
         """
         attempts: Attempts | None = None
         while True:
@@ -406,12 +413,12 @@ class LockAcquirer:
                 if self._caller.is_closed:
                     raise ClientClosed("the client was closed while waiting for a lock") from failed
                 if failed.failure.code == "DEADLINE_EXCEEDED" and failed.failure.reason is None:
-                    # The client's own wait limit has expired; the server sets no deadline on the
-                    # stream.
+                    # The server sets no deadline on the stream, so this error means that the
+                    # client's own time limit for acquiring the lock has expired.
                     raise self._timeout() from failed
                 if self._heard:
-                    # The stream worked for a while, so this failure starts a new outage with a
-                    # fresh timeout.
+                    # The stream delivered a response before it failed, so treat this failure as a
+                    # new outage and restart the retry timeout.
                     self._heard, attempts = False, None
                     continue
                 backend.sleep(self._caller.after(failed, attempts))
@@ -429,8 +436,8 @@ class LockAcquirer:
             while step is Step.FOLLOW:
                 step = self._take(lock_state_from(self._read(stream)), self._sent_at)
         finally:
-            # Leave the stream open after a grant, because cancelling the stream would withdraw the
-            # grant.
+            # Leave the stream open once the lock is granted, because the server would release the
+            # lock if the client cancelled the stream.
             if step is Step.FOLLOW:
                 stream.cancel()
         return step
@@ -443,8 +450,8 @@ class LockAcquirer:
         self._sends += 1
         self._streams += 1
         is_queued = self.policy.phase is Phase.QUEUED
-        # Unless the request is known to be queued, an earlier attempt may have been granted at any
-        # time since `_asked_at`.
+        # Record the earliest time at which the lock can have been granted. Unless the request is
+        # known to be queued, that is the time at which the request was first sent.
         self._sent_at = self._caller.now() if is_queued else self._asked_at
         self._stream = stream = channel.follow(ACQUIRE, self._request, self._limit_s())
         return stream
@@ -465,8 +472,8 @@ class LockAcquirer:
         return response
 
     def _limit_s(self) -> float | None:
-        """Return the remaining seconds, or None without a limit. Raises LockTimeout if no time
-        remains.
+        """Return the seconds left for acquiring the lock, or None if there is no time limit. Raises
+        LockTimeout if no time remains.
         """
         limit_s = self.policy.limit_s(self._caller.now())
         if limit_s is not None and limit_s <= 0:
@@ -481,10 +488,11 @@ class LockAcquirer:
         return LockTimeout(f"{self._options.label} was not acquired within {limit_s:g} s")
 
     def _is_grant_valid(self) -> bool:
-        """Return whether the grant is still valid, asking the store if in doubt.
+        """Return whether a lock that was just granted is still held, asking the store if necessary.
 
-        The store may have withdrawn a grant that arrived late. A node may also withdraw an
-        unconfirmed grant when the request's stream breaks.
+        The store releases a lock if the client does not confirm the grant in time, which can happen
+        when the response is delayed. A node may also release an unconfirmed lock when the request's
+        stream breaks.
         """
         own = self.own_lease
         lease = self._options.shared_lease if own is None else own
@@ -511,7 +519,7 @@ class LockAcquirer:
         )
 
     def _abandon(self) -> None:
-        """Stop renewing the lock's own lease."""
+        """Stop renewing the lease that was created for this lock request."""
         if self.own_lease is not None:
             self.own_lease.drop()
 

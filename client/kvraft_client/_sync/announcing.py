@@ -81,7 +81,7 @@ class Announcement(ProcessLocal):
             _end(lease)
             raise
         self._put_in_place(lease)
-        # The block exited concurrently, and may not have revoked this lease.
+        # The `with` block exited while this lease was being granted, so revoke the lease here.
         if self._stopping.is_set():
             _end(lease)
         else:
@@ -97,7 +97,6 @@ class Announcement(ProcessLocal):
             self._client.put(self.key, self.value, lease=lease)
 
     def _put_in_place(self, lease: Lease | None) -> Lease | None:
-        """Replace the current lease, and return the previous lease."""
         with self._caller.lock:
             before, self._lease = self._lease, lease
         return before
@@ -131,7 +130,9 @@ class Announcement(ProcessLocal):
 
 
 def _end(lease: Lease) -> None:
-    _ = lease.lost  # Reading `lost` suppresses the warning about an unnoticed loss of the lease.
+    # Reading `lost` marks the lease as monitored, so that leaving its block does not warn about an
+    # unnoticed loss.
+    _ = lease.lost
     lease.__exit__(None, None, None)
 
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from kvraft_client.policy.retry import OTHER_CLUSTER, Failure
 
 REFRESH_S = 3.0
-"""Maximum interval between polls of the member list. Replacing a member takes over a second, so at
-least one of three known members still exists at the next poll.
+"""Maximum interval between polls of the member list. Replacing a member takes more than a second,
+so all three members of a cluster cannot be replaced between two polls.
 """
 PAUSE_MIN_S = 0.25
 """Minimum interval between polls of the member list, even if many calls fail. An election takes
@@ -48,9 +48,10 @@ def is_hint(failure: Failure) -> bool:
 
 
 def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str]:
-    """Return the addresses to probe for their node name.
+    """Return the addresses that the client should contact to learn which node is listening there.
 
-    The configured addresses are probed again as long as any member has no working address.
+    As long as any member has no working address, the result also includes the addresses that the
+    application configured.
     """
     if heard.confirmed is None:
         return [each for each in dict.fromkeys((*given, *heard.hearsay)) if not used.get(each)]
@@ -61,8 +62,8 @@ def to_check(given: Sequence[str], used: Names, heard: MemberReport) -> list[str
 
 
 def to_use(given: Sequence[str], used: Names, heard: MemberReport, checked: Names) -> Names:
-    """Return the endpoints to use from now on, which are never empty. `checked` holds the addresses
-    that have just responded to a probe.
+    """Return the endpoints that the client should use from now on. The result is never empty.
+    `checked` holds the addresses that have just responded to a status request.
     """
     every = {**used, **checked}
     if heard.confirmed is None:
@@ -71,10 +72,11 @@ def to_use(given: Sequence[str], used: Names, heard: MemberReport, checked: Name
 
 
 def _of_members(given: Sequence[str], names: Names, members: Mapping[str, str]) -> Names:
-    """Return the addresses that lead to current members.
+    """Return the addresses at which current members can be reached.
 
-    A configured address is kept even if the member advertises another, because it may belong to a
-    proxy. A member's previous address is kept while its advertised address is unknown.
+    An address that the application configured is kept even if the member advertises a different
+    address, because the configured address may belong to a proxy. If a member's advertised address
+    is unknown, its previous address is kept.
     """
     return {
         address: name

@@ -34,23 +34,25 @@ Identity = SessionIdentity | KeyIdentity
 
 
 REOPENINGS = 3
-"""Maximum number of times that one call replaces an expired session."""
+"""Maximum number of times that one call opens a new session because the previous session has
+expired.
+"""
 KEPT_MAX = 64
-"""Maximum number of old sessions that are kept for their unresolved mutations. The oldest session
-is dropped first.
+"""Maximum number of old sessions that the client keeps because they contain mutations with an
+unknown outcome. The oldest session is dropped first.
 """
 
 ACKS_A_WINDOW = 32
-"""Number of times per sequence window that concurrent calls advance the acknowledged sequence
-number. Acknowledgements are batched because discarding outcomes costs work on every node.
-Sequential calls each acknowledge the previous call.
+"""Each request acknowledges earlier results, so that the store can discard them. Discarding costs
+work on every node, so concurrent calls advance the acknowledgement only this many times per window
+of sequence numbers. Sequential calls always acknowledge the previous call.
 """
 
 
 @dataclass(slots=True)
 class Ticket:
-    """A mutation's request ID, plus the sequence number below which the store may discard
-    outcomes.
+    """A mutation's request ID, plus an acknowledgement: the store may discard the stored results of
+    all sequence numbers below `first_unacked`.
     """
 
     session_id: int
@@ -59,7 +61,7 @@ class Ticket:
 
     @property
     def identity(self) -> SessionIdentity:
-        """The request ID without the acknowledgement."""
+        """The request ID, which consists of the session ID and the sequence number."""
         return SessionIdentity(self.session_id, self.sequence)
 
 
@@ -85,8 +87,8 @@ class SessionWindow:
 
     @property
     def has_room(self) -> bool:
-        """Whether the session can take another mutation. If the oldest open mutation has an unknown
-        outcome, only half of the window is used.
+        """Whether the session's window of sequence numbers has room for another mutation. If the
+        oldest unacknowledged mutation has an unknown outcome, only half of the window is used.
         """
         first = self.first_unacked
         limit = self._window // 2 if first in self._unresolved else self._window
@@ -102,22 +104,26 @@ class SessionWindow:
         return Ticket(self.session_id, sequence, self._told)
 
     def settled(self, sequence: int) -> None:
-        """Record that a mutation's outcome is known, so that the store may discard the outcome."""
+        """Record that the client knows a mutation's outcome, so that the store may discard its
+        stored result.
+        """
         self._open.discard(sequence)
         self._unresolved.discard(sequence)
         while self.first_unacked < self._next and self.first_unacked not in self._open:
             self.first_unacked += 1
 
     def unresolved(self, sequence: int) -> None:
-        """Record that a mutation's outcome is unknown, so that the store keeps the outcome for
-        `kv.outcome`.
+        """Record that a mutation's outcome is unknown. The client does not acknowledge the
+        mutation, so the store keeps its result for `kv.outcome`.
         """
         if sequence in self._open:
             self._unresolved.add(sequence)
 
 
 class Sessions:
-    """The sessions of one client: the current one, and former ones with unresolved mutations."""
+    """The sessions of one client: the current session, and earlier sessions that contain mutations
+    with an unknown outcome.
+    """
 
     def __init__(self, cluster_id: int = 0) -> None:
         self.cluster_id = cluster_id
@@ -134,8 +140,8 @@ class Sessions:
         return self._current.take()
 
     def opened(self, session_id: int, window: int) -> None:
-        """Switch to a new session. The previous session is kept while it has unresolved
-        mutations.
+        """Switch to a new session. The previous session is kept until the outcomes of all its
+        mutations are known.
         """
         if self._current is not None:
             self._kept[self._current.session_id] = self._current
@@ -164,7 +170,9 @@ class Sessions:
             window.unresolved(identity.sequence)
 
     def finished(self) -> list[int]:
-        """Return the IDs of the sessions that have no unresolved mutations and can be closed."""
+        """Return the IDs of the sessions that can be closed, because the outcomes of all their
+        mutations are known.
+        """
         every = [*self._kept.values(), *([] if self._current is None else [self._current])]
         return [each.session_id for each in every if each.is_settled]
 

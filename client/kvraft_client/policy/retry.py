@@ -47,20 +47,26 @@ class Failure:
     message: str
     endpoint: str
     sent: bool
-    """Whether the request may have left this process. False if only the preceding probe failed."""
+    """Whether the request may have been sent. False if the attempt failed earlier, for example
+    during the endpoint's health check.
+    """
     reason: str | None = None
-    """Taken from the store's ErrorInfo. None if the error came from gRPC or the network."""
+    """A field of the error details that the store attaches to its errors. None if the error came
+    from gRPC or the network.
+    """
     outcome: Outcome | None = None
-    """Taken from the store's ErrorInfo. None if the error came from gRPC or the network."""
+    """A field of the error details that the store attaches to its errors. None if the error came
+    from gRPC or the network.
+    """
     leader: str | None = None
     """The leader's name, if the store sent it."""
     retry_after_ms: int | None = None
     limit: str | None = None
     actual: str | None = None
     oldest_revision: int | None = None
-    """With reason COMPACTED: the oldest revision still kept."""
+    """The oldest revision that the store still keeps. Set only if the reason is COMPACTED."""
     replayed: bool = False
-    """Whether the store replayed this error from an earlier request with the same request ID."""
+    """Whether this is the stored error of an earlier request with the same request ID."""
 
     def outcome_of(self, effect: Effect) -> Outcome:
         """Return the outcome of this attempt, for a method with the given effect.
@@ -77,17 +83,24 @@ class Failure:
 
 
 OWN_TRIES = 8
-"""Number of retries per call that bypass the shared retry budget, unless the store is overloaded.
-With backoff they span about a second, which covers an election.
+"""Number of retries per call that are exempt from the client-wide rate limit for retries. With
+backoff, these retries span about a second, which covers a leader election. The exemption does not
+apply if the store is overloaded.
 """
 BURST = 500
-"""Burst size of the retry budget, enough for 64 callers to retry eight times each."""
+"""Number of retries that the client-wide rate limit allows in a burst, enough for 64 callers to
+retry eight times each.
+"""
 PER_SECOND = 200.0
-"""Refill rate of the retry budget. Retries above this rate are delayed, not failed."""
+"""Sustained number of retries per second that one client allows. Further retries are delayed rather
+than rejected.
+"""
 
 
 class RetryBudget:
-    """A token bucket that delays: each retry takes a token, and waits until there is one."""
+    """A token bucket that limits the rate of retries. Each retry takes a token, and waits if no
+    token is available.
+    """
 
     def __init__(self, burst: float = BURST, per_second: float = PER_SECOND) -> None:
         self._burst, self._per_second = burst, per_second
@@ -95,7 +108,9 @@ class RetryBudget:
         self._at: float | None = None
 
     def take(self, now: float) -> float:
-        """Take a token; return the seconds until it is available."""
+        """Reserve a token for a retry, and return the seconds to wait until that token is
+        available.
+        """
         if self._at is not None and now > self._at:
             self._tokens = min(self._burst, self._tokens + (now - self._at) * self._per_second)
         self._at = now if self._at is None else max(self._at, now)
@@ -114,12 +129,14 @@ COOL_DOWN_FIRST_S = 0.2
 COOL_DOWN_MAX_S = 5.0
 """Maximum time for which an unreachable endpoint is skipped. The time doubles with each failure."""
 REASK_S = 0.1
-"""Minimum interval between probes of one endpoint while the leader is unknown."""
+"""While the leader is unknown, the minimum interval between status requests that ask the same
+endpoint for the leader.
+"""
 
 
 @dataclass(slots=True)
 class _EndpointState:
-    """The client's knowledge of one endpoint."""
+    """The node name, cluster ID and recent failures of one endpoint."""
 
     name: str | None = None
     failures: int = 0
@@ -140,20 +157,22 @@ class Endpoints:
     """
 
     def __init__(self, addresses: Sequence[str], quiet_s: float) -> None:
-        """Start with the first address as the preferred endpoint.
+        """Initially prefer the first address.
 
-        An endpoint that has been idle for `quiet_s` seconds is probed before a mutation. The probe
-        costs a round trip, but a dead endpoint then causes a safe failover instead of an unknown
-        outcome.
+        If an endpoint has been idle for `quiet_s` seconds, the client sends it a status request
+        before a mutation. This check costs a round trip. In return, a dead endpoint causes a safe
+        failover instead of a mutation with an unknown outcome.
         """
         if not addresses:
             raise ValueError("at least one endpoint is needed")
         self._known = {address: _EndpointState() for address in addresses}
-        """The state of each endpoint. Includes dropped addresses, because calls to them may still
-        be in progress.
+        """The state of each endpoint. Addresses that are no longer in use stay here, because calls
+        to them may still be in progress.
         """
         self.addresses = tuple(self._known)
-        """The endpoints in use. These are the configured endpoints until discovery calls `use`."""
+        """The endpoints in use. These are the configured endpoints, unless endpoint discovery has
+        replaced them.
+        """
         self._quiet_s = quiet_s
         self._current = addresses[0]
         self._term = 0
@@ -173,11 +192,11 @@ class Endpoints:
         return {address: self._known[address].name for address in self.addresses}
 
     def use(self, names: Mapping[str, str | None]) -> None:
-        """Replace the endpoints in use. An endpoint with a name has responded as a node of this
-        cluster.
+        """Replace the endpoints in use. `names` maps each address to the node of this cluster that
+        responded there, or to None.
 
-        The state of dropped endpoints is reset, so that another cluster reusing their addresses is
-        not mistaken for a restore of this cluster.
+        The state of removed endpoints is reset. Otherwise, another cluster that reuses their
+        addresses could be mistaken for a restored copy of this cluster.
         """
         for address in self._known.keys() - names.keys():
             self._known[address] = _EndpointState()
@@ -190,11 +209,11 @@ class Endpoints:
             self._current = self.addresses[0]
 
     def patience(self, jitter: float) -> float:
-        """Return a factor by which to extend the connection timeout. `jitter` is a random number in
-        [0, 1).
+        """Return a factor between 1 and 2 by which to extend the timeout of the client's first
+        connection. `jitter` is a random number in [0, 1).
 
-        A node is slow when a thousand clients start together. Random timeouts keep those clients
-        from all failing over at the same moment.
+        A node responds slowly when a thousand clients start together. Random timeouts keep those
+        clients from all failing over at the same moment.
         """
         is_new = all(each.name is None for each in self._known.values())
         return 1 + jitter if is_new else 1.0
@@ -228,7 +247,7 @@ class Endpoints:
         return 1 if address == self._leads_at else 2
 
     def wants_probe(self, address: str, now: float, *, ready: bool, mutation: bool) -> bool:
-        """Whether to probe the endpoint before sending the request."""
+        """Whether to check the endpoint with a status request before sending the actual request."""
         known = self._known[address]
         if not ready or known.name is None:
             return True
@@ -237,7 +256,9 @@ class Endpoints:
         return self.leader is None and now - known.asked_at > REASK_S
 
     def probing(self, address: str, now: float) -> None:
-        """Record that a probe was sent, so that concurrent calls do not send another probe."""
+        """Record that a status request was sent to an endpoint, so that concurrent calls do not
+        send another.
+        """
         self._known[address].asked_at = now
 
     def answered(self, address: str, node: str, term: int, now: float) -> None:
@@ -264,9 +285,9 @@ class Endpoints:
     def is_of(self, address: str, cluster_id: int) -> bool:
         """Record an endpoint's cluster ID, and return whether the client may use the endpoint.
 
-        An endpoint of a different cluster is normally a configuration mistake. The client switches
-        clusters only if more endpoints have moved to the new cluster than remain in the old
-        cluster, which indicates a restore or a recreation.
+        An endpoint of a different cluster is normally a configuration mistake, and is not used.
+        However, if more of the client's endpoints have changed to the new cluster ID than still
+        report the old ID, the cluster was restored or recreated. The client then adopts the new ID.
         """
         known = self._known[address]
         if cluster_id == 0 or known.cluster_id == cluster_id == self.cluster_id:
@@ -287,7 +308,8 @@ class Endpoints:
         self.cluster_id = cluster_id
         for each in every:
             each.has_left = False
-        self._term, self.leader = 0, None  # Terms restart in the new cluster.
+        # Raft terms start again in the new cluster, so forget the old term and leader.
+        self._term, self.leader = 0, None
         return True
 
     def strangers(self) -> str:
@@ -308,9 +330,11 @@ class Endpoints:
             self._known[address].cluster_id = other._known[address].cluster_id  # noqa: SLF001 - same class
 
     def leader_is(self, name: str | None, term: int, endpoint: str = "") -> None:
-        """Record the leader from a node's status, unless the status has an outdated term.
+        """Record the leader that a node reported in its status, unless the status is from an older
+        term.
 
-        If the leader's name matches no known endpoint, its advertised `endpoint` is tried first.
+        If no known endpoint has the leader's name, the client first tries the address that the
+        leader advertises, `endpoint`.
         """
         if term >= self._term and name is not None:
             self.leader, self._leads_at = name, endpoint
@@ -327,8 +351,9 @@ class Endpoints:
     def failed(self, address: str, now: float, jitter: float) -> None:
         """Skip an endpoint for a while, because it was unreachable or timed out.
 
-        `jitter` is a random number in [0, 1), so that clients do not all return at once. All calls
-        that fail on one broken connection count as one failure.
+        `jitter` is a random number in [0, 1) that varies the delay, so that clients do not all
+        retry the endpoint at once. All calls that fail on one broken connection count as one
+        failure.
         """
         known = self._known[address]
         if now >= known.avoid_until:
@@ -341,9 +366,9 @@ class Endpoints:
 
 
 # -- Whether to retry, and when
-#
-# Back-off with full jitter (Brooker 2015, "Exponential Backoff And Jitter", AWS Architecture Blog):
-# the wait is uniform in [0, bound], and the bound doubles.
+# Retries use exponential backoff with full jitter (Brooker 2015, "Exponential Backoff And Jitter",
+# AWS Architecture Blog). Each delay is chosen uniformly between 0 and a bound, and the bound
+# doubles after each delay.
 
 
 @dataclass(frozen=True, slots=True)
@@ -357,28 +382,30 @@ class RetrySettings:
     quickly.
     """
     probe_s: float = 1.0
-    """Timeout for connecting to an endpoint and receiving its response to a probe."""
+    """Timeout for connecting to an endpoint and receiving its response to a status request."""
     attempt_s: float = 1.5
     """Timeout of one retryable attempt. Even a node without a quorum responds within 1.1 s, so
     waiting much longer is useless.
     """
     reserve_s: float = 0.1
-    """Minimum remaining time for retrying a rejected mutation, capped at a tenth of the call's
-    timeout. A later retry would risk replacing a definite rejection with an unknown outcome.
+    """A rejected mutation is retried only if at least this much of the call's timeout remains, or a
+    tenth of the timeout if that is less. A later retry would probably time out, which would turn a
+    definite rejection into an unknown outcome.
     """
     rounds_free: int = 16
     rounds_per_s: float = 10.0
-    """A call may back off `rounds_free` times, plus this many times per second of its timeout.
-    Without a cap, full jitter could let an unlucky caller retry hundreds of times per second.
+    """Limits the number of backoffs of one call to `rounds_free` plus this number for each second
+    of the call's timeout. Without a limit, a series of very short random delays could cause
+    hundreds of retries per second.
     """
     awaits_settings: bool = False
     """Whether to keep retrying when all endpoints fail TLS verification. This lets a watch survive
     until an expired certificate is replaced.
     """
     resend_s: float = 300.0
-    """Seconds after the first attempt during which a request ID may be resent. This is half the
-    time for which the store remembers an idempotency key; a much later retry could be applied
-    twice.
+    """Seconds after the first attempt during which a mutation may be retried with the same request
+    ID. This is half the time for which the store remembers an idempotency key. After the store has
+    forgotten the key, a retry could apply the mutation twice.
     """
 
     def attempt_limit(self, effect: Effect, left_s: float) -> float:
@@ -405,8 +432,8 @@ _RETRYABLE = frozenset(
         OLDER_NODE,
     }
 )
-"""The failure reasons that a retry may resolve. FUTURE is excluded, because the node has already
-checked the revision with the leader.
+"""The failure reasons that a retry may resolve. A read of a future revision (FUTURE) is not
+retried, because the node has already checked the latest revision with the leader.
 """
 _RETRYABLE_CODES = frozenset(
     {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN", "ABORTED", "DATA_LOSS"}
@@ -437,12 +464,12 @@ _SETTLED = frozenset(
         "TOO_MANY_GUARDS",
     }
 )
-"""Rejections that apply to every attempt with the same request ID. Any other rejection applies to
-only one attempt, and leaves the outcome of earlier attempts unknown.
+"""Rejection reasons that prove that no attempt with the same request ID was applied. Any other
+rejection concerns only the latest attempt, so an earlier attempt may still have been applied.
 """
 _ROUNDS_SILENT = 9
-"""Number of backoffs, about one second in total, to wait for an unresponsive member that may be
-starting.
+"""Number of retries with backoff when a member does not respond and may still be starting. The
+retries take about one second in total.
 """
 _MISFITS = (
     "CERTIFICATE_VERIFY_FAILED",
@@ -456,8 +483,9 @@ for only about a second, in case certificates are being replaced.
 _REFUSED = "Connection refused"
 """The phrase in a gRPC error when nothing is listening at an endpoint."""
 _ROUNDS_NO_SPACE = 2
-"""Number of backoffs after NO_SPACE. A leader with a full disk soon transfers leadership, but a
-full store stays full until data is deleted.
+"""Number of retries with backoff after a NO_SPACE error. A few retries help if the leader's disk is
+full, because the leader soon transfers leadership. More retries would not help if the store has
+reached its size limit.
 """
 _ROUNDS: dict[str | None, int] = {
     "MEMBER_SILENT": _ROUNDS_SILENT,
@@ -473,8 +501,8 @@ def may_retry(failure: Failure, effect: Effect) -> bool:
     if not failure.sent:
         return True
     if failure.reason is not None:
-        # The store sets `retry_after_ms` if waiting can help. For example, waiting does not help a
-        # full store.
+        # The store sets `retry_after_ms` only on errors that may go away by themselves, and not,
+        # for example, when the store is full.
         return failure.reason in _RETRYABLE or failure.retry_after_ms is not None
     return failure.code in _RETRYABLE_CODES
 
@@ -491,8 +519,8 @@ class Attempts:
         *,
         shared: RetryBudget | None = None,
     ) -> None:
-        """Start a call with the deadline `now + timeout_s`. The `shared` budget rate-limits its
-        retries.
+        """Start a call with the deadline `now + timeout_s`. `shared` is the rate limit for retries
+        that all calls of the client share.
         """
         self.effect = effect
         self._is_mutation = effect in (Effect.MUTATION, Effect.IDENTIFIED)
@@ -544,9 +572,10 @@ class Attempts:
         return chosen
 
     def probe_limit(self, now: float, patience: float = 1.0) -> float:
-        """Return the timeout for probing an endpoint.
+        """Return the timeout of the status request that checks an endpoint.
 
-        The factor `patience` extends the timeout, up to half of the call's remaining time.
+        The usual timeout is multiplied by `patience`, but is not extended beyond half of the call's
+        remaining time.
         """
         left_s, usual_s = max(0.0, self.deadline - now), self._settings.probe_s
         return min(left_s, max(usual_s, min(left_s / 2, usual_s * patience)))
@@ -621,7 +650,8 @@ class Attempts:
         if failure.sent:
             return failure
         self._unreached.pop(failure.endpoint, None)
-        # Reinsert the endpoint, so that the latest failure is last in the dict.
+        # The endpoint was removed from the dict above, so that the most recent failure is always
+        # the last item.
         self._unreached[failure.endpoint] = failure
         telling = [each for each in self._unreached.values() if _REFUSED not in each.message]
         return telling[-1] if telling else failure

@@ -60,7 +60,9 @@ _TARGETS = {
 }
 
 _NOT_OF_KEYS = ("count", "fence")
-"""Targets that take a prefix or a lock name, and therefore never default to the request's key."""
+"""The comparison targets whose argument is a prefix or a lock name. Unlike other targets, they need
+an explicit argument instead of defaulting to the request's key.
+"""
 
 
 class TextError(InvalidRequest):
@@ -80,7 +82,8 @@ class TextError(InvalidRequest):
 def parse_condition(
     text: str, key: bytes | None = None, *, values: Values | None = None, strict: bool = False
 ) -> Condition:
-    """Parse a condition. A target without a key refers to `key`, and `:name` refers to `values`.
+    """Parse a condition. A comparison that names no key applies to `key`, and `:name` placeholders
+    are filled from `values`.
 
     Raises TextError, which shows the position of the mistake. With `strict`, warnings become
     errors.
@@ -90,7 +93,7 @@ def parse_condition(
 
 
 def parse_action(text: str, *, values: Values | None = None, strict: bool = False) -> Action:
-    """Parse an action. `:name` refers to `values`.
+    """Parse an update action. `:name` placeholders are filled from `values`.
 
     Raises TextError, which shows the position of the mistake. With `strict`, warnings become
     errors.
@@ -158,8 +161,9 @@ message.
 
 
 def _instead(text: str, position: int) -> str:
-    """Return a suggestion for the invalid word or operator at `position`, or "". The parser may
-    already have consumed the start of an operator.
+    """Suggest a replacement for the invalid word or operator at `position`, or return "". The
+    preceding characters are also checked, because the parser may have accepted the start of an
+    operator.
     """
     found = _WORD_OR_SIGN.match(text, position)
     signs = [text[max(0, position - read) : position + 1] for read in range(3)]
@@ -227,7 +231,8 @@ class _Reading:
         key, pointer = self._place(tree.children[1], tree, names_other=word in _NOT_OF_KEYS)
         operands = tuple(self._scalar(each) for each in literals)
         if operator is Operator.BETWEEN and conditions.is_above(*operands):
-            # Keyword literals such as `true` have no position in the parse tree.
+            # Literals such as `true` have no position in the parse tree, so report the position of
+            # the whole clause for them.
             first = literals[0] if literals[0].children else tree
             self._warn("this range is never true: the lower bound must come first", first)
         has_pointer = self._has_pointer(tree.children[1])
@@ -361,7 +366,8 @@ class _Reading:
                 for name, given in members
             }
         if tree.data == "named" and plain_bytes(given := self._given(tree.children[0])) is None:
-            return given  # A JSON parameter may also be a list or a dictionary.
+            # The value of a placeholder in a JSON action may also be a list or a dictionary.
+            return given
         given = self._scalar(tree)
         return self._text_of(given, tree) if isinstance(given, bytes) else given
 

@@ -6,7 +6,7 @@ import json
 import re
 
 _WRITTEN = {"n": b"\n", "r": b"\r", "t": b"\t", '"': b'"', "\\": b"\\"}
-"""The named escapes that `quote` writes, which every release can read."""
+"""The backslash escapes that this module writes. Every kvraft release can parse these escapes."""
 _NAMES = {value: name for name, value in _WRITTEN.items()}
 _NAMED = {**_WRITTEN, "/": b"/", "b": b"\b", "f": b"\f"}
 _DIGITS = {"x": "two", "u": "four"}
@@ -39,7 +39,9 @@ def unquote(token: str) -> bytes:
 
 
 def _bytes_of(part: re.Match[str]) -> bytes:
-    if part["plain"]:  # Python represents undecodable bytes of an argument as surrogates
+    # Python represents undecodable bytes in command-line arguments as surrogates, so convert the
+    # surrogates back to bytes.
+    if part["plain"]:
         return part["plain"].encode(errors="surrogateescape")
     if part["byte"]:
         return bytes.fromhex(part["byte"])
