@@ -130,7 +130,9 @@ def json_set(pointer: str, value: Any) -> Action:
             value, default=plain_json, allow_nan=False, ensure_ascii=False, separators=(",", ":")
         )
     except ValueError as error:
-        raise InvalidRequest(f"not a JSON value: {error}") from error
+        raise InvalidRequest(
+            f"the value passed to json_set is not a JSON value: {error}"
+        ) from error
     return Action(Kind.JSON_SET, text, as_pointer(pointer))
 
 
@@ -173,5 +175,5 @@ def int64(given: object) -> int:
     if plain is None:
         raise TypeError(f"the action's operand must be an int, not {type(given).__name__}")
     if not INT64_MIN <= plain <= INT64_MAX:
-        raise InvalidRequest(f"{shown(plain)} does not fit int64")
+        raise InvalidRequest(f"the action's operand, {shown(plain)}, does not fit int64")
     return plain

@@ -82,7 +82,8 @@ class Condition:
 
     def __bool__(self) -> bool:
         raise TypeError(
-            "combine conditions with &, | and ~ (Python's and, or, not do not work here)"
+            "Python's `and`, `or` and `not` do not work on conditions: combine conditions with &, "
+            "| and ~"
         )
 
 
@@ -426,7 +427,9 @@ def _value(given: object) -> bytes:
     suggests the right condition.
     """
     if given is None:
-        raise TypeError("a value is never None: for an absent key write ~exists(key)")
+        raise TypeError(
+            "a stored value is never None: to test for an absent key, write ~exists(key)"
+        )
     if plain_number(given) is not None:
         raise TypeError(
             "value(key) must be compared with bytes or str: for integers write number(key)"
@@ -439,7 +442,7 @@ def _integer(given: object) -> int:
     if plain is None:
         raise TypeError(f"expected an int in this condition, not {type(given).__name__}")
     if not INT64_MIN <= plain <= INT64_MAX:
-        raise InvalidRequest(f"{shown(plain)} does not fit int64")
+        raise InvalidRequest(f"the condition's operand, {shown(plain)}, does not fit int64")
     return plain
 
 

@@ -271,7 +271,10 @@ class SnapshotFile:
     def commit(self) -> SnapshotInfo:
         """Verify the length, fsync the file, and rename it. Blocks on disk I/O."""
         if self._written == 0 or (self._total and self._written != self._total):
-            raise Unavailable(f"the snapshot ended after {self._written} of {self._total} bytes")
+            raise Unavailable(
+                f"the backup is incomplete: only {self._written} of {self._total} bytes were "
+                "received"
+            )
         with self._naming_the_file():
             self._file.flush()
             os.fsync(self._file.fileno())

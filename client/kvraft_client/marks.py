@@ -158,8 +158,9 @@ class Digests(NamedTuple):
         accepted = "", recorded.fingerprint, recorded.final_fingerprint
         if recorded.fingerprint and self.fingerprint not in accepted:
             raise KeyReused(
-                f"{marker!r}: the key was used with another object or secret that has the same "
-                "text, or the object has changed since. Use the object's ID as the key"
+                f"{marker!r}: the key was used with another object or secret that converts to the "
+                "same text, or the object has changed since the first call. Use the object's ID "
+                "as the idempotency key"
             )
         has_equal_arguments = self.arguments and self.arguments == recorded.arguments
         if self.request != recorded.request and not has_equal_arguments:

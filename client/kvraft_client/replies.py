@@ -328,7 +328,10 @@ def condition_failed(unmet: Unmet, key: bytes) -> ConditionFailed:
     """Create the ConditionFailed error, whose message names the first false clause of the
     condition.
     """
-    text = f"the condition of the request on {key!r} is false: clause {unmet.clause}"
+    text = (
+        f"the request on {key!r} was not applied, because clause {unmet.clause} of its condition "
+        "is false"
+    )
     if unmet.mismatched:
         text += f"; type mismatch in clauses {list(unmet.mismatched)}"
     if unmet.entries:

@@ -50,7 +50,8 @@ class AsyncAnnouncement(ProcessLocal):
     async def __aenter__(self) -> Self:
         if self._is_entered:
             raise InvalidRequest(
-                f"the announcement of {self.key!r} was already used: create a new announcement"
+                f"the announcement object for {self.key!r} was already used: call kv.announce() "
+                "again"
             )
         self._is_entered = True
         await self._announce()

@@ -44,7 +44,10 @@ class AsyncLeasePool:
     async def lease_for(self, keep: float) -> int:
         """Return the ID of a shared lease for a new key that should expire after `keep` seconds."""
         if not await self._gate.acquire(keep):
-            raise Unavailable("timed out waiting for a lease for the run record")
+            raise Unavailable(
+                "cannot store the call's result: timed out waiting for the lease that expires the "
+                "result"
+            )
         try:
             full = self._current.get(keep)
             if full is not None and full.left > 0 and boot_time() < full.until:

@@ -51,7 +51,8 @@ class Announcement(ProcessLocal):
     def __enter__(self) -> Self:
         if self._is_entered:
             raise InvalidRequest(
-                f"the announcement of {self.key!r} was already used: create a new announcement"
+                f"the announcement object for {self.key!r} was already used: call kv.announce() "
+                "again"
             )
         self._is_entered = True
         self._announce()

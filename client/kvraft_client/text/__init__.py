@@ -21,7 +21,10 @@ try:
     from lark import Lark, Token, UnexpectedCharacters, UnexpectedInput
     from lark.exceptions import UnexpectedEOF
 except ImportError as error:  # pragma: no cover - lark is an optional dependency
-    raise ImportError("the text form needs a parser: pip install 'kvraft[text]'") from error
+    raise ImportError(
+        "parsing conditions and actions from text needs an optional dependency: pip install "
+        "'kvraft[text]'"
+    ) from error
 
 Node = Any
 """A lark tree or token. The grammar determines its type and its number of children."""
@@ -205,7 +208,11 @@ class _Reading:
 
     def condition(self, tree: Node, depth: int = 0) -> Condition:  # noqa: PLR0911 - one per rule
         if depth > MAX_NESTING:
-            self._fail(f"and, or and not are nested more than {MAX_NESTING} levels deep", tree)
+            self._fail(
+                f"the operators `and`, `or` and `not` are nested more than {MAX_NESTING} levels "
+                "deep",
+                tree,
+            )
         parts = tree.children
         match tree.data:
             case "all":
@@ -238,10 +245,14 @@ class _Reading:
         has_pointer = self._has_pointer(tree.children[1])
         if word != "value":
             if has_pointer:
-                self._fail(f"only value and exists take a JSON pointer, not {word}", tree)
+                self._fail(
+                    f"`{word}` cannot be used with a JSON pointer: only `value` and `exists` "
+                    "accept one",
+                    tree,
+                )
             self._demand(int, operands, literals, f"{word} must be compared with integers")
             if word == "fence" and operator not in (Operator.EQ, Operator.NE):
-                self._fail("fence can be compared only with = or !=", tree)
+                self._fail("`fence` supports only the operators = and !=", tree)
             if conditions.asks_for_zero(_TARGETS[word], operator, operands):
                 warn(f"{conditions.NO_ZERO}exists, or not exists")
             return Clause(key, _TARGETS[word], operator, operands)

@@ -123,7 +123,7 @@ def test_an_observer_sees_each_leader(store):
 def test_a_key_written_by_another_program_is_no_leader(store):
     with Client(store.endpoints) as kv:
         kv.put(SCHEDULER, "7")
-        with pytest.raises(InvalidRequest, match="not written by an election"):
+        with pytest.raises(InvalidRequest, match="does not contain a valid leader record"):
             kv.election("scheduler").leader()
 
 

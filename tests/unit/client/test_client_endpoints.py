@@ -53,5 +53,7 @@ def test_an_invalid_host_is_refused_before_name_resolution(given):
 
 @pytest.mark.parametrize("given", [("localhost", 4379), b"a:1"])
 def test_an_endpoint_of_another_type_is_named(given):
-    with pytest.raises(TypeError, match="an endpoint must be a str, 'HOST:PORT', not int"):
+    with pytest.raises(
+        TypeError, match="an endpoint must be a str of the form 'HOST:PORT', not int"
+    ):
         parse_endpoints(given)

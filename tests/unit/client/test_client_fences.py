@@ -198,10 +198,10 @@ def test_a_token_condition_has_a_text_form(text):
     ("text", "problem"),
     [
         ("fence = 1", "needs an argument"),
-        ('fence("a") < 1', "only with = or !="),
-        ('fence("a") in (1, 2)', "only with = or !="),
+        ('fence("a") < 1', "only the operators = and !="),
+        ('fence("a") in (1, 2)', "only the operators = and !="),
         ('fence("a") = "x"', "compared with integers"),
-        ('fence("a")./b = 1', "only value and exists take a JSON pointer"),
+        ('fence("a")./b = 1', "`fence` cannot be used with a JSON pointer"),
     ],
 )
 def test_mistakes_in_the_text_of_a_token_condition_are_named(text, problem):

@@ -31,8 +31,8 @@ def test_an_invariant_is_sent_completely_and_read_back(start, connect):
 @pytest.mark.parametrize(
     ("given", "text"),
     [
-        ({"minimum": 0}, "a key or prefix="),
-        ({"key": "k", "prefix": "p", "minimum": 0}, "a key or prefix="),
+        ({"minimum": 0}, "either a key or a prefix"),
+        ({"key": "k", "prefix": "p", "minimum": 0}, "either a key or a prefix"),
         ({"key": "k"}, "pass minimum="),
     ],
 )

@@ -36,7 +36,7 @@ def test_guards(start):
         kv.unguard("billing/")
         assert [each.prefix for each in kv.guards()] == [b"seats/"]
         for bad in ({}, {"lock": "a", "per_key": True}):
-            with pytest.raises(InvalidRequest, match="lock= or per_key"):
+            with pytest.raises(InvalidRequest, match="one of lock= and per_key"):
                 kv.guard("p", **bad)
 
 

@@ -87,7 +87,7 @@ def test_waiters_are_served_in_order(start):
 def test_several_locks_are_acquired_together(store):
     with Client(store.endpoints) as kv, kv.lock(["b", b"a"]) as lock:
         assert lock.fences == ((b"a", 1), (b"b", 2))
-        with pytest.raises(InvalidRequest, match="2 fences"):
+        with pytest.raises(InvalidRequest, match="2 names, each with its own fencing token"):
             _ = lock.token
 
 

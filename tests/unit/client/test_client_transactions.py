@@ -156,7 +156,7 @@ def test_a_block_with_too_many_reads_is_refused():
     for number in range(257):
         read.keys[b"%d" % number] = None
 
-    with pytest.raises(InvalidRequest, match="read 257 keys and prefixes, at most 256"):
+    with pytest.raises(InvalidRequest, match=r"read 257 keys and prefixes, .* at most 256"):
         read.condition()
 
 

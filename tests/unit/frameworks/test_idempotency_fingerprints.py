@@ -154,7 +154,7 @@ OBJECTS = {
 @pytest.mark.parametrize("make", OBJECTS.values(), ids=OBJECTS)
 def test_another_object_with_the_same_text_is_refused(charge, kv, make):
     assert [charge(make(1)), charge(make(1))] == [1, 1]
-    with pytest.raises(KeyReused, match="another object or secret that has the same text"):
+    with pytest.raises(KeyReused, match="another object or secret that converts to the same text"):
         charge(make(2))
     (entry,) = kv.list("kvraft/once/")
     assert entry.key.decode() == f"kvraft/once/charge/{make(1)}"
