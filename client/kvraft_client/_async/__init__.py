@@ -1,4 +1,1 @@
-"""The source of both clients.
-
-`scripts/generate_sync_client.py` generates the `_sync` package from the `_async` package.
-"""
+"""The source of both clients; `scripts/generate_sync_client.py` writes `_sync` from it."""
