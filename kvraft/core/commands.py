@@ -611,7 +611,7 @@ def _read_version(reader: Reader) -> int:
     version = UINT16.read(reader)
     if version > NEWEST_VERSION:
         raise UnknownCommandError(
-            f"the cluster uses version {version}; this node knows up to {NEWEST_VERSION}"
+            f"the cluster uses version {version}, but this node supports at most {NEWEST_VERSION}"
         )
     return version
 
@@ -788,7 +788,7 @@ def encode_known(command: Command) -> tuple[bytes, Command]:
         frame = _FRAME.pack(kind, _SINCE.get(kind, FIRST_VERSION), 0, len(head) + len(body))
         return b"".join((frame, head, body)), command
     except (struct_error, UnicodeEncodeError) as error:
-        raise CodecError(f"{type(command).__name__} does not fit its encoding: {error}") from error
+        raise CodecError(f"cannot encode the {type(command).__name__} command: {error}") from error
 
 
 def decode_command(data: bytes) -> Command:
@@ -805,8 +805,8 @@ def read_command(reader: Reader) -> Command:
     if known is None or version > NEWEST_VERSION or flags:
         needed = max(version, NEWEST_VERSION + 1)
         raise UnknownCommandError(
-            f"command type {kind} version {version} flags {flags:#04x} needs command version"
-            f" {needed}; this node knows up to {NEWEST_VERSION}"
+            f"cannot decode a command (type {kind}, version {version}, flags {flags:#04x}): it"
+            f" needs version {needed}, but this node supports at most {NEWEST_VERSION}"
         )
     if version != _SINCE.get(kind, FIRST_VERSION):
         raise CodecError(f"command type {kind} has version {version}, which was never released")
@@ -862,8 +862,8 @@ def decode_entry(data: bytes) -> Entry:
     version, flags, stamp_ms, count = reader.unpack(_HEADER)
     if version > ENTRY_VERSION or flags > _STAMPED | _REBINDS:
         raise UnknownCommandError(
-            f"entry version {version} flags {flags:#04x} needs entry version"
-            f" {max(version, ENTRY_VERSION + 1)}; this node knows up to {ENTRY_VERSION}"
+            f"cannot decode a log entry (version {version}, flags {flags:#04x}): it needs version"
+            f" {max(version, ENTRY_VERSION + 1)}, but this node supports at most {ENTRY_VERSION}"
         )
     if version < ENTRY_VERSION:
         raise CodecError(
@@ -871,9 +871,9 @@ def decode_entry(data: bytes) -> Entry:
             " with the kvraft that wrote it, then start a new cluster with --restore"
         )
     if stamp_ms and not flags & _STAMPED:
-        raise CodecError(f"entry: timestamp {stamp_ms} is set without its flag")
+        raise CodecError(f"corrupt log entry: it has timestamp {stamp_ms} but no timestamp flag")
     commands = tuple([read_command(reader) for _ in range(count)])
     reader.finish()
     if rebinds(commands) is not bool(flags & _REBINDS):
-        raise CodecError(f"entry: flags {flags:#04x} do not match the entry's membership commands")
+        raise CodecError(f"corrupt log entry: its flags {flags:#04x} do not match its commands")
     return Entry(stamp_ms if flags & _STAMPED else None, commands)

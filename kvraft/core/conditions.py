@@ -178,7 +178,7 @@ _CLAUSE = layout(
 
 def encode_condition(condition: Condition | None, depth: int = ENCODED_DEPTH) -> bytes:
     if depth < 0:
-        raise CodecError(f"a condition of more than {ENCODED_DEPTH} levels does not fit")
+        raise CodecError(f"cannot encode a condition nested over {ENCODED_DEPTH} levels deep")
     match condition:
         case None:
             return U8.pack(_NO_CONDITION)

@@ -154,7 +154,7 @@ def unpack_outcome(revision: int, packed: bytes) -> StoredOutcome:
     size = REQUEST_HASH_BYTES
     request_hash, status = packed[:size], packed[size : size + 1]
     if status not in {_DONE, _OMITTED}:
-        raise CodecError(f"outcome: begins with {packed[: size + 1]!r}")
+        raise CodecError(f"corrupt stored result: it begins with {packed[: size + 1]!r}")
     result = decode_result(packed[size + 1 :])
     return StoredOutcome(request_hash, revision, restored(result), status == _OMITTED)
 

@@ -136,12 +136,12 @@ class Reader:
         """Raise CodecError if unread bytes remain."""
         left = self.end - self.offset
         if left:
-            raise CodecError(f"{self.subject}: {left} unexpected bytes after the end")
+            raise CodecError(f"{self.subject}: found {left} unexpected bytes after the end")
 
     def short(self, size: int) -> CodecError:
         """Return the error for a read of `size` bytes past the end of the data."""
         left = self.end - self.offset
-        return CodecError(f"{self.subject}: cut off, {size} bytes expected, {left} left")
+        return CodecError(f"{self.subject}: data is cut off ({size} bytes expected, {left} left)")
 
 
 def sized(length: Struct, data: bytes) -> bytes:

@@ -529,7 +529,7 @@ def encode_result(result: Result) -> bytes:
     try:
         return head + encode(result)
     except (struct_error, UnicodeEncodeError) as error:
-        raise CodecError(f"{type(result).__name__} does not fit its encoding: {error}") from error
+        raise CodecError(f"cannot encode the result {type(result).__name__}: {error}") from error
 
 
 def decode_result(data: bytes) -> Result:

@@ -85,7 +85,7 @@ class LoadedLeases:
     def load(self, lease_id: int, ttl_ms: int, deadline_ms: int, implicit: int) -> None:
         if lease_id <= self._last or ttl_ms <= 0 or deadline_ms < 0 or implicit > 1:
             raise CodecError(
-                f"state: lease {lease_id} is invalid or out of order (after {self._last})"
+                f"corrupt snapshot: lease {lease_id} is invalid or misplaced after {self._last}"
             )
         self._last = lease_id
         if implicit:
@@ -99,12 +99,14 @@ class LoadedLeases:
             self.leases.add(lease_id, *implicit, key)
             return
         if self.leases.get(lease_id) is None or self.leases.is_implicit(lease_id):
-            raise CodecError(f"state: key {key!r} refers to unknown lease {lease_id}")
+            raise CodecError(f"corrupt snapshot: key {key!r} refers to unknown lease {lease_id}")
         self.leases.attach(lease_id, key)
 
     def finish(self) -> None:
         if self._waiting:
-            raise CodecError(f"state: implicit lease {min(self._waiting)} has no key")
+            raise CodecError(
+                f"corrupt snapshot: the key of TTL lease {min(self._waiting)} is missing"
+            )
 
 
 class LoadedDeduplication:
@@ -118,18 +120,20 @@ class LoadedDeduplication:
     def load_session(self, session_id: int, first_unacked: int, used_ms: int) -> None:
         known = self._last_session < session_id < self._counters.next_session_id
         if not (known and first_unacked > 0 and 0 <= used_ms <= self._counters.cluster_time_ms):
-            raise CodecError(f"state: session {session_id} is invalid or out of order")
+            raise CodecError(f"corrupt snapshot: session {session_id} is invalid or out of order")
         self._last_session = session_id
         self.deduplication.sessions.add(session_id, first_unacked, used_ms)
 
     def load_sequence(self, session_id: int, sequence: int, revision: int, packed: bytes) -> None:
         if not (0 < session_id < self._counters.next_session_id and sequence > 0):
             raise CodecError(
-                f"state: invalid result for sequence {sequence} of session {session_id}"
+                f"corrupt snapshot: invalid result for sequence {sequence} of session {session_id}"
             )
         number = sequence_number(session_id, sequence)
         if number <= self._last_number:
-            raise CodecError(f"state: sequence {sequence} of session {session_id} is out of order")
+            raise CodecError(
+                f"corrupt snapshot: sequence {sequence} of session {session_id} is out of order"
+            )
         self._last_number = number
         self._check(revision, packed)
         outcomes = self.deduplication.outcomes
@@ -142,16 +146,22 @@ class LoadedDeduplication:
 
     def load_key(self, completed_ms: int, revision: int, key: bytes, packed: bytes) -> None:
         if not self._last_ms <= completed_ms <= self._counters.cluster_time_ms:
-            raise CodecError(f"state: the result stored at {completed_ms} ms is out of order")
+            raise CodecError(
+                f"corrupt snapshot: the result stored at {completed_ms} ms is out of order"
+            )
         self._last_ms = completed_ms
         if not key or self.deduplication.outcomes.of_key(key) is not None:
-            raise CodecError(f"state: idempotency key {key!r} is empty or has two results")
+            raise CodecError(
+                f"corrupt snapshot: idempotency key {key!r} is empty or has two results"
+            )
         self._check(revision, packed)
         self.deduplication.outcomes.add_key(key, completed_ms, revision, packed)
 
     def _check(self, revision: int, packed: bytes) -> None:
         if not 0 <= revision <= self._counters.revision:
-            raise CodecError(f"state: a stored result has the invalid revision {revision}")
+            raise CodecError(
+                f"corrupt snapshot: a stored result has the invalid revision {revision}"
+            )
         unpack_outcome(revision, packed)
 
 
@@ -177,7 +187,7 @@ class LoadedHistory:
         self, revision: int, time_ms: int, cause: int, key: bytes, before: Record | None
     ) -> None:
         if cause not in _CAUSES:
-            raise CodecError(f"state: an event has the unknown cause {cause}")
+            raise CodecError(f"corrupt snapshot: an event has the unknown cause {cause}")
         self._check_time(revision, time_ms)
         live = self._keyspace.get(key)
         latest = self._latest.get(key)
@@ -189,7 +199,9 @@ class LoadedHistory:
             fits = revision > last and _leads_to(last, replaced, before)
             self._count(last, replaced, live, -1)
         if not fits:
-            raise CodecError(f"state: inconsistent event for {key!r} at revision {revision}")
+            raise CodecError(
+                f"corrupt snapshot: inconsistent event for {key!r} at revision {revision}"
+            )
         self._count(revision, before, live, 1)
         event = Event(key, live, before, Cause(cause))
         self._latest[key] = self.history.load(revision, time_ms, event, latest)
@@ -198,8 +210,8 @@ class LoadedHistory:
         """Raise CodecError if the events are inconsistent with the current keys."""
         if self._open or self._reached != self._recent:
             raise CodecError(
-                f"state: the history does not match {self._open} keys, and is missing for "
-                f"{self._recent - self._reached} keys"
+                f"corrupt snapshot: {self._open} keys differ from their last history event, and "
+                f"{self._recent - self._reached} recently modified keys have no matching event"
             )
 
     def _count(self, revision: int, before: Record | None, live: Record | None, by: int) -> None:
@@ -213,7 +225,7 @@ class LoadedHistory:
         same = revision == last_revision and time_ms == last_ms and len(self.history)
         later = last_revision < revision <= self._counters.revision
         if not same and not (later and last_ms <= time_ms <= self._counters.cluster_time_ms):
-            raise CodecError(f"state: the event at revision {revision} is out of order")
+            raise CodecError(f"corrupt snapshot: the event at revision {revision} is out of order")
         self._last = (revision, time_ms)
 
 
@@ -242,31 +254,37 @@ class LoadedLockRequests:
 
     def load(self, request_id: int, record: LockRequest) -> None:
         if not self._last_request < request_id < self._counters.next_place_id:
-            raise CodecError(f"state: lock request {request_id} has an invalid or unsorted ID")
+            raise CodecError(
+                f"corrupt snapshot: lock request {request_id} has an invalid or unsorted ID"
+            )
         self._last_request = request_id
         known = self.lock_requests.id_of(record.key) is not None
         if known or not (record.key and _is_asked_well(record) and self._is_timed_well(record)):
-            raise CodecError(f"state: lock request {request_id} is invalid or duplicated")
+            raise CodecError(
+                f"corrupt snapshot: lock request {request_id} is invalid or duplicated"
+            )
         self._check_lease(request_id, record)
         for number, name in enumerate(record.names):
             lock = self.lock_requests.locks.get(name)
             twice = self.lock_requests.request_of(record.owner, name) is not None
             if twice or (lock is not None and not _follows(lock, record, number)):
                 raise CodecError(
-                    f"state: lock request {request_id} conflicts with others on {name!r}"
+                    f"corrupt snapshot: request {request_id} conflicts with others on lock {name!r}"
                 )
         self.lock_requests.add(request_id, record)
 
     def load_ended(self, record: EndedRecord) -> None:
         forget_ms, request_id, key, ending = record
         if (forget_ms, request_id) <= self._last_ended or forget_ms < 0:
-            raise CodecError(f"state: finished lock request {request_id} is out of order")
+            raise CodecError(
+                f"corrupt snapshot: finished lock request {request_id} is out of order"
+            )
         self._last_ended = (forget_ms, request_id)
         free = self.lock_requests.table.get(request_id) is None
         handed_out = 0 < request_id < self._counters.next_place_id
         known = self.lock_requests.id_of(key) is not None or self.ended.get(key) is not None
         if ending not in _ENDINGS or known or not (key and free and handed_out):
-            raise CodecError(f"state: finished lock request {request_id} is invalid")
+            raise CodecError(f"corrupt snapshot: finished lock request {request_id} is invalid")
         self.ended.add(*record)
 
     def _is_timed_well(self, record: LockRequest) -> bool:
@@ -284,9 +302,11 @@ class LoadedLockRequests:
     def _check_lease(self, request_id: int, record: LockRequest) -> None:
         leases, lease_id = self._leases, record.lease_id
         if leases.get(lease_id) is None or leases.is_implicit(lease_id):
-            raise CodecError(f"state: lock request {request_id} refers to unknown lease {lease_id}")
+            raise CodecError(
+                f"corrupt snapshot: lock request {request_id} refers to unknown lease {lease_id}"
+            )
         if record.own_lease and self.lock_requests.own_request(lease_id) is not None:
-            raise CodecError(f"state: two lock requests own lease {lease_id}")
+            raise CodecError(f"corrupt snapshot: two lock requests claim to own lease {lease_id}")
 
 
 def _is_asked_well(record: LockRequest) -> bool:
@@ -346,23 +366,27 @@ class StateLoader:
         if len(self._pending) < self._wanted:
             return
         if self._loaded is not None:
-            raise CodecError(f"state: {len(self._pending)} unexpected bytes after the end")
+            raise CodecError(
+                f"corrupt snapshot: {len(self._pending)} unexpected bytes after the end"
+            )
         self._data = bytes(self._pending)
         self._offset = 0
         try:
             self._wanted = next(self._parser)
         except StopIteration:
             if self._loaded is None:
-                raise CodecError("state: loading has already failed") from None
+                raise CodecError("cannot load the snapshot after an earlier error") from None
             self._wanted = 1
         del self._pending[: self._offset]
         if self._loaded is not None and self._pending:
-            raise CodecError(f"state: {len(self._pending)} unexpected bytes after the end")
+            raise CodecError(
+                f"corrupt snapshot: {len(self._pending)} unexpected bytes after the end"
+            )
 
     def finish(self) -> StateMachine:
         """Return the loaded state machine. Raises CodecError if the input is incomplete."""
         if self._loaded is None:
-            raise CodecError("state: cut off before its end")
+            raise CodecError("corrupt snapshot: the data is cut off before its end")
         return self._loaded
 
     def _take(self, size: int) -> Generator[int, None, bytes]:
@@ -375,7 +399,9 @@ class StateLoader:
     def _parse(self) -> Generator[int, None, None]:
         magic = yield from self._take(len(MAGIC))
         if magic != MAGIC:
-            raise CodecError(f"state: begins with {magic!r}, not with {MAGIC!r}")
+            raise CodecError(
+                f"corrupt snapshot: the data begins with {magic!r}, not with {MAGIC!r}"
+            )
         counters = _counters((yield from self._section(Section.COUNTERS)))
         cluster_id, version, cluster_name = _cluster((yield from self._section(Section.CLUSTER)))
         members, configuration = _members((yield from self._section(Section.MEMBERS)))
@@ -412,11 +438,13 @@ class StateLoader:
         known = (VERSIONS[expected], *_OTHER_VERSIONS.get(expected, ()))
         if kind != expected or version not in known:
             raise CodecError(
-                f"state: found section {kind} version {version}, expected section "
+                f"corrupt snapshot: found section {kind} version {version}, expected section "
                 f"{expected.value} ({expected.name}) version {VERSIONS[expected]}"
             )
         if size > _HEAD_BYTES:
-            raise CodecError(f"state: the head of {expected.name} has {size} bytes")
+            raise CodecError(
+                f"corrupt snapshot: section {expected.name} has an oversized header ({size} bytes)"
+            )
         head = yield from self._take(size)
         return Reader(head, expected.name)
 
@@ -425,7 +453,9 @@ class StateLoader:
         count = head.number(layout)
         head.finish()
         if count < 0:
-            raise CodecError(f"state: {count} items in {expected.name}")
+            raise CodecError(
+                f"corrupt snapshot: section {expected.name} claims to have {count} items"
+            )
         return range(count)
 
     def _leases(self, counters: Counters) -> Generator[int, None, LoadedLeases]:
@@ -444,13 +474,15 @@ class StateLoader:
             sizes = yield from self._take(KEY.size)
             key_size, value_size, created, modified, version, lease_id = KEY.unpack(sizes)
             if value_size > ENCODED_VALUE_BYTES:
-                raise CodecError(f"state: a value of {value_size} bytes is too large")
+                raise CodecError(f"corrupt snapshot: a value of {value_size} bytes is too large")
             both = yield from self._take(key_size + value_size)
             key = both[:key_size]
             if last is not None and key <= last:
-                raise CodecError(f"state: key {key!r} is out of order (after {last!r})")
+                raise CodecError(f"corrupt snapshot: key {key!r} is out of order (after {last!r})")
             if not (0 < created <= modified <= counters.revision and version > 0):
-                raise CodecError(f"state: key {key!r} has impossible revisions")
+                raise CodecError(
+                    f"corrupt snapshot: key {key!r} has an invalid revision or version"
+                )
             if lease_id:
                 leases.attach(lease_id, key)
             if created == modified:
@@ -482,9 +514,13 @@ class StateLoader:
         for _ in (yield from self._count(Section.INVARIANTS, U32)):
             row = INVARIANT.read((yield from self._item("invariant")))
             if rows and (row.key, row.is_prefix) <= (rows[-1].key, rows[-1].is_prefix):
-                raise CodecError(f"state: the invariant of {row.key!r} is out of order")
+                raise CodecError(
+                    f"corrupt snapshot: the invariant on key {row.key!r} is out of order"
+                )
             if row.is_removal:
-                raise CodecError(f"state: the invariant of {row.key!r} has no constraint")
+                raise CodecError(
+                    f"corrupt snapshot: the invariant on key {row.key!r} has no constraint"
+                )
             rows.append(row)
         return rows
 
@@ -500,7 +536,9 @@ class StateLoader:
                 created, modified, version, lease_id = BEFORE.unpack(raw)
                 possible = 0 < created <= modified < revision and version > 0 and lease_id >= 0
                 if size < 0 or not possible:
-                    raise CodecError(f"state: an event at {revision} replaced an impossible record")
+                    raise CodecError(
+                        f"corrupt snapshot: invalid old value in the history at revision {revision}"
+                    )
                 both = yield from self._bounded(key_size + size)
                 key = both[:key_size]
                 before = (both[key_size:], created, modified, version, lease_id)
@@ -527,9 +565,13 @@ class StateLoader:
             guard = GUARD.read(reader)
             reader.finish()
             if guards and guard.prefix <= guards[-1].prefix:
-                raise CodecError(f"state: the guard of {guard.prefix!r} is out of order")
+                raise CodecError(
+                    f"corrupt snapshot: the guard on prefix {guard.prefix!r} is out of order"
+                )
             if guard.per_key == (guard.lock is not None) or guard.lock == b"":
-                raise CodecError(f"state: the guard of {guard.prefix!r} must name exactly one lock")
+                raise CodecError(
+                    f"corrupt snapshot: guard on prefix {guard.prefix!r} must name exactly one lock"
+                )
             guards.append(guard)
         return guards
 
@@ -539,7 +581,7 @@ class StateLoader:
 
     def _bounded(self, size: int) -> Generator[int, None, bytes]:
         if not 0 <= size <= ENCODED_VALUE_BYTES:
-            raise CodecError(f"state: an item of {size} bytes is too large")
+            raise CodecError(f"corrupt snapshot: an item of {size} bytes is too large")
         return (yield from self._take(size))
 
 
@@ -547,7 +589,7 @@ def revision_of(head: bytes) -> int:
     """Read the revision from the first bytes of an encoded state, or raise CodecError."""
     reader = Reader(head, "state")
     if reader.take(len(MAGIC)) != MAGIC or reader.unpack(SECTION_HEADER)[0] != Section.COUNTERS:
-        raise CodecError(f"state: begins with {head[:32]!r}")
+        raise CodecError(f"corrupt snapshot: the data begins with unexpected bytes {head[:32]!r}")
     return Counters(*reader.unpack(COUNTERS)).revision
 
 
@@ -565,7 +607,7 @@ def _counters(head: Reader) -> Counters:
     head.finish()
     positive = counters[1:2] + counters[3:]  # all counters except the applied index and the time
     if min(counters) < 0 or 0 in positive or counters.compacted_revision > counters.revision:
-        raise CodecError(f"state: impossible counters {counters}")
+        raise CodecError(f"corrupt snapshot: the counters are out of range: {counters}")
     return counters
 
 
@@ -577,7 +619,8 @@ def _cluster(head: Reader) -> tuple[int, int, str]:
     cluster_id, version = head.unpack(CLUSTER)
     if not FIRST_VERSION < version <= NEWEST_VERSION:
         raise UnknownCommandError(
-            f"state: cluster version {version}; this node knows {FIRST_VERSION} to {NEWEST_VERSION}"
+            f"the snapshot has cluster version {version}, but this node supports only versions "
+            f"{FIRST_VERSION} to {NEWEST_VERSION}"
         )
     name = "" if head.offset == head.end else TEXT_8.read(head)
     head.finish()
@@ -590,9 +633,11 @@ def _members(head: Reader) -> tuple[dict[str, Member], Configure | None]:
     head.finish()
     names = [member.name for member in members]
     if names != sorted(set(names)):
-        raise CodecError(f"state: the members are not in order: {names}")
+        raise CodecError(f"corrupt snapshot: the members are not in order: {names}")
     if configuration is not None and [peer.name for peer in configuration.peers] != names:
-        raise CodecError(f"state: the configuration does not list the members, {names}")
+        raise CodecError(
+            f"corrupt snapshot: the Raft configuration differs from the members {names}"
+        )
     return dict(zip(names, members, strict=True)), configuration
 
 
@@ -604,5 +649,5 @@ def _limits(head: Reader) -> ApplyLimits:
         values.append(limits.state_bytes)
     head.finish()
     if min(values) <= 0:
-        raise CodecError(f"state: impossible limits {limits}")
+        raise CodecError(f"corrupt snapshot: every limit must be positive, got {limits}")
     return limits

@@ -73,7 +73,7 @@ def too_large(field: str, actual: int, limit: int) -> Refused | None:
     """Return an error if a size in bytes exceeds its limit."""
     if actual <= limit:
         return None
-    message = f"{field}: at most {limit} bytes, got {actual}"
+    message = f"{field}: must be at most {limit} bytes, got {actual}"
     return Malformed(Reason.TOO_LARGE, message, limit, actual)
 
 
@@ -81,14 +81,15 @@ def too_many(what: str, actual: int, limit: int) -> Refused | None:
     """Return an error if a count exceeds its limit. The caller may have stopped counting early."""
     if actual <= limit:
         return None
-    return Malformed(Reason.INVALID, f"at most {limit} {what}, got {actual} or more", limit, actual)
+    message = f"at most {limit} {what} are allowed, got {actual} or more"
+    return Malformed(Reason.INVALID, message, limit, actual)
 
 
 def not_within(field: str, actual: int, limit: int, unit: str = "") -> Refused | None:
     """Return an error unless 1 <= actual <= limit."""
     if 0 < actual <= limit:
         return None
-    message = f"{field}: 1 to {limit}{unit}, got {actual}"
+    message = f"{field}: must be 1 to {limit}{unit}, got {actual}"
     return Malformed(Reason.INVALID, message, limit, actual)
 
 
@@ -97,19 +98,19 @@ def below(least: int, field: str, actual: int | None) -> Refused | None:
     if actual is None or least <= actual <= INT64_MAX:
         return None
     allowed = f"{least} or more" if actual < least else f"at most {INT64_MAX}"
-    return invalid(f"{field}: {allowed}, got {actual}")
+    return invalid(f"{field}: must be {allowed}, got {actual}")
 
 
 def not_int64(field: str, number: int | None) -> Refused | None:
     if number is None or INT64_MIN <= number <= INT64_MAX:
         return None
-    return invalid(f"{field}: an int64, got {number}")
+    return invalid(f"{field}: must be an int64, got {number}")
 
 
 def name_refusal(field: str, name: bytes, limit: int) -> Refused | None:
     """Return an error unless a key or lock name has 1 to `limit` bytes."""
     if not name:
-        return invalid(f"{field}: 1 to {limit} bytes, got 0")
+        return invalid(f"{field}: must be 1 to {limit} bytes, got 0")
     return too_large(field, len(name), limit)
 
 
@@ -128,7 +129,7 @@ def range_refusal(start: bytes, end: bytes | None, limits: RequestLimits) -> Ref
 def lease_id_refusal(lease_id: int | None, limits: RequestLimits) -> Refused | None:
     if lease_id is None or 0 < lease_id <= limits.lease_id_max:
         return None
-    return invalid(f"lease_id: 1 to {limits.lease_id_max}, got {lease_id}")
+    return invalid(f"lease_id: must be 1 to {limits.lease_id_max}, got {lease_id}")
 
 
 def shown(key: bytes) -> str:
@@ -168,12 +169,14 @@ class ConditionCheck:
                     return refused
                 continue
             parts = (part.part,) if isinstance(part, Not) else part.parts
-            refused = too_many("levels of all, any, not", depth + 1, self._limits.condition_depth)
+            refused = too_many(
+                "levels of nested conditions", depth + 1, self._limits.condition_depth
+            )
             if refused is not None:
                 return refused
             if not parts:
                 kind = "all" if isinstance(part, All) else "any"
-                return invalid(f"{kind} must hold at least one part, got none")
+                return invalid(f"the {kind!r} group must contain at least one condition")
             pending.extend((below, depth + 1) for below in reversed(parts))
         return None
 
@@ -248,7 +251,7 @@ def _clause_subject(clause: Clause, limits: RequestLimits) -> Refused | None:
     if refused is not None or not clause.pointer:
         return refused
     if clause.target not in (Target.JSON, Target.EXISTS):
-        return invalid(f"the target {clause.target.name} takes no JSON pointer")
+        return invalid(f"a comparison of {clause.target.name} does not accept a JSON pointer")
     return pointer_refusal(clause.pointer, limits)
 
 
@@ -293,16 +296,16 @@ def _shape(clause: Clause) -> Refused | None:
     for operand in operands:
         operators, field = fitting.get(type(operand)), _FIELDS[type(operand)]
         if operators is None or operator not in operators:
-            given = f"{operator.name} with the operand {field}"
-            takes = f"it takes {', '.join(_FIELDS[each] for each in fitting)}"
+            given = f"{operator.name} with an operand of type {field}"
+            takes = f"the allowed types are {', '.join(_FIELDS[each] for each in fitting)}"
             if operators is not None:
-                takes = f"{field} takes {', '.join(each.name for each in sorted(operators))}"
+                takes = f"that type allows {', '.join(each.name for each in sorted(operators))}"
             return invalid(f"the target {target.name} cannot be compared by {given}: {takes}")
     if operator is Operator.BETWEEN:
         if len(operands) != 2:
             return invalid(f"BETWEEN takes 2 operands, not {len(operands)}")
         if len({isinstance(operand, str) for operand in operands}) > 1:
-            return invalid("BETWEEN takes operands of one type")
+            return invalid("the two operands of BETWEEN must have the same type")
     elif operator is Operator.IN:
         if not operands:
             return invalid("IN takes at least one operand")
@@ -365,7 +368,7 @@ def fences_refusal(fences: tuple[Fence, ...], limits: RequestLimits) -> Refused 
     for index, lock in enumerate(locks):
         first = locks.index(lock)
         if first != index:
-            return invalid(f"fences[{index}]: lock {shown(lock)} is already in fences[{first}]")
+            return invalid(f"fences[{index}]: lock {shown(lock)} duplicates fences[{first}]")
     return None
 
 
@@ -420,7 +423,7 @@ def _carrier(command: Acquire, limits: RequestLimits) -> Refused | None:
     lease_id, ttl_ms = command.lease_id, command.ttl_ms
     if (lease_id is None) == (ttl_ms is None):
         given = "none" if lease_id is None else "both"
-        return invalid(f"carrier: one of lease_id, ttl_ms must be set, got {given}")
+        return invalid(f"a lock request must set either lease_id or ttl_ms, got {given}")
     return lease_id_refusal(lease_id, limits) or not_int64("ttl_ms", ttl_ms)
 
 
@@ -436,7 +439,7 @@ def _release(command: Release, limits: RequestLimits) -> Refused | None:
     if fence is not None and key is None:
         return fence_refusal("fence", fence, limits)
     given = "none" if key is None else "both"
-    return invalid(f"acquisition: one of key, fence must be set, got {given}")
+    return invalid(f"a lock release must set either key or fence, got {given}")
 
 
 def fence_refusal(field: str, fence: Fence, limits: RequestLimits) -> Refused | None:
@@ -449,7 +452,7 @@ def _guard(command: GuardPrefix, limits: RequestLimits) -> Refused | None:
     if refused is not None or command.lock is None:
         return refused
     if command.per_key:
-        return invalid("guard: one of lock, per_key may be set, got both")
+        return invalid("a prefix guard cannot set both lock and per_key")
     return name_refusal("guard.lock", command.lock, limits.lock_name_bytes)
 
 
@@ -498,20 +501,20 @@ def _operand(action: Action, limits: RequestLimits) -> Refused | None:
     operand = action.operand
     if type(operand) not in _OPERANDS[action.kind]:
         expected = " or ".join(kind.__name__ for kind in _OPERANDS[action.kind])
-        return invalid(f"the operand is of type {type(operand).__name__}, not {expected}")
+        return invalid(f"the operand must be of type {expected}, not {type(operand).__name__}")
     refused = operand_refusal(operand, limits)
     if refused is not None or action.kind is not ActionKind.JSON_SET:
         return refused
     assert isinstance(operand, bytes), action
     if parse(operand) is Unreadable.NOT_JSON:
-        return invalid(f"the operand is not valid JSON, or is nested deeper than {JSON_DEPTH}")
+        return invalid(f"the operand is not valid JSON, or has over {JSON_DEPTH} nesting levels")
     return None
 
 
 def _pointer(action: Action, limits: RequestLimits) -> Refused | None:
     if action.kind in _WITH_POINTER:
         if action.kind is ActionKind.JSON_REMOVE and not action.pointer:
-            return invalid("the empty pointer selects the whole value: use DELETE to remove it")
+            return invalid("cannot remove the empty JSON pointer: use the DELETE action instead")
         return pointer_refusal(action.pointer, limits)
     return invalid("only JSON actions take a JSON pointer") if action.pointer else None
 
@@ -726,7 +729,7 @@ def _writes(txn: Txn, before: _Writes, location: str = "") -> Refused | None:
                 continue
             key = path.add(operation)
             if key is not None:
-                return invalid(f"{at}: the key {shown(key)} is written twice")
+                return invalid(f"{at}: the key {shown(key)} is written twice in one transaction")
         branches.append(path)
     for path in branches:
         before.join(path)
@@ -807,7 +810,7 @@ def _request(request: Request, limits: RequestLimits) -> Refused | None:
     mutation, condition, identity = request.mutation, request.condition, request.identity
     fences = request.fences
     if condition is None and identity is None and not fences:
-        return invalid("a Request needs a condition, an identity or fences")
+        return invalid("a Request command must have a condition, a request ID or fencing tokens")
     if condition is not None and isinstance(mutation, _UNCONDITIONAL):
         return invalid(f"{type(mutation).__name__} cannot be combined with a request condition")
     others = 0
@@ -838,7 +841,7 @@ def _identity(identity: RequestId, limits: RequestLimits) -> Refused | None:
         below(1, "identity.session.session_id", session_id)
         or below(1, "identity.session.sequence", sequence)
         or below(1, "identity.session.first_unacked", first)
-        or invalid(f"identity.session.first_unacked: at most sequence ({sequence}), got {first}")
+        or invalid(f"first_unacked ({first}) must not exceed the sequence number ({sequence})")
     )
 
 
@@ -857,12 +860,12 @@ def _invariant(command: SetInvariant, limits: RequestLimits) -> Refused | None:
 def _bootstrap(command: Bootstrap) -> Refused | None:
     names = [member.name for member in command.members]
     if not 0 < command.cluster_id <= INT64_MAX:
-        return invalid(f"cluster_id is {command.cluster_id}, it must be a positive int64")
+        return invalid(f"cluster_id must be a positive int64, got {command.cluster_id}")
     if not names or len(set(names)) != len(names) or len(names) > _NAME_BYTES:
         return invalid(f"the member list must have 1 to 255 distinct names: {names}")
     bounds = (getattr(command.limits, name) for name in OF_ALL_VERSIONS)
     if any(not 0 < bound <= INT64_MAX for bound in bounds):
-        return invalid(f"a limit is not a positive int64: {command.limits}")
+        return invalid(f"every limit must be a positive int64, got {command.limits}")
     return next(filter(None, map(_member, command.members)), None)
 
 
@@ -895,7 +898,7 @@ def _name(text: str) -> Refused | None:
     """Reject a name or address that cannot be encoded in a log entry."""
     name = text.encode(errors="surrogatepass")
     if not 0 < len(name) <= _NAME_BYTES or name.decode(errors="replace") != text:
-        return invalid(f"the name {text!r} is not 1 to {_NAME_BYTES} bytes of UTF-8")
+        return invalid(f"the name {text!r} must be 1 to {_NAME_BYTES} bytes of UTF-8")
     return None
 
 
@@ -904,5 +907,5 @@ def _member(member: Member) -> Refused | None:
     if refused is not None:
         return refused
     if not 0 < member.command_version <= _VERSION_MAX:
-        return invalid(f"command_version is {member.command_version}, not 1 to {_VERSION_MAX}")
+        return invalid(f"command_version must be 1 to {_VERSION_MAX}, got {member.command_version}")
     return not_int64("disk_id", member.disk_id)

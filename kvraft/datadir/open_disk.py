@@ -206,7 +206,7 @@ def resume(path: str) -> str:
         metadata = directory.facts.metadata
         if not metadata.stopped:
             name = directory.identity.node_name
-            raise WrongDirectory(f"{path}: {name} has not stopped to protect its data")
+            raise WrongDirectory(f"{path}: there is nothing to resume, as {name} did not halt")
         directory.facts.save(dataclasses.replace(metadata, stopped=""))
         return metadata.stopped
 
@@ -372,7 +372,7 @@ def read_backup(disk: Disk, path: str) -> tuple[SnapshotFile, StateMachine]:
     head = disk.read(path, 0, max(map(len, COMPRESSED)))
     for start, program in COMPRESSED.items():
         if head.startswith(start):
-            raise StorageError(f"{path} is compressed by {program}", "unpack it first")
+            raise StorageError(f"{path} is compressed with {program}", "unpack it first")
     try:
         backup = verify_backup(disk, path)
         return backup, load_state(backup)

@@ -249,7 +249,9 @@ def _refuse_a_folder_beside(disk: Disk, path: str, names: Sequence[str]) -> None
             if other and disk.exists(f"{other}/{_IDENTITY}"):
                 owner = _read(disk, other).node_name
         if owner is not None:
-            raise WrongDirectory(f"{path}: the data of {owner} is in {other}", "check --data-dir")
+            raise WrongDirectory(
+                f"{path}: the data of node {owner} is in {other}", "check --data-dir"
+            )
 
 
 def _encoded(identity: DirectoryIdentity) -> bytes:

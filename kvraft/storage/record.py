@@ -115,7 +115,7 @@ def read_file(disk: Disk, path: str, *, kind: int) -> bytes:
     data = disk.read(path)
     frame = decode(memoryview(data), 0, 0)
     if frame is None or frame.end != len(data) or frame.kind != kind:
-        raise DamagedFile(path, 0, f"its {len(data)} bytes fail their checksum")
+        raise DamagedFile(path, 0, f"checksum mismatch in a file of {len(data)} bytes")
     if frame.version != 1:
         raise DamagedFile(
             path,

@@ -107,7 +107,7 @@ def _check_torn(segment: Segment, path: str, data: memoryview, salt: int) -> Non
                 path,
                 segment.end,
                 f"log record {missing} is corrupt, and the record at offset {offset} proves that "
-                "it was durable",
+                "it was durable, so this is not a torn write",
             )
 
 

@@ -93,7 +93,9 @@ class SnapshotEncoder:
 
     def __init__(self, index: int, term: int, meta: bytes) -> None:
         if len(meta) > META_BYTES:
-            raise ValueError(f"snapshot meta of {len(meta)} bytes, the limit is {META_BYTES}")
+            raise ValueError(
+                f"snapshot metadata of {len(meta)} bytes exceeds the limit {META_BYTES}"
+            )
         self._index, self._term, self._meta = index, term, meta
         self._pending = bytearray()
         self._blocks = 0
@@ -165,11 +167,11 @@ def _described(disk: Reader, path: str) -> SnapshotFile:
     at = size - _FOOTER_BYTES
     footer = disk.read(path, max(at, 0), _FOOTER_BYTES)
     if at < 0 or not _has_checksum(footer):
-        raise DamagedSnapshot(path, max(at, 0), "its footer fails its checksum, or is cut off")
+        raise DamagedSnapshot(path, max(at, 0), "the footer is corrupt or cut off")
     _, state_bytes, digest = _FOOTER.unpack_from(footer)
     found = SnapshotFile(disk, path, index, term, meta, state_bytes, digest)
     if found.file_bytes != size:
-        raise DamagedSnapshot(path, size, f"it should have {found.file_bytes} bytes, not {size}")
+        raise DamagedSnapshot(path, size, f"the file has {size} bytes, not {found.file_bytes}")
     return found
 
 
@@ -187,7 +189,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
             "use the version of kvraft that wrote it",
         )
     if not _has_checksum(head[: end + _CHECKSUM.size]):
-        raise DamagedSnapshot(path, 0, "its header fails its checksum")
+        raise DamagedSnapshot(path, 0, "the snapshot header fails its checksum")
     return index, term, head[_HEADER.size : end]
 
 

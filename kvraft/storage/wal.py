@@ -108,7 +108,7 @@ class WriteAheadLog:
             raise ValueError(f"the kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
         if len(payload) > MAX_RECORD_BYTES:
             raise ValueError(
-                f"log record of {len(payload)} bytes, the limit is {MAX_RECORD_BYTES} bytes"
+                f"a log record of {len(payload)} bytes exceeds the limit of {MAX_RECORD_BYTES}"
             )
         planned = self._planned_bytes + FRAME_BYTES + len(payload)
         if not self._plans_segment or planned > self._segment_bytes:

@@ -74,7 +74,7 @@ def test_a_compressed_backup_is_not_called_damaged(kvraft, backup, program, comp
 
     assert refused.exit_code == 1
     assert refused.stderr == (
-        f"kvraft: error: {backup} is compressed by {program}; unpack it first\n"
+        f"kvraft: error: {backup} is compressed with {program}; unpack it first\n"
     )
 
 
@@ -87,7 +87,7 @@ def test_a_compressed_backup_is_not_called_damaged(kvraft, backup, program, comp
         (lambda data: b"", "is not a kvraft snapshot"),
         (lambda data: b"\xef\xbb\xbf" + data, "is not a kvraft snapshot"),
         (lambda data: file_of(b"of another program"), "is not a valid kvraft state"),
-        (lambda data: data[:4] + b"\x09" + data[5:], "its header fails its checksum"),
+        (lambda data: data[:4] + b"\x09" + data[5:], "header fails its checksum"),
         (lambda data: data[:4] + b"\x09" + bytes(40), "use the version of kvraft that wrote it"),
     ],
 )

@@ -126,23 +126,23 @@ def test_changes_of_members_can_be_read_from_an_entry():
 @pytest.mark.parametrize(
     ("offset", "byte", "needed"),
     [
-        (0, 42, f"type 42 version 2 flags 0x00 needs command version {NEWEST_VERSION + 1}"),
-        (1, 9, "version 9 flags 0x00 needs command version 9"),
-        (2, 4, f"flags 0x04 needs command version {NEWEST_VERSION + 1}"),
+        (0, 42, f"type 42, version 2, flags 0x00.: it needs version {NEWEST_VERSION + 1}"),
+        (1, 9, "version 9, flags 0x00.: it needs version 9"),
+        (2, 4, f"flags 0x04.: it needs version {NEWEST_VERSION + 1}"),
     ],
 )
 def test_an_unknown_command_names_the_version_it_needs(offset, byte, needed):
     raw = changed(encode_command(Put(b"k", b"v")), offset, byte)
     with pytest.raises(UnknownCommandError, match=needed) as refused:
         decode_command(raw)
-    assert f"this node knows up to {NEWEST_VERSION}" in str(refused.value)
+    assert f"this node supports at most {NEWEST_VERSION}" in str(refused.value)
 
 
 @pytest.mark.parametrize(
     ("offset", "byte", "needed"),
     [
-        (0, 99, "entry version 99 .* needs entry version 99"),
-        (1, 4, f"flags 0x04 needs entry version {ENTRY_VERSION + 1}"),
+        (0, 99, "entry .version 99, .* needs version 99"),
+        (1, 4, f"flags 0x04.: it needs version {ENTRY_VERSION + 1}"),
     ],
 )
 def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
@@ -156,14 +156,17 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         (changed(encode_command(Delete(b"k")), 1, 1), "type 3 has version 1"),
         (changed(encode_command(Delete(b"k")), 7, 2), "delete: 2 is not a valid flag"),
         (encode_command(Delete(b"k")) + b"!", "1 unexpected bytes after the end"),
-        (encode_command(Delete(b"k"))[:-1], "cut off, 2 bytes expected, 1 left"),
-        (b"\x01\x01", "command: cut off, 7 bytes expected, 2 left"),
-        (changed(encode_command(HashMarker(1)), 3, 7), "hash_marker: cut off, 8 bytes"),
+        (encode_command(Delete(b"k"))[:-1], "cut off .2 bytes expected, 1 left"),
+        (b"\x01\x01", "command: data is cut off .7 bytes expected, 2 left"),
+        (changed(encode_command(HashMarker(1)), 3, 7), "hash_marker: data is cut off .8 bytes"),
         (
             changed(encode_command(HashMarker(1)), 3, 9) + b"!",
-            "hash_marker: 1 unexpected bytes after the end",
+            "hash_marker: found 1 unexpected bytes after the end",
         ),
-        (changed(encode_command(Put(b"k", b"")), 24, 9), "put: cut off, 9 bytes expected, 1 left"),
+        (
+            changed(encode_command(Put(b"k", b"")), 24, 9),
+            "put: data is cut off .9 bytes expected, 1 left",
+        ),
         (changed(encode_command(Put(b"k", b"")), 7, 16), "put: unknown options 0x10"),
         (
             changed(encode_command(CompareAndSet(b"k", b"", Expect())), 7, 8),
@@ -209,10 +212,10 @@ def test_an_unknown_entry_names_the_version_it_needs(offset, byte, needed):
         (changed(ACQUIRE, 7, 1), "acquire: 9 is given for an absent number, which must be 0"),
         (changed(ACQUIRE, 8, 4), "acquire: 4 is not a valid LockMode"),
         (changed(encode_command(Release(b"k")), 7, 16), "release: unknown options 0x10"),
-        (encode_command(Release(b"k"))[:-1], "release: cut off|command: cut off"),
+        (encode_command(Release(b"k"))[:-1], "release: data is cut off|command: data is cut off"),
         (changed(encode_command(GuardPrefix(b"p")), 7, 4), "guard_prefix: unknown options 0x04"),
-        (frame(24, b"\0\1\0px"), "guard_prefix: 1 unexpected bytes after the end"),
-        (frame(21, b"\xff\xff\xff\xff"), "attach: cut off"),
+        (frame(24, b"\0\1\0px"), "guard_prefix: found 1 unexpected bytes after the end"),
+        (frame(21, b"\xff\xff\xff\xff"), "attach: data is cut off"),
         (NOT_A_NUMBER, "nan is not a valid JSON number"),
         (DEEP, "request: a condition of more than 64 levels"),
         (NESTED, "txn: type 12 is not allowed at this position"),
@@ -230,10 +233,13 @@ def test_a_malformed_command_is_refused(raw, words):
             changed(encode_entry(Entry(None, ())), 0, ENTRY_VERSION - 1),
             "new cluster with --restore",
         ),
-        (changed(encode_entry(Entry(7, ())), 1, 0), "timestamp 7 is set without its flag"),
+        (changed(encode_entry(Entry(7, ())), 1, 0), "timestamp 7 but no timestamp flag"),
         (changed(encode_entry(Entry(None, ())), 1, 2), "flags 0x02 do not match"),
         (encode_entry(Entry(7, ())) + b"!", "1 unexpected bytes after the end"),
-        (changed(encode_entry(Entry(7, ())), 13, 0xFF), "command: cut off|entry: cut off"),
+        (
+            changed(encode_entry(Entry(7, ())), 13, 0xFF),
+            "command: data is cut off|entry: data is cut off",
+        ),
     ],
 )
 def test_a_malformed_entry_is_refused(raw, words):
@@ -253,15 +259,15 @@ def test_a_malformed_entry_is_refused(raw, words):
     ],
 )
 def test_a_command_that_does_not_fit_is_refused(command, name):
-    with pytest.raises(CodecError, match=f"{name} does not fit its encoding"):
+    with pytest.raises(CodecError, match=f"cannot encode the {name} command"):
         encode_command(command)
 
 
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        (Txn(levels(65), ()), "a condition of more than 64 levels does not fit"),
-        (Request(Delete(b"k"), levels(10_000)), "a condition of more than 64 levels does not fit"),
+        (Txn(levels(65), ()), "a condition nested over 64 levels deep"),
+        (Request(Delete(b"k"), levels(10_000)), "a condition nested over 64 levels deep"),
         (Txn(None, (Txn(None, (TXN,)),)), "Txn is not allowed at this position"),
         (Txn(Clause(b"k", Target.JSON, Operator.EQ, (inf,)), ()), "inf is not a valid JSON number"),
         (Update(b"k", (Action(ActionKind.ADD, True),)), "bool is not a valid action operand"),
@@ -300,7 +306,7 @@ def test_a_result_that_could_not_be_decoded_is_not_encoded(result, words):
 @pytest.mark.parametrize(
     ("raw", "words"),
     [
-        (b"", "result: cut off"),
+        (b"", "result: data is cut off"),
         (changed(encode_result(MarkerResult(1, 2)), 0, 99), "result type 99 version 2 is unknown"),
         (changed(encode_result(MarkerResult(1, 2)), 1, 3), "result type 7 version 3 is unknown"),
         (encode_result(MarkerResult(1, 2)) + b"!", "1 unexpected bytes after the end"),
@@ -344,5 +350,5 @@ def test_a_value_of_no_known_type_is_a_bug_and_raises(encode):
 
 
 def test_a_result_that_does_not_fit_is_refused():
-    with pytest.raises(CodecError, match="MarkerResult does not fit its encoding"):
+    with pytest.raises(CodecError, match="cannot encode the result MarkerResult"):
         encode_result(MarkerResult(1 << 63, 0))

@@ -72,6 +72,6 @@ def test_rows_follow_the_list_and_both_are_in_a_snapshot_but_in_no_restored_one(
     assert [*machine.members.values()] == [Member("n0", EMPTY_SLOT), *MEMBERS[:2]]
     again = loaded(encoding(machine))
     assert (again.configuration, digest(again)) == (changed, digest(machine))
-    with pytest.raises(CodecError, match="does not list the members"):
+    with pytest.raises(CodecError, match="differs from the members"):
         loaded(encoding(machine).replace(b"\x02n0\x03h:0", b"\x02n9\x03h:0"))
     assert restored(machine).configuration.peers == ()

@@ -35,16 +35,16 @@ from kvraft.core.snapshot import StateLoader
     ("parts", "words"),
     [
         ({"magic": b"kvraft stale\n"}, "begins with b'kvraft stale"),
-        ({"counters": section(Section.COUNTERS, bytes(64))}, "impossible counters"),
-        ({"counters": counters(index=-1)}, "impossible counters"),
-        ({"counters": counters(6)}, "impossible counters"),
-        ({"counters": counters(0)}, "impossible counters"),
-        ({"counters": counters(next_session=0)}, "impossible counters"),
+        ({"counters": section(Section.COUNTERS, bytes(64))}, "counters are out of range"),
+        ({"counters": counters(index=-1)}, "counters are out of range"),
+        ({"counters": counters(6)}, "counters are out of range"),
+        ({"counters": counters(0)}, "counters are out of range"),
+        ({"counters": counters(next_session=0)}, "counters are out of range"),
         (
             {"counters": section(Section.COUNTERS, bytes(65))},
-            "COUNTERS: 1 unexpected bytes after the end",
+            "COUNTERS: found 1 unexpected bytes after the end",
         ),
-        ({"cluster": section(Section.CLUSTER)}, "CLUSTER: cut off"),
+        ({"cluster": section(Section.CLUSTER)}, "CLUSTER: data is cut off"),
         ({"cluster": section(Section.CLUSTER, bytes(9))}, "1 unexpected bytes after the end"),
         ({"cluster": b""}, r"section 3 version 1, expected section 2 \(CLUSTER\) version 1"),
         (
@@ -52,10 +52,13 @@ from kvraft.core.snapshot import StateLoader
             "section 2 version 4, expected",
         ),
         ({"cluster": section(Section.CLUSTER, bytes(8) + b"\3\0\5s", version=3)}, "cut off"),
-        ({"cluster": section(Section.CLUSTER, bytes(10), version=2)}, "state: cluster version 0"),
+        ({"cluster": section(Section.CLUSTER, bytes(10), version=2)}, "has cluster version 0"),
         ({"cluster": section(Section.CLUSTER, bytes(8) + b"\2\0", version=2)}, "cluster version 2"),
         ({"cluster": section(Section.CLUSTER, bytes(8) + b"\xff\0", version=2)}, "version 255"),
-        ({"members": section(Section.MEMBERS, bytes(1 << 18))}, "head of MEMBERS has 262144"),
+        (
+            {"members": section(Section.MEMBERS, bytes(1 << 18))},
+            "MEMBERS has an oversized header .262144",
+        ),
         (
             {"members": section(Section.MEMBERS, b"\x02" + member("b") + member("a"))},
             r"members are not in order: \['b', 'a'\]",
@@ -65,22 +68,25 @@ from kvraft.core.snapshot import StateLoader
             "members are not in order",
         ),
         ({"members": section(Section.MEMBERS, b"\x01\x01\xff")}, "is not UTF-8"),
-        ({"limits": section(Section.LIMITS, bytes(8 * LIMITS))}, "impossible limits"),
-        ({"leases": section(Section.LEASES, bytes(5))}, "LEASES: 1 unexpected bytes after the end"),
+        ({"limits": section(Section.LIMITS, bytes(8 * LIMITS))}, "every limit must be positive"),
+        (
+            {"leases": section(Section.LEASES, bytes(5))},
+            "LEASES: found 1 unexpected bytes after the end",
+        ),
         ({"leases": leases((4, 1, 0, 0), (4, 1, 0, 0))}, "lease 4 is invalid.*after 4"),
         ({"leases": leases((0, 1, 0, 0))}, "lease 0 is invalid.*after 0"),
         ({"leases": leases((1, 0, 0, 0))}, "lease 1 is invalid.*after 0"),
         ({"leases": leases((1, 1, -1, 0))}, "lease .* is invalid"),
         ({"leases": leases((1, 1, 0, 2))}, "lease .* is invalid"),
-        ({"leases": leases((1, 1, 0, 1), (2, 1, 0, 1))}, "lease 1 has no key"),
-        ({"keys": section(Section.KEYS, struct.pack("<q", -1))}, "-1 items in KEYS"),
-        ({"keys": section(Section.KEYS, bytes(9))}, "KEYS: 1 unexpected bytes after the end"),
+        ({"leases": leases((1, 1, 0, 1), (2, 1, 0, 1))}, "key of TTL lease 1 is missing"),
+        ({"keys": section(Section.KEYS, struct.pack("<q", -1))}, "KEYS claims to have -1 items"),
+        ({"keys": section(Section.KEYS, bytes(9))}, "KEYS: found 1 unexpected bytes after the end"),
         ({"keys": keys(key(b"b"), key(b"a"))}, "key b'a' is out of order .after b'b'"),
         ({"keys": keys(key(b"a"), key(b"a"))}, "key b'a' is out of order .after b'a'"),
-        ({"keys": keys(key(b"a", created=0))}, "impossible revisions"),
-        ({"keys": keys(key(b"a", created=3))}, "impossible revisions"),
-        ({"keys": keys(key(b"a", modified=6))}, "impossible revisions"),
-        ({"keys": keys(key(b"a", version=0))}, "impossible revisions"),
+        ({"keys": keys(key(b"a", created=0))}, "has an invalid revision or version"),
+        ({"keys": keys(key(b"a", created=3))}, "has an invalid revision or version"),
+        ({"keys": keys(key(b"a", modified=6))}, "has an invalid revision or version"),
+        ({"keys": keys(key(b"a", version=0))}, "has an invalid revision or version"),
         ({"keys": keys(key(b"a", lease_id=3))}, "unknown lease 3"),
         (
             {
@@ -91,7 +97,7 @@ from kvraft.core.snapshot import StateLoader
         ),
         ({"keys": keys(KEY.pack(1, 1 << 27, 2, 2, 1, 0))}, "a value of 134217728 bytes"),
         ({"sessions": sessions((1, 1, 1))}, "session 1 is invalid"),
-        ({"end": section(Section.END, b"!")}, "END: 1 unexpected bytes after the end"),
+        ({"end": section(Section.END, b"!")}, "END: found 1 unexpected bytes after the end"),
         ({"end": section(Section.END) + b"!"}, "1 unexpected bytes after the end"),
     ],
 )
@@ -119,8 +125,8 @@ FLOOR = SetInvariant(b"b", False, minimum=0)
         ({"sequences": sequences((2, 1, 1, DONE), (1, 9, 1, DONE))}, "session 1 is out of order"),
         ({"sequences": sequences((1, 1, 1, DONE), (1, 1, 1, DONE))}, "1 is out of order"),
         ({"sequences": sequences((1, 1, 6, DONE))}, "result has the invalid revision 6"),
-        ({"sequences": sequences((1, 1, 1, b"\0"))}, "outcome: begins with"),
-        ({"sequences": sequences((1, 1, 1, HASH + b"\0\1"))}, "result: cut off"),
+        ({"sequences": sequences((1, 1, 1, b"\0"))}, "stored result: it begins with"),
+        ({"sequences": sequences((1, 1, 1, HASH + b"\0\1"))}, "result: data is cut off"),
         ({"keyed": keyed((5, 1, b"a", DONE), (4, 1, b"b", DONE))}, "at 4 ms is out of order"),
         ({"keyed": keyed((101, 1, b"a", DONE))}, "at 101 ms"),
         (
@@ -130,11 +136,14 @@ FLOOR = SetInvariant(b"b", False, minimum=0)
         ({"keyed": keyed((5, 1, b"", DONE))}, "key b'' is empty"),
         ({"keyed": keyed((5, -1, b"a", DONE))}, "result has the invalid revision -1"),
         ({"keyed": keyed((5, 1, b"a", DONE + b"x"))}, "1 unexpected bytes after the end"),
-        ({"invariants": invariants(FLOOR, FLOOR)}, "invariant of b'b' is out of order"),
+        ({"invariants": invariants(FLOOR, FLOOR)}, "invariant on key b'b' is out of order"),
         ({"invariants": invariants(FLOOR, SetInvariant(b"a", True, 1))}, "b'a' is out of order"),
-        ({"invariants": invariants(SetInvariant(b"a", True))}, "of b'a' has no constraint"),
+        ({"invariants": invariants(SetInvariant(b"a", True))}, "on key b'a' has no constraint"),
         ({"invariants": section(Section.INVARIANTS, bytes(5))}, "1 unexpected bytes after the end"),
-        ({"history": section(Section.HISTORY, struct.pack("<q", -2))}, "-2 items in HISTORY"),
+        (
+            {"history": section(Section.HISTORY, struct.pack("<q", -2))},
+            "HISTORY claims to have -2 items",
+        ),
     ],
 )
 def test_malformed_identities_and_invariants_are_refused(parts, words):
@@ -149,14 +158,14 @@ NEW = key(b"a", created=4, modified=5, version=2)
 @pytest.mark.parametrize(
     ("live", "events", "words"),
     [
-        ([NEW], [], "does not match 0 keys, and is missing for 1 keys"),
-        ([NEW], [event(4, b"a")], "does not match 1 keys"),
+        ([NEW], [], "0 keys differ .*, and 1 recently modified keys"),
+        ([NEW], [event(4, b"a")], "1 keys differ"),
         ([NEW], [event(5, b"a", (4, 4, 1, 0))], "inconsistent event for b'a' at revision 5"),
-        ([], [event(5, b"a")], "does not match 1 keys"),
+        ([], [event(5, b"a")], "1 keys differ"),
         ([], [event(4, b"a"), event(5, b"a")], "inconsistent event .* at revision 5"),
         ([], [event(4, b"a", OLD), event(5, b"a", OLD)], "inconsistent event .* at revision 5"),
         ([NEW], [event(5, b"a"), event(5, b"a", OLD)], "inconsistent event .* at revision 5"),
-        ([key(b"a")], [event(4, b"a", OLD), event(5, b"a")], "does not match 1 keys"),
+        ([key(b"a")], [event(4, b"a", OLD), event(5, b"a")], "1 keys differ"),
         ([], [event(5, b"a", OLD), event(4, b"b", OLD)], "at revision 4 is out of order"),
         ([], [event(4, b"a", OLD), event(4, b"b", OLD, 51)], "at revision 4 is out of order"),
         ([], [event(4, b"a", OLD), event(5, b"b", OLD, 49)], "at revision 5 is out of order"),
@@ -165,11 +174,11 @@ NEW = key(b"a", created=4, modified=5, version=2)
         ([], [event(4, b"a", OLD, 101)], "at revision 4 is out of order"),
         ([], [event(4, b"a", OLD, cause=0)], "cause 0"),
         ([], [event(4, b"a", OLD, cause=9)], "cause 9"),
-        ([], [event(4, b"a", (0, 2, 1, 0))], "an impossible record"),
-        ([], [event(4, b"a", (2, 4, 1, 0))], "an impossible record"),
-        ([], [event(4, b"a", (2, 2, 0, 0))], "an impossible record"),
-        ([], [event(4, b"a", (2, 2, 1, -1))], "an impossible record"),
-        ([], [EVENT.pack(4, 50, 1, 5, -2) + bytes(99)], "an impossible record"),
+        ([], [event(4, b"a", (0, 2, 1, 0))], "invalid old value"),
+        ([], [event(4, b"a", (2, 4, 1, 0))], "invalid old value"),
+        ([], [event(4, b"a", (2, 2, 0, 0))], "invalid old value"),
+        ([], [event(4, b"a", (2, 2, 1, -1))], "invalid old value"),
+        ([], [EVENT.pack(4, 50, 1, 5, -2) + bytes(99)], "invalid old value"),
         ([], [EVENT.pack(4, 50, 1, 5, 1 << 27) + BEFORE.pack(*OLD)], "item of 134217733 bytes"),
     ],
 )
@@ -188,7 +197,7 @@ def test_bytes_after_a_complete_state_are_refused():
 
 def test_a_loader_that_refused_a_state_stays_refused():
     loader = StateLoader()
-    for words in ("begins with", "loading has already failed"):
+    for words in ("begins with", "after an earlier error"):
         with pytest.raises(CodecError, match=words):
             loader.feed(b"x" * len(MAGIC))
     with pytest.raises(CodecError, match="cut off before its end"):

@@ -184,26 +184,26 @@ def test_endings_and_guards_load():
         ([place(1, lease_id=4)], "lock request 1 refers to unknown lease 4"),
         (
             [place(1, own_lease=True), place(2, b"q", own_lease=True)],
-            "two lock requests own lease 5",
+            "two lock requests claim to own lease 5",
         ),
         (
             [place(1, owner=b"o"), place(2, b"q", owner=b"o")],
-            "lock request 2 conflicts with others on b'x'",
+            "request 2 conflicts with others on lock b'x'",
         ),
-        ([held(1, 3), held(2, 4)], "lock request 2 conflicts with others on b'x'"),
-        ([place(1), held(2, 4)], "lock request 2 conflicts"),
-        ([held(1, 3), place(2), held(3, 4, mode=SHARED)], "lock request 3 conflicts"),
-        ([held(1, 4, mode=SHARED), held(2, 3, mode=SHARED)], "lock request 2 conflicts"),
-        ([held(1, 3, mode=SHARED), held(2, 4)], "lock request 2 conflicts"),
-        ([held(1, 3), held(2, 4, mode=SHARED)], "lock request 2 conflicts"),
-        ([held(1, 3), place(2, mode=COUNTED)], "lock request 2 conflicts"),
+        ([held(1, 3), held(2, 4)], "request 2 conflicts with others on lock b'x'"),
+        ([place(1), held(2, 4)], "request 2 conflicts"),
+        ([held(1, 3), place(2), held(3, 4, mode=SHARED)], "request 3 conflicts"),
+        ([held(1, 4, mode=SHARED), held(2, 3, mode=SHARED)], "request 2 conflicts"),
+        ([held(1, 3, mode=SHARED), held(2, 4)], "request 2 conflicts"),
+        ([held(1, 3), held(2, 4, mode=SHARED)], "request 2 conflicts"),
+        ([held(1, 3), place(2, mode=COUNTED)], "request 2 conflicts"),
         (
             [place(1, mode=COUNTED, capacity=2), place(2, b"q", mode=COUNTED, capacity=3)],
-            "lock request 2 conflicts",
+            "request 2 conflicts",
         ),
         (
             [held(number, number, mode=COUNTED, capacity=2) for number in (1, 2, 3)],
-            "lock request 3 conflicts",
+            "request 3 conflicts",
         ),
     ],
 )
@@ -236,8 +236,14 @@ def test_an_impossible_ending_is_refused(rows, words):
 @pytest.mark.parametrize(
     ("rows", "words"),
     [
-        ([GuardPrefix(b"b", b"x"), GuardPrefix(b"a", b"x")], "guard of b'a' is out of order"),
-        ([GuardPrefix(b"a", b"x"), GuardPrefix(b"a", b"y")], "guard of b'a' is out of order"),
+        (
+            [GuardPrefix(b"b", b"x"), GuardPrefix(b"a", b"x")],
+            "guard on prefix b'a' is out of order",
+        ),
+        (
+            [GuardPrefix(b"a", b"x"), GuardPrefix(b"a", b"y")],
+            "guard on prefix b'a' is out of order",
+        ),
         ([GuardPrefix(b"a")], "must name exactly one lock"),
         ([GuardPrefix(b"a", b"")], "must name exactly one lock"),
         ([GuardPrefix(b"a", b"x", per_key=True)], "must name exactly one lock"),
@@ -252,9 +258,9 @@ def test_an_impossible_guard_is_refused(rows, words):
     ("parts", "words"),
     [
         ({"places": places((1, place(1)[1]._replace(mode=4)))}, "place: 4 is not a valid LockMode"),
-        ({"places": section(Section.PLACES, b"\xff" * 8)}, "-1 items in PLACES"),
+        ({"places": section(Section.PLACES, b"\xff" * 8)}, "PLACES claims to have -1 items"),
         ({"places": places(place(1)) + b"!"}, "section 33"),
-        ({"counters": counters(next_place=0)}, "impossible counters"),
+        ({"counters": counters(next_place=0)}, "counters are out of range"),
     ],
 )
 def test_a_malformed_section_is_refused(parts, words):

@@ -60,66 +60,74 @@ REFUSED = [
     (
         clause("VERSION", "EQ", 1, key=b""),
         "INVALID",
-        "condition: clause 0: key: 1 to 4 bytes, got 0",
+        "condition: clause 0: key: must be 1 to 4 bytes, got 0",
     ),
     (
         clause("VERSION", "EQ", 1, key=b"kkkkk"),
         "TOO_LARGE",
-        "condition: clause 0: key: at most 4 bytes, got 5",
+        "condition: clause 0: key: must be at most 4 bytes, got 5",
     ),
     (
         clause("COUNT", "EQ", 1, key=b"kkkkk"),
         "TOO_LARGE",
-        "condition: clause 0: key: at most 4 bytes, got 5",
+        "condition: clause 0: key: must be at most 4 bytes, got 5",
     ),
     (clause("VERSION", "EQ"), "INVALID", "EQ takes 1 operand, not 0"),
     (clause("VERSION", "EQ", 1, 2), "INVALID", "EQ takes 1 operand, not 2"),
     (clause("VERSION", "IN"), "INVALID", "IN takes at least one operand"),
     (clause("VERSION", "BETWEEN", 1), "INVALID", "BETWEEN takes 2 operands, not 1"),
     (clause("VERSION", "BETWEEN", 1, 2, 3), "INVALID", "BETWEEN takes 2 operands, not 3"),
-    (clause("JSON", "BETWEEN", 1, "2"), "INVALID", "BETWEEN takes operands of one type"),
+    (clause("JSON", "BETWEEN", 1, "2"), "INVALID", "operands of BETWEEN must have the same type"),
     (clause("VERSION", "EQ", True), "INVALID", "the target VERSION cannot be compared by EQ with"),
-    (clause("NUMBER", "EQ", 1.0), "INVALID", "the operand number"),
-    (clause("NUMBER", "IN", 1, b"2"), "INVALID", "the operand raw"),
-    (clause("VALUE", "EQ", "text"), "INVALID", "by EQ with the operand text: it takes raw"),
-    (clause("JSON", "EQ", b"raw"), "INVALID", "the operand raw"),
-    (clause("EXISTS", "EQ", 1), "INVALID", "the operand integer"),
-    (clause("EXISTS", "LT", True), "INVALID", "by LT with the operand flag: flag takes EQ, NE"),
+    (clause("NUMBER", "EQ", 1.0), "INVALID", "an operand of type number"),
+    (clause("NUMBER", "IN", 1, b"2"), "INVALID", "an operand of type raw"),
+    (
+        clause("VALUE", "EQ", "text"),
+        "INVALID",
+        "by EQ with an operand of type text: the allowed types are raw",
+    ),
+    (clause("JSON", "EQ", b"raw"), "INVALID", "an operand of type raw"),
+    (clause("EXISTS", "EQ", 1), "INVALID", "an operand of type integer"),
+    (
+        clause("EXISTS", "LT", True),
+        "INVALID",
+        "by LT with an operand of type flag: that type allows EQ, NE",
+    ),
     (clause("EXISTS", "IN", True), "INVALID", "cannot be compared by IN"),
     (clause("NUMBER", "BEGINS_WITH", 1), "INVALID", "cannot be compared by BEGINS_WITH"),
     (clause("JSON", "BEGINS_WITH", 1), "INVALID", "cannot be compared by BEGINS_WITH"),
     (
         clause("JSON", "LT", None),
         "INVALID",
-        "cannot be compared by LT with the operand null",
+        "cannot be compared by LT with an operand of type null",
     ),
-    (clause("JSON", "BETWEEN", False, True), "INVALID", "with the operand flag"),
+    (clause("JSON", "BETWEEN", False, True), "INVALID", "with an operand of type flag"),
     (
         clause("NUMBER", "EQ", INT64_MAX + 1),
         "INVALID",
-        "condition: clause 0: operand: an int64, got 9223372036854775808",
+        "condition: clause 0: operand: must be an int64, got 9223372036854775808",
     ),
     (
         clause("NUMBER", "EQ", -INT64_MAX - 2),
         "INVALID",
-        "condition: clause 0: operand: an int64, got -9223372036854775809",
+        "condition: clause 0: operand: must be an int64, got -9223372036854775809",
     ),
     (
         clause("JSON", "EQ", 1 << 64),
         "INVALID",
-        "condition: clause 0: operand: an int64, got 18446744073709551616",
+        "condition: clause 0: operand: must be an int64, got 18446744073709551616",
     ),
     (clause("JSON", "EQ", float("nan")), "INVALID", "the operand nan is not finite"),
     (clause("JSON", "IN", 1, float("-inf")), "INVALID", "the operand -inf is not finite"),
     (
         clause("VALUE", "EQ", b"v" * 9),
         "TOO_LARGE",
-        "condition: clause 0: operand: at most 8 bytes, got 9",
+        "condition: clause 0: operand: must be at most 8 bytes, got 9",
     ),
     (
         clause("JSON", "EQ", "é" * 5),
         "TOO_LARGE",
-        "condition: clause 0: operand: at most 8 bytes, got 10",
+        "condition: clause 0: operand: must be at most 8 bytes, got 10",
     ),
     (clause("JSON", "EQ", "\ud800"), "INVALID", "not valid Unicode"),
     (clause("JSON", "EQ", 1, pointer="a"), "INVALID", "must be empty or begin with '/'"),
@@ -127,43 +135,59 @@ REFUSED = [
     (
         clause("JSON", "EQ", 1, pointer="/" + "é" * 4),
         "TOO_LARGE",
-        "condition: clause 0: pointer: at most 8 bytes, got 9",
+        "condition: clause 0: pointer: must be at most 8 bytes, got 9",
     ),
     (clause("JSON", "EQ", 1, pointer="/\udfff"), "INVALID", "a lone surrogate"),
-    (clause("VALUE", "EQ", b"", pointer="/a"), "INVALID", "the target VALUE takes no JSON pointer"),
-    (nested(9, Not), "INVALID", "condition: at most 8 levels of all, any, not, got 9 or more"),
-    (nested(9, All), "INVALID", "condition: at most 8 levels of all, any, not, got 9 or more"),
+    (
+        clause("VALUE", "EQ", b"", pointer="/a"),
+        "INVALID",
+        "a comparison of VALUE does not accept a JSON pointer",
+    ),
+    (
+        nested(9, Not),
+        "INVALID",
+        "condition: at most 8 levels of nested conditions are allowed, got 9 or more",
+    ),
+    (
+        nested(9, All),
+        "INVALID",
+        "condition: at most 8 levels of nested conditions are allowed, got 9 or more",
+    ),
     (
         nested(100_000, Not),
         "INVALID",
-        "condition: at most 8 levels of all, any, not, got 9 or more",
+        "condition: at most 8 levels of nested conditions are allowed, got 9 or more",
     ),
     (
         nested(100_000, AnyOf),
         "INVALID",
-        "condition: at most 8 levels of all, any, not, got 9 or more",
+        "condition: at most 8 levels of nested conditions are allowed, got 9 or more",
     ),
-    (All(()), "INVALID", "condition: all must hold at least one part, got none"),
-    (Not(AnyOf(())), "INVALID", "condition: any must hold at least one part, got none"),
-    (All((OK,) * 257), "INVALID", "condition: at most 256 clauses, got 257 or more"),
+    (All(()), "INVALID", "condition: the 'all' group must contain at least one condition"),
+    (Not(AnyOf(())), "INVALID", "condition: the 'any' group must contain at least one condition"),
+    (All((OK,) * 257), "INVALID", "condition: at most 256 clauses are allowed, got 257 or more"),
     (
         All((All((OK,) * 128), AnyOf((OK,) * 129))),
         "INVALID",
-        "condition: at most 256 clauses, got 257 or more",
+        "condition: at most 256 clauses are allowed, got 257 or more",
     ),
     (
         All((All((OK,) * 128), AnyOf((OK,) * 128), OK)),
         "INVALID",
-        "condition: at most 256 clauses, got 257 or more",
+        "condition: at most 256 clauses are allowed, got 257 or more",
     ),
     (All((OK, Not(clause("VERSION", "IN")))), "INVALID", "clause 1: IN takes"),
     (All((AnyOf((OK, OK)), clause("VERSION", "IN"))), "INVALID", "clause 2: IN takes"),
     (
         clause("VALUE", "IN", *[b""] * 50),
         "TOO_LARGE",
-        "request: at most 400 bytes, got 402",
+        "request: must be at most 400 bytes, got 402",
     ),
-    (clause("VERSION", "IN", *range(50)), "TOO_LARGE", "request: at most 400 bytes, got 402"),
+    (
+        clause("VERSION", "IN", *range(50)),
+        "TOO_LARGE",
+        "request: must be at most 400 bytes, got 402",
+    ),
 ]
 
 
@@ -201,7 +225,9 @@ def test_the_conditions_of_a_transaction_share_the_limit():
     assert validate(Txn(many, (inner,)), RequestLimits()) is None
     refused = validate(Txn(many, (inner, Txn(OK, ()))), RequestLimits())
     assert refused is not None
-    assert refused.message == ("then[1].condition: at most 256 clauses, got 257 or more")
+    assert refused.message == (
+        "then[1].condition: at most 256 clauses are allowed, got 257 or more"
+    )
 
 
 @pytest.mark.parametrize(

@@ -136,7 +136,7 @@ def test_the_first_release_reads_a_state_until_the_switch():
 def test_a_state_of_a_newer_version_is_refused_by_name():
     machine = upgraded()
     machine.version = NEWEST_VERSION + 1
-    with pytest.raises(UnknownCommandError, match=f"version {NEWEST_VERSION + 1}; this node knows"):
+    with pytest.raises(UnknownCommandError, match=f"version {NEWEST_VERSION + 1}, but this node"):
         loaded(encoding(machine))
 
 

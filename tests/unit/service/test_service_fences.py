@@ -97,10 +97,14 @@ async def test_an_unknown_required_option_is_refused(wire: Wire, case) -> None:
 @pytest.mark.parametrize(
     ("fences", "reason", "text"),
     [
-        ([fence(0)], "INVALID", "fences[0].token: 1 or more, got 0"),
-        ([fence(), fence(lock=b"")], "INVALID", "fences[1].lock: 1 to 512 bytes, got 0"),
-        ([fence(lock=b"n" * 513)], "TOO_LARGE", "fences[0].lock: at most 512 bytes, got 513"),
-        ([fence()] * 65, "INVALID", "fences: 1 to 64, got 65"),
+        ([fence(0)], "INVALID", "fences[0].token: must be 1 or more, got 0"),
+        ([fence(), fence(lock=b"")], "INVALID", "fences[1].lock: must be 1 to 512 bytes, got 0"),
+        (
+            [fence(lock=b"n" * 513)],
+            "TOO_LARGE",
+            "fences[0].lock: must be at most 512 bytes, got 513",
+        ),
+        ([fence()] * 65, "INVALID", "fences: must be 1 to 64, got 65"),
     ],
 )
 async def test_malformed_fences_are_refused(wire: Wire, fences, reason, text) -> None:
@@ -180,8 +184,8 @@ async def test_guards_are_set_listed_and_removed(wire: Wire) -> None:
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"prefix": b"p" * 2_049}, "guard.prefix: at most 2048 bytes"),
-        ({"prefix": b"p", "lock": b""}, "guard.lock: 1 to 512 bytes, got 0"),
+        ({"prefix": b"p" * 2_049}, "guard.prefix: must be at most 2048 bytes"),
+        ({"prefix": b"p", "lock": b""}, "guard.lock: must be 1 to 512 bytes, got 0"),
     ],
 )
 async def test_a_malformed_guard_is_refused(wire: Wire, fields, text) -> None:

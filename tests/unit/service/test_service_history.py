@@ -144,9 +144,9 @@ async def test_a_state_of_unknown_age_is_no_answer_without_a_quorum(wire: Wire) 
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"revision": 0}, "revision: 1 or more, got 0"),
-        ({"max_age_ms": -1}, "max_age_ms: 0 or more, got -1"),
-        ({"min_revision": -1}, "min_revision: 0 or more, got -1"),
+        ({"revision": 0}, "revision: must be 1 or more, got 0"),
+        ({"max_age_ms": -1}, "max_age_ms: must be 0 or more, got -1"),
+        ({"min_revision": -1}, "min_revision: must be 0 or more, got -1"),
     ],
 )
 async def test_a_malformed_demand_is_refused(wire: Wire, fields, text) -> None:

@@ -224,10 +224,13 @@ def listing(**fields) -> tuple[str, object]:
 ABSENT = kv_pb2.Expect(absent=True)
 BACKWARDS = kv_pb2.KeyRange(start=b"b", end=b"a")
 MALFORMED = {
-    "no key in get": (("Get", kv_pb2.GetRequest()), "key: 1 to 2048 bytes, got 0"),
-    "no key in put": (put(key=b""), "key: 1 to 2048 bytes, got 0"),
-    "no key in delete": (("Delete", kv_pb2.DeleteRequest(key=b"")), "key: 1 to 2048 bytes, got 0"),
-    "no key in cas": (cas(key=b"", expect=ABSENT), "key: 1 to 2048 bytes, got 0"),
+    "no key in get": (("Get", kv_pb2.GetRequest()), "key: must be 1 to 2048 bytes, got 0"),
+    "no key in put": (put(key=b""), "key: must be 1 to 2048 bytes, got 0"),
+    "no key in delete": (
+        ("Delete", kv_pb2.DeleteRequest(key=b"")),
+        "key: must be 1 to 2048 bytes, got 0",
+    ),
+    "no key in cas": (cas(key=b"", expect=ABSENT), "key: must be 1 to 2048 bytes, got 0"),
     "two attachments": (
         put(lease_id=1, ttl_ms=1_000),
         "at most one of lease_id, ttl_ms and keep_lease",
@@ -236,7 +239,7 @@ MALFORMED = {
         cas(expect=ABSENT, ttl_ms=9, keep_lease=True),
         "at most one of lease_id, ttl_ms and keep_lease",
     ),
-    "lease zero": (put(lease_id=0), "lease_id: 1 to 9223372036854775807, got 0"),
+    "lease zero": (put(lease_id=0), "lease_id: must be 1 to 9223372036854775807, got 0"),
     "lease negative": (cas(expect=ABSENT, lease_id=-1), "got -1"),
     "nothing to list": (listing(), "target: one of prefix, range must be set"),
     "nothing to delete": (("Delete", kv_pb2.DeleteRequest()), "one of key, prefix, range"),

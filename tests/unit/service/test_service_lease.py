@@ -51,7 +51,7 @@ async def test_revoke_deletes_the_keys(wire: Wire) -> None:
     failed = await failing(wire.lease.Revoke(lease_pb2.RevokeRequest(lease_id=lease_id)))
     assert (failed.code, failed.info.reason) == (grpc.StatusCode.NOT_FOUND, "LEASE_NOT_FOUND")
     failed = await failing(wire.lease.Revoke(lease_pb2.RevokeRequest()))
-    assert failed.message == "lease_id: 1 to 9223372036854775807, got 0"
+    assert failed.message == "lease_id: must be 1 to 9223372036854775807, got 0"
 
 
 async def test_describe_is_linearizable_and_shows_what_remains(wire: Wire) -> None:

@@ -230,16 +230,20 @@ async def test_a_deadlock_is_refused_with_the_cycle(wire: Wire) -> None:
 
 
 MALFORMED: dict[str, tuple[dict, str, str]] = {
-    "no key": ({"key": b""}, "INVALID", "key: 1 to 64 bytes, got 0"),
-    "long key": ({"key": b"k" * 65}, "INVALID", "key: 1 to 64 bytes, got 65"),
-    "no name": ({"names": []}, "INVALID", "names: 1 to 64, got 0"),
+    "no key": ({"key": b""}, "INVALID", "key: must be 1 to 64 bytes, got 0"),
+    "long key": ({"key": b"k" * 65}, "INVALID", "key: must be 1 to 64 bytes, got 65"),
+    "no name": ({"names": []}, "INVALID", "names: must be 1 to 64, got 0"),
     "many names": (
         {"names": [b"%d" % each for each in range(65)]},
         "INVALID",
-        "names: 1 to 64, got 65",
+        "names: must be 1 to 64, got 65",
     ),
-    "empty name": ({"names": [b"a", b""]}, "INVALID", "names: 1 to 512 bytes, got 0"),
-    "long name": ({"names": [b"n" * 513]}, "TOO_LARGE", "names: at most 512 bytes, got 513"),
+    "empty name": ({"names": [b"a", b""]}, "INVALID", "names: must be 1 to 512 bytes, got 0"),
+    "long name": (
+        {"names": [b"n" * 513]},
+        "TOO_LARGE",
+        "names: must be at most 512 bytes, got 513",
+    ),
     "twice": ({"names": [b"b", b"a", b"b"]}, "INVALID", "names: must be distinct, got 'b' twice"),
     "mode": ({"mode": 9}, "INVALID", "mode: one of LOCK_MODE_EXCLUSIVE, LOCK_MODE_SHARED, "),
     "several shared": (
@@ -250,18 +254,18 @@ MALFORMED: dict[str, tuple[dict, str, str]] = {
     "no capacity": (
         {"mode": lock_pb2.LOCK_MODE_COUNTED},
         "INVALID",
-        "capacity: 1 to 1000, got 0",
+        "capacity: must be 1 to 1000, got 0",
     ),
     "capacity": (
         {"capacity": 2},
         "INVALID",
         "capacity: must be 1 unless the mode is COUNTED, got 2",
     ),
-    "carrier": ({"ttl_ms": None}, "INVALID", "carrier: one of lease_id, ttl_ms must be set"),
-    "lease": ({"lease_id": 0}, "INVALID", "lease_id: 1 to"),
-    "owner": ({"owner": b"o" * 65}, "TOO_LARGE", "owner: at most 64 bytes, got 65"),
-    "wait": ({"wait_ms": -1}, "INVALID", "wait_ms: 0 or more, got -1"),
-    "hold": ({"max_hold_ms": 0}, "INVALID", "max_hold_ms: 1 or more, got 0"),
+    "carrier": ({"ttl_ms": None}, "INVALID", "a lock request must set either lease_id or ttl_ms"),
+    "lease": ({"lease_id": 0}, "INVALID", "lease_id: must be 1 to"),
+    "owner": ({"owner": b"o" * 65}, "TOO_LARGE", "owner: must be at most 64 bytes, got 65"),
+    "wait": ({"wait_ms": -1}, "INVALID", "wait_ms: must be 0 or more, got -1"),
+    "hold": ({"max_hold_ms": 0}, "INVALID", "max_hold_ms: must be 1 or more, got 0"),
 }
 
 
@@ -331,10 +335,10 @@ async def test_release_by_key_or_by_fence_once(wire: Wire) -> None:
 
 
 MALFORMED_RELEASES: dict[str, tuple[dict, str]] = {
-    "nothing": ({}, "acquisition: one of key, fence must be set"),
-    "key": ({"key": b""}, "key: 1 to 64 bytes, got 0"),
-    "lock": ({"fence": kv_pb2.Fence(token=1)}, "fence.lock: 1 to 512 bytes, got 0"),
-    "token": ({"fence": kv_pb2.Fence(lock=b"l")}, "fence.token: 1 or more, got 0"),
+    "nothing": ({}, "a lock release must set either key or fence"),
+    "key": ({"key": b""}, "key: must be 1 to 64 bytes, got 0"),
+    "lock": ({"fence": kv_pb2.Fence(token=1)}, "fence.lock: must be 1 to 512 bytes, got 0"),
+    "token": ({"fence": kv_pb2.Fence(lock=b"l")}, "fence.token: must be 1 or more, got 0"),
 }
 
 
@@ -383,7 +387,7 @@ async def test_describe_shows_who_holds_and_who_waits(wire: Wire) -> None:
     assert not nobodys.HasField("lock")
     assert len(wire.node.barriers) == 2
     failed = await failing(wire.lock.Describe(lock_pb2.LockServiceDescribeRequest()))
-    assert "name: 1 to 512 bytes, got 0" in failed.message
+    assert "name: must be 1 to 512 bytes, got 0" in failed.message
 
 
 async def test_list_shows_locks_a_page_at_a_time(wire: Wire) -> None:

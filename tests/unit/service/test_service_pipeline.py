@@ -155,7 +155,7 @@ async def test_an_invalid_call_is_refused_alone(node: ScriptedNode, pipe: Pipe) 
     replies = await pipe.receive(4)
     assert replies[2].HasField("put")
     for call_id, reason, text in (
-        (1, "INVALID", "key: 1 to"),
+        (1, "INVALID", "key: must be 1 to"),
         (3, "INVALID", "request: one of get, list, put"),
         (4, "FUTURE", "min_revision"),
     ):

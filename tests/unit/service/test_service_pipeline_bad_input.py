@@ -21,11 +21,11 @@ def message(*calls: Call) -> bytes:
 INVALID, EXHAUSTED = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.RESOURCE_EXHAUSTED
 BAD = {
     "damaged": (b"\x0a\xff\xff\xff\xff\x0f", INVALID, "cannot be read"),
-    "empty": (b"", INVALID, "calls: 1 to 1024, got 0"),
+    "empty": (b"", INVALID, "calls: must be 1 to 1024, got 0"),
     "too many calls": (
         message(*(put(number) for number in range(1_025))),
         INVALID,
-        "calls: 1 to 1024, got 1025",
+        "calls: must be 1 to 1024, got 1025",
     ),
     "one id twice": (message(put(1), put(2), put(1)), INVALID, "the ID 1 is in use"),
     "too many bytes": (message(put(1, bytes(5 << 20))), EXHAUSTED, "larger than max"),

@@ -34,7 +34,7 @@ class TestBatches:
         await pipe.send(*(put(number) for number in range(count)))
         failed = await pipe.end()
         assert failed.code is grpc.StatusCode.INVALID_ARGUMENT
-        assert failed.message == f"calls: 1 to 8, got {count}"
+        assert failed.message == f"calls: must be 1 to 8, got {count}"
         assert len(node.submitted) == 8
 
 

@@ -206,12 +206,12 @@ def outlined(entry: kv_pb2.Entry) -> kv_pb2.Entry:
 
 BAD_IDENTITIES = {
     "nothing": (kv_pb2.Identity(), "identity: one of session, idempotency_key"),
-    "empty key": (of_key(b""), "identity.idempotency_key: 1 to 128 bytes, got 0"),
-    "long key": (of_key(b"x" * 129), "identity.idempotency_key: 1 to 128 bytes, got 129"),
-    "session": (of_session(0, 1), "identity.session.session_id: 1 or more, got 0"),
-    "sequence": (of_session(1, 0), "identity.session.sequence: 1 or more, got 0"),
-    "first": (of_session(1, 1, 0), "identity.session.first_unacked: 1 or more, got 0"),
-    "ahead": (of_session(1, 4, 5), "first_unacked: at most sequence (4), got 5"),
+    "empty key": (of_key(b""), "identity.idempotency_key: must be 1 to 128 bytes, got 0"),
+    "long key": (of_key(b"x" * 129), "identity.idempotency_key: must be 1 to 128 bytes, got 129"),
+    "session": (of_session(0, 1), "identity.session.session_id: must be 1 or more, got 0"),
+    "sequence": (of_session(1, 0), "identity.session.sequence: must be 1 or more, got 0"),
+    "first": (of_session(1, 1, 0), "identity.session.first_unacked: must be 1 or more, got 0"),
+    "ahead": (of_session(1, 4, 5), "first_unacked (5) must not exceed the sequence number (4)"),
 }
 
 
@@ -232,4 +232,4 @@ async def test_nothing_to_resolve_or_to_close_is_refused(wire: Wire) -> None:
     failed = await failing(wire.session.Resolve(session_pb2.ResolveRequest()))
     assert "identity: must be set" in failed.message
     failed = await failing(wire.session.Close(session_pb2.CloseRequest()))
-    assert "session_id: 1 or more, got 0" in failed.message
+    assert "session_id: must be 1 or more, got 0" in failed.message

@@ -113,14 +113,17 @@ def deep() -> kv_pb2.Operation:
 
 MALFORMED = {
     "no kind": (kv_pb2.TxnRequest(then=[put(b"a"), Op()]), "then[1]: one of get, list, put"),
-    "no key": (kv_pb2.TxnRequest(otherwise=[get(b"")]), "otherwise[0]: key: 1 to 2048 bytes"),
+    "no key": (
+        kv_pb2.TxnRequest(otherwise=[get(b"")]),
+        "otherwise[0]: key: must be 1 to 2048 bytes",
+    ),
     "twice nested": (
         kv_pb2.TxnRequest(then=[deep()]),
         "then[0].then[0]: transactions can be nested only one level deep",
     ),
     "nested no key": (
         kv_pb2.TxnRequest(then=[nested(otherwise=[put(b"")])]),
-        "then[0].otherwise[0]: key: 1 to 2048 bytes",
+        "then[0].otherwise[0]: key: must be 1 to 2048 bytes",
     ),
     "no target": (
         kv_pb2.TxnRequest(then=[Op(list=kv_pb2.OperationList())]),

@@ -132,7 +132,7 @@ async def test_an_update_can_detach_its_key(wire: Wire) -> None:
     both = kv_pb2.UpdateRequest(key=b"k", actions=[paid], detach=True, lease_id=5)
     assert "detach: not together with lease_id" in (await failing(wire.kv.Update(both))).message
     empty = await failing(wire.kv.Update(kv_pb2.UpdateRequest(key=b"k")))
-    assert "actions: 1 to 64, got 0" in empty.message
+    assert "actions: must be 1 to 64, got 0" in empty.message
 
 
 async def test_every_kind_of_condition_is_passed_on(wire: Wire) -> None:
@@ -228,8 +228,8 @@ BAD_CONDITIONS = {
     "50 deep": (nested(50), "condition: at most 8 levels"),
     "257 clauses": (every(*[clause()] * 257), "condition: at most 256 clauses"),
     "nothing": (kv_pb2.Condition(), "condition: one of clause, all, any, not must be set"),
-    "no parts": (every(), "condition: all must hold at least one part"),
-    "no key": (clause(b""), "condition: clause 0: key: 1 to 2048 bytes, got 0"),
+    "no parts": (every(), "condition: the 'all' group must contain at least one condition"),
+    "no key": (clause(b""), "condition: clause 0: key: must be 1 to 2048 bytes, got 0"),
     "target": (every(clause(), clause(target=77)), "clause 1: target: one of TARGET_EXISTS, "),
     "operator": (clause(operator=99), "clause 0: operator: one of OPERATOR_EQUAL, "),
     "literal": (clause(operands=[kv_pb2.Literal()]), "clause 0: operands: one of raw, integer"),
@@ -280,9 +280,9 @@ def updating(*actions: kv_pb2.Action, **fields) -> kv_pb2.UpdateRequest:
 
 ADD = kv_pb2.Action(add=1)
 BAD_UPDATES = {
-    "no key": (updating(ADD, key=b""), "key: 1 to 2048 bytes, got 0"),
-    "no actions": (updating(), "actions: 1 to 64, got 0"),
-    "65 actions": (updating(*[ADD] * 65), "actions: 1 to 64, got 65"),
+    "no key": (updating(ADD, key=b""), "key: must be 1 to 2048 bytes, got 0"),
+    "no actions": (updating(), "actions: must be 1 to 64, got 0"),
+    "65 actions": (updating(*[ADD] * 65), "actions: must be 1 to 64, got 65"),
     "no kind": (updating(ADD, kv_pb2.Action()), "actions[1]: one of set, delete, add"),
     "two leases": (updating(ADD, lease_id=1, ttl_ms=1_000), "at most one of lease_id and ttl_ms"),
     "no delta": (
@@ -331,7 +331,7 @@ async def test_invariants_are_set_listed_and_checked(wire: Wire) -> None:
 
 async def test_a_malformed_invariant_is_refused(wire: Wire) -> None:
     for invariant, text in (
-        (cluster_pb2.Invariant(min=1), "invariant.key: 1 to 2048 bytes, got 0"),
+        (cluster_pb2.Invariant(min=1), "invariant.key: must be 1 to 2048 bytes, got 0"),
         (cluster_pb2.Invariant(key=b"k", min=2, max=1), "got 2 and 1"),
     ):
         request = cluster_pb2.SetInvariantRequest(invariant=invariant)

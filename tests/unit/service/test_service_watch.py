@@ -231,12 +231,12 @@ async def test_a_watch_cancelled_during_its_barrier_is_removed(wire: Wire) -> No
 
 MALFORMED = {
     "nothing": ({}, "target: one of key, prefix, range must be set, got none"),
-    "key": ({"key": b""}, "key: 1 to 2048 bytes, got 0"),
+    "key": ({"key": b""}, "key: must be 1 to 2048 bytes, got 0"),
     "range": (
         {"range": kv_pb2.KeyRange(start=b"b", end=b"a")},
         "range: start must not be after end",
     ),
-    "start": ({"key": b"k", "start_revision": 0}, "start_revision: 1 or more, got 0"),
+    "start": ({"key": b"k", "start_revision": 0}, "start_revision: must be 1 or more, got 0"),
     "progress": ({"key": b"k", "progress_ms": 99}, "progress_ms: must be 100 to 3600000, got 99"),
     "filters": ({"key": b"k", "no_puts": True, "no_deletes": True}, "no_puts and no_deletes"),
 }

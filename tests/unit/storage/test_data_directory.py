@@ -48,9 +48,9 @@ def test_the_directory_of_another_node_is_refused(path):
 def test_a_parent_or_child_of_the_data_directory_is_refused(path):
     """Beside its data, a node would start as an empty one."""
     opened(path).close()
-    with pytest.raises(WrongDirectory, match=f"the data of n1 is in {path}; check --data-dir"):
+    with pytest.raises(WrongDirectory, match=f"the data of node n1 is in {path}; check --data-dir"):
         opened(f"{path}/data")
-    with pytest.raises(WrongDirectory, match=f"the data of n1 is in {path}; check --data-dir"):
+    with pytest.raises(WrongDirectory, match=f"the data of node n1 is in {path}; check --data-dir"):
         opened(path.rpartition("/")[0])
 
 
@@ -126,7 +126,7 @@ def test_every_flipped_byte_of_the_identity_is_noticed(path):
         with pytest.raises(DamagedFile, match=r"identity is damaged at offset 0"):
             opened(path)
     file.write_bytes(whole + b"x")
-    with pytest.raises(DamagedFile, match=r"its \d+ bytes fail their checksum"):
+    with pytest.raises(DamagedFile, match=r"checksum mismatch in a file of \d+ bytes"):
         opened(path)
 
 

@@ -201,7 +201,7 @@ def test_bytes_missing_before_a_good_footer_are_noticed(path):
     whole = file.read_bytes()
     file.write_bytes(whole[:1_000] + whole[2_000:])
 
-    with pytest.raises(DamagedSnapshot, match=f"should have {len(whole)} bytes, not"):
+    with pytest.raises(DamagedSnapshot, match=f"bytes, not {len(whole)}"):
         opened(path)
 
 
@@ -262,7 +262,7 @@ def test_a_newer_version_names_itself(path):
     changed = bytearray(file.read_bytes())
     changed[4] = 2
     file.write_bytes(changed)
-    with pytest.raises(DamagedSnapshot, match="its header fails its checksum"):
+    with pytest.raises(DamagedSnapshot, match="header fails its checksum"):
         opened(path)
     end = 25 + int.from_bytes(changed[21:25])
     changed[end : end + 4] = zlib.crc32(changed[:end]).to_bytes(4)
@@ -318,6 +318,6 @@ def test_meta_is_bounded(path):
     store = opened(path)
     save(store, meta=bytes(META_BYTES))
 
-    with pytest.raises(ValueError, match="65537 bytes, the limit is 65536"):
+    with pytest.raises(ValueError, match="65537 bytes exceeds the limit 65536"):
         store.create(1, 1, bytes(META_BYTES + 1))
     assert opened(path).current.meta == bytes(META_BYTES)

@@ -197,7 +197,7 @@ def test_a_mark_is_written_once_and_takes_no_sequence(path):
 def test_an_invalid_record_is_refused(path):
     log = opened(path)
 
-    with pytest.raises(ValueError, match=f"16777191 bytes, the limit is {MAX_RECORD_BYTES}"):
+    with pytest.raises(ValueError, match=f"16777191 bytes exceeds the limit of {MAX_RECORD_BYTES}"):
         log.append(7, 1, bytes(MAX_RECORD_BYTES + 1))
     with pytest.raises(ValueError, match="0 to 253, not 254"):
         log.append(254, 1, b"")
