@@ -256,7 +256,7 @@ def _fault(pem: TlsPem, files: TlsFiles, host: str | None, *, is_known: bool = F
     """
     client = _context(ssl.PROTOCOL_TLS_CLIENT, pem, files)
     server = _context(ssl.PROTOCOL_TLS_SERVER, pem, files)
-    if host is not None:  # clients verify the server's host name and present no certificate
+    if host is not None:  # for the client listener, verify only the server and its host name
         client.check_hostname, server.verify_mode = True, ssl.CERT_NONE
     if is_known:
         trust(client, pem.cert)

@@ -151,7 +151,7 @@ class DamagedDirectory:
     """A locked data directory that may be damaged, with the metadata that is still readable."""
 
     def __init__(self, disk: Disk, path: str) -> None:
-        """Lock the directory and read its metadata, using defaults for any damaged file."""
+        """Lock the directory and read its intact metadata. Raises AlreadyLocked if in use."""
         self._disk = disk
         self.path = path
         self.wal_path = f"{path}/{_WAL}"

@@ -115,7 +115,8 @@ class Scrubber:
 
     def _log(self) -> Iterator[None]:
         """Verify the log records that are durable at the start of this call."""
-        durable, firsts = self._wal.durable, self._wal.segments()  # segments must be read last
+        # Read the sequence number first, so that the segment list includes every record up to it.
+        durable, firsts = self._wal.durable, self._wal.segments()
         for first, following in zip(firsts, [*firsts[1:], None], strict=False):
             if following is None:
                 yield from self._segment(first, durable)

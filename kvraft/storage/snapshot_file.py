@@ -181,7 +181,7 @@ def _read_header(path: str, head: bytes) -> tuple[int, int, bytes]:
     _, version, index, term, meta_bytes = _HEADER.unpack_from(head)
     end = _HEADER.size + meta_bytes
     as_ours = _MAGIC + bytes([_VERSION]) + head[len(_MAGIC) + 1 : end + _CHECKSUM.size]
-    if version != _VERSION and not _has_checksum(as_ours):  # a truly different version
+    if version != _VERSION and not _has_checksum(as_ours):  # a new format, not corruption
         raise DamagedSnapshot(
             path,
             4,

@@ -103,7 +103,7 @@ class WriteAheadLog:
         return self._durable
 
     def append(self, kind: int, version: int, payload: bytes) -> int:
-        """Buffer a record without I/O and return its sequence number."""
+        """Buffer a record and return its sequence number. Raises ValueError if it is invalid."""
         if not 0 <= kind <= LAST_FREE_KIND:
             raise ValueError(f"the kind of a log record must be 0 to {LAST_FREE_KIND}, not {kind}")
         if len(payload) > MAX_RECORD_BYTES:
