@@ -398,7 +398,7 @@ class SessionClose:
 
 @value
 class SessionRequestId:
-    """Identifies a mutation by session and sequence number, and acknowledges earlier responses."""
+    """Identifies a mutation by session and sequence number, so that retries are deduplicated."""
 
     session_id: int
     sequence: int
@@ -464,7 +464,7 @@ class Configure:
     """Replace the member list. Raft uses the list once it is appended, so it cannot be rejected."""
 
     generation: int
-    """The previous configuration's generation plus one; the initial configuration has 0."""
+    """Version of the member list: 0 for the initial list, and increased by one per change."""
     peers: tuple[Peer, ...]
     """The members, sorted by name."""
 
@@ -519,7 +519,7 @@ Mutation = (
     | GuardPrefix
     | Release
 )
-"""Commands that accept a request ID, fencing tokens and, if they write keys, a condition."""
+"""The commands that can be deduplicated on retry and made to depend on fencing tokens."""
 
 
 @value

@@ -49,7 +49,7 @@ class Sessions:
         self.get = self.table.get
         self.next_id = next_id
         # Each item packs (used_ms, id) into one int, which needs a third of a tuple's memory.
-        self._due: list[int] = []  # a list suffices: removing the first of 10,000 takes 2 us
+        self._due: list[int] = []  # a plain list is fast enough for 10,000 sessions
 
     def __len__(self) -> int:
         return len(self.table)
@@ -353,9 +353,9 @@ class Deduplication:
         return Resolved(found.result, found.revision, found.omitted)
 
     def age_out(self, now_ms: int, limits: ApplyLimits, commands: int) -> None:
-        """Expire idle sessions and remove old stored results, a bounded number of each.
+        """Expire a limited number of idle sessions and old stored results.
 
-        The bound grows with the number of commands in the entry, so removal outpaces insertion.
+        The limit grows with the number of commands in the log entry, so removal outpaces insertion.
         """
         budget = limits.expiries_per_entry + 2 * commands
         for _ in range(budget):

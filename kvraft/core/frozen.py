@@ -1,4 +1,4 @@
-"""A frozen view of the state at one index, and its canonical encoding in small blocks."""
+"""A point-in-time view of the state, and its encoding as a snapshot in small blocks."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from enum import IntEnum
@@ -61,7 +61,7 @@ class Section(IntEnum):
     PLACES = 12
     """Lock requests sorted by ID, which is also their order in every lock queue."""
     ENDED_PLACES = 13
-    """Finished lock requests, sorted by retention deadline and then by ID."""
+    """Finished lock requests, sorted by the time at which they are forgotten and then by ID."""
     GUARDS = 14
     END = 255
     """An empty final section, which proves that the state was not truncated."""
@@ -81,13 +81,13 @@ LIMITS_WITH_STATE = 4
 SECTION_HEADER = Struct("<BBI")
 COUNTERS = Struct("<8q")
 CLUSTER = Struct("<qH")  # cluster_id, cluster version
-LEASE = Struct("<qqqB")  # lease_id, ttl_ms, deadline_ms, implicit
-KEY = Struct("<HIqqqq")  # key and value sizes, create/mod revisions, version, lease_id
+LEASE = Struct("<qqqB")  # a lease: ID, TTL, deadline, whether it is a single key's TTL
+KEY = Struct("<HIqqqq")  # a key: key and value sizes, create and mod revisions, version, lease ID
 SESSION = Struct("<3q")  # session_id, first_unacked, used_ms
-SESSION_OUTCOME = Struct("<3qI")  # session_id, sequence, revision, outcome size
-KEY_OUTCOME = Struct("<2qBI")  # completed_ms, revision, key size, outcome size
-EVENT = Struct("<2qBHi")  # revision, time_ms, cause, key size, size of the previous value
-BEFORE = Struct("<4q")  # create_revision, mod_revision, version, lease_id
+SESSION_OUTCOME = Struct("<3qI")  # a stored result: session ID, sequence, revision, size
+KEY_OUTCOME = Struct("<2qBI")  # a stored result: completion time, revision, key size, size
+EVENT = Struct("<2qBHi")  # an event: revision, time, cause, key size, size of the previous value
+BEFORE = Struct("<4q")  # a key's previous create and mod revisions, version and lease ID
 ABSENT = -1
 """Stored as the size of an event's previous value if the key did not exist before."""
 

@@ -152,7 +152,7 @@ class Chunk:
         self._indexed = len(self.keys)
 
     def firsts(self, start: int) -> dict[bytes, int]:
-        """Map each key to the offset of its first event from `start` on. The dict is read-only."""
+        """Map each key to its first event at or after offset `start`. Do not modify the dict."""
         return _firsts_of(self.keys, start) if start else self._firsts
 
     def removed(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
@@ -412,7 +412,7 @@ _Indexes = list[tuple[dict[bytes, int], list[Record | None]]]
 
 
 class PastPage:
-    """An incremental read of one page of keys at a past revision."""
+    """A paginated read of keys at a past revision, which can run in several short steps."""
 
     def __init__(
         self,

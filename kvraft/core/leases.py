@@ -184,7 +184,7 @@ class Attachments:
     def __init__(self, leases: Leases, limits: ApplyLimits) -> None:
         self._leases = leases
         self._limits = limits
-        self._moved: dict[int, int] = {}  # granted lease ID -> change in its key count
+        self._moved: dict[int, int] = {}  # lease ID -> change in its number of keys
         self._ended: set[int] = set()  # single-key TTL leases that the mutation removes
         self.begun: dict[int, int] = {}
         """The TTL of each single-key lease that the mutation creates, by lease ID."""
@@ -192,7 +192,7 @@ class Attachments:
         """The next lease ID to generate, once the mutation has been applied."""
 
     def attach(self, lease_id: int | None, ttl_ms: int | None, attached: int) -> int | Refused:
-        """Return the key's new lease ID, or an error. `attached` is its current lease ID, or 0."""
+        """Return the key's new lease ID, or an error. `attached` is the key's current lease ID."""
         if ttl_ms is not None:
             return self._begin(ttl_ms, attached)
         assert lease_id is not None

@@ -151,7 +151,7 @@ class ApplyLimits:
 
 
 OF_ALL_VERSIONS: tuple[str, ...] = ApplyLimits.__match_args__
-"""Names of the limits that exist in every cluster version: all fields that are not `kw_only`."""
+"""Names of the limits that have existed since the first release."""
 
 _DAY_MS = 24 * 3_600_000
 CHANGEABLE = {
@@ -264,7 +264,7 @@ looks up its key in every later block, by default at most 128 blocks.
 """
 
 HISTORY_EXTEND_EVENTS = 512
-"""Number of events of a large revision that are appended to a history chunk at a time."""
+"""A large revision is added to the history in batches of this many events, to keep blocks small."""
 
 PAST_KEY_STEPS = 20
 """Estimated cost of reading one key at a past revision, in steps of about 0.1 us. Each history

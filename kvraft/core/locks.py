@@ -54,7 +54,7 @@ class LockRequest(NamedTuple):
     owner: bytes
     """The lock owner's ID; empty if unknown."""
     wait_deadline_ms: int | None
-    """Deadline for the grant; None if the request waits indefinitely or is already granted."""
+    """Time at which the wait times out; None if it is unlimited or the lock was granted."""
     attach_deadline_ms: int | None
     """Deadline for the client's next keepalive; None once the client has confirmed the grant."""
     max_hold_ms: int | None
@@ -648,7 +648,7 @@ def _is_short(requests: LockRequests, limits: ApplyLimits) -> bool:
 
 
 def _is_awaited_by_nobody(requests: LockRequests, record: LockRequest) -> bool:
-    """Return True if a quick check shows that no request waits for the owner's other requests."""
+    """Return True if a quick check proves that nobody waits for the requesting owner's locks."""
     if requests.owner_count(record.owner) > _FEW_REQUESTS:
         return False
     for request_id in requests.of_owner(record.owner):

@@ -254,7 +254,7 @@ class State:
         return LeaseDescription(lease_id, ttl_ms, remaining_ms, keys, count)
 
     def next_deadline_ms(self) -> int | None:
-        """Return the cluster time of the next expiry or pending grant, or None if there is none."""
+        """Return the cluster time when a lease or lock next needs processing, or None if never."""
         if self._unsettled:
             return self.cluster_time_ms
         of_leases, of_requests = (

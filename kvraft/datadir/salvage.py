@@ -87,7 +87,7 @@ class _Pieces:
             self._previous[name] = previous_term
 
     def behind(self, base: _Id) -> list[Entry]:
-        """Return the entries after the committed entry `base`, up to the newest entry."""
+        """Return the log entries that follow the snapshot entry `base`, up to the newest entry."""
         at, found = max(self._entries, default=base), []
         if at <= base:
             return []

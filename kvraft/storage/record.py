@@ -43,7 +43,7 @@ class Frame(NamedTuple):
 
 
 def encode(record: Record, *, durable: int, salt: int) -> bytes:
-    """Encode a record's frame. `durable` is a sequence number already known to be on disk."""
+    """Encode a record with its checksum and the sequence number up to which the log is synced."""
     sequence, kind, version, payload = record
     length = FRAME_BYTES - _UNCOUNTED + len(payload)
     head = _CHECKED.pack(length, sequence, durable, version, kind)

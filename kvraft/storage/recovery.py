@@ -33,7 +33,7 @@ from kvraft.storage.segment import Segment, read_segment, salt_of, segment_names
 
 @dataclass(slots=True)
 class Recovered:
-    """A recovered log, which is complete and durable up to `sequence`."""
+    """The log as found at startup, complete and synced up to its last sequence number."""
 
     offsets: Offsets
     segments: deque[int] = field(default_factory=deque)

@@ -71,9 +71,9 @@ class Scrubber:
         self._steps = self._pass()
 
     def step(self, *, anew: bool) -> Damage | Progress:
-        """Verify the next piece of data (blocking). `anew` restarts the pass from its beginning.
+        """Verify the next piece of the node's files (blocking). With `anew`, start a new pass.
 
-        A pass also restarts after damage. Raises WrongDirectory if the data directory has vanished.
+        A new pass also starts after damage. Raises WrongDirectory if the data directory is gone.
         """
         if anew:
             self._steps = self._pass()

@@ -55,7 +55,7 @@ class Segment:
 
     first: int
     sequence: int
-    """Sequence number of the last intact record, or `first - 1` if there is none."""
+    """Sequence number of the last intact record; if none, the number before the segment's first."""
     end: int = 0
     """File offset just after the last intact record."""
     durable: int = 0
