@@ -32,7 +32,7 @@ from kvraft_chaos.simulation.schedules.clients import (
     REPLICA,
     SNAPSHOTS,
     TTL_MS,
-    WatchRequest,
+    Submission,
     answered,
     digests,
     machine,
@@ -125,7 +125,7 @@ def every_grant_has_a_token_of_its_own(world: World) -> Findings:
 def what_ends_in_an_entry_is_not_granted_to(world: World) -> Findings:
     """If a lock's holder and first waiter expire together, the second waiter gets the lock."""
     world.boot("A")
-    both = [WatchRequest(world, "A", LeaseGrant(TTL_MS)) for _ in range(2)]
+    both = [Submission(world, "A", LeaseGrant(TTL_MS)) for _ in range(2)]
     world.until(lambda: all(each.told for each in both))
     granted = [each.result for each in both]
     one, other = [each.lease_id for each in granted if isinstance(each, LeaseResult)]
