@@ -22,7 +22,7 @@ class Access:
     given: Mapping[str, Any] = field(default_factory=dict)
     """Keyword arguments for `Client`: `ca`, `cert`, `key` and `cluster`."""
     hosts: Mapping[str, str] = field(default_factory=dict)
-    """Maps each proxy address to the host name in the TLS certificate of the node behind it."""
+    """Maps each proxy's address to the host name of the node behind it, for TLS verification."""
     http: bool = False
     """Whether asyncio clients connect to the nodes' HTTP listeners instead of using gRPC."""
 

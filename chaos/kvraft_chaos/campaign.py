@@ -1,10 +1,10 @@
-"""Runs many chaos runs with consecutive seeds, and prints a table of the results.
+"""Executes many chaos runs with consecutive seeds, and prints a table of the results.
 
 Usage: `python -m kvraft_chaos.campaign --histories 200 --seconds 20 --jobs 2 --out DIR`.
 
-The campaign cycles through the workloads, with random faults. Every fourth run is a storm, in which
-faults overlap freely. An interrupted campaign continues where it stopped. Each run adds a line to
-`results.jsonl`, and its directory is kept only if its verdict is not valid. The table is also
+The campaign cycles through the workloads, with random faults. In every fourth run, faults may
+overlap freely. An interrupted campaign continues where it stopped. Each run adds a line to
+`results.jsonl`, and the run's directory is kept only if a check did not pass. The table is also
 written to `campaign.md` and `campaign.json`.
 
 The exit status is 0 if all runs are valid, 1 if any is invalid, 2 if any is unknown, and 3 if some
@@ -37,11 +37,13 @@ from kvraft_chaos.workloads.catalogue import WORKLOADS
 
 
 FAULTS_A_HISTORY = 4
-"""Number of fault kinds in each run. Over a campaign, each kind is combined with many others."""
+"""Number of different faults that each run injects. Over many runs, this covers many
+combinations.
+"""
 OVERHEAD_SECONDS = 120.0
-"""Time allowed in addition to a run's duration, for startup, healing, final reads and checking."""
+"""Extra time that each run gets for startup, fault removal, final reads and checking."""
 SHUTDOWN_SECONDS = 60.0
-"""Time that a run gets to heal, check its history and exit after SIGTERM."""
+"""Time that a run gets after SIGTERM to remove its faults, check its history and exit."""
 LOOK_SECONDS = 0.2
 STORM_EVERY = 4
 """Every fourth run lets faults overlap freely. The other runs disable one node at a time."""
@@ -60,7 +62,7 @@ class HistorySettings:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """One line of `results.jsonl`."""
+    """The result of one run, stored as one line of `results.jsonl`."""
 
     seed: int
     workload: str
@@ -177,7 +179,9 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
 
 
 def _end(process: subprocess.Popen[str]) -> None:
-    """Stop a run with SIGTERM first, so that the run can stop its nodes."""
+    """Stop a run with SIGTERM, so that it can stop its nodes. Kill it if it does not exit in
+    time.
+    """
     process.terminate()
     try:
         process.communicate(timeout=SHUTDOWN_SECONDS)
@@ -301,8 +305,9 @@ def main(arguments: list[str] | None = None) -> int:
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        """Exit with status 3, because argparse's usual status 2 means the
-        verdict "unknown" here.
+        """Report a usage error with exit status 3.
+
+        The usual status 2 is not available, because this command uses it for the verdict "unknown".
         """
         self.exit(NOT_ALL_RUN, f"{self.prog}: error: {message}\n")
 

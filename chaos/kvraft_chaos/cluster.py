@@ -1,4 +1,4 @@
-"""A local cluster of node processes, with a proxy on every peer link and every client link."""
+"""A local cluster of node processes, with a fault proxy on every peer and client connection."""
 
 import atexit
 import contextlib
@@ -429,7 +429,8 @@ class ChaosCluster(ObservedCluster):
     def check_alive(self) -> None:
         """Raise ClusterError if a node has exited unexpectedly."""
         for node in self.nodes.values():
-            # A node is expected to exit while a full-disk fault is active.
+            # An exit is expected if an active fault, such as a full disk, is meant to stop the
+            # node.
             kept_down = self.holds.held(f"down {node.name}")
             if node.process is not None and node.process.poll() is not None and not kept_down:
                 status = node.process.returncode

@@ -75,7 +75,7 @@ class FaultProxy(ObservedCluster):
         self.observe(self.addresses)  # status requests bypass the proxies and their faults
 
     def close(self) -> None:
-        """Delete this object's proxies, and with them all faults, from the Toxiproxy server."""
+        """Delete the proxies from the Toxiproxy server, which also removes their faults."""
         self.stop_observing()
         for name in self.names:  # try every node, as startup may have created only some proxies
             with contextlib.suppress(ToxiproxyError):
@@ -182,7 +182,9 @@ def _call_proxies(
 
 CLIENTS = Choice(("clients",))
 EVERY_MS = 2_000
-"""Average interval between faults. Faults last 1 to 5 s, so there are both overlaps and gaps."""
+"""Average interval between faults. Faults last 1 to 5 s, so they sometimes overlap and sometimes
+leave gaps.
+"""
 
 
 def to_clients(fault: type[Fault]) -> Mapping[str, Argument]:
@@ -439,7 +441,7 @@ class FrontOptions:
     seed: int
     calls: CallFaults
     seconds: float | None
-    """The duration, or None to run until stopped."""
+    """How long the proxy runs, or None to run until it is stopped."""
     commands: int | None
     """The file descriptor to read fault commands from, or None for random faults."""
 

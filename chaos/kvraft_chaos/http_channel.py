@@ -1,8 +1,8 @@
-"""An adapter that sends the calls of `AsyncClient` as the HTTP requests of docs/http.md.
+"""An adapter that makes the asyncio client use kvraft's HTTP API instead of gRPC.
 
-Single-key operations and watches use their dedicated URLs and headers. All other calls are posted
-as JSON to the path of their gRPC method. The client's own code still handles retries, locks and
-leases.
+Single-key operations and watches use their dedicated URLs and headers (see docs/http.md). All other
+calls are posted as JSON to the path of their gRPC method. The client's own code still handles
+retries, locks and leases.
 """
 
 import asyncio
@@ -380,7 +380,10 @@ def _event(found: dict[str, Any]) -> watch_pb2.Event:
 
 
 async def _fields(parts: AsyncIterator[bytes]) -> AsyncIterator[tuple[str, str]]:
-    """Yield the (name, value) fields of server-sent events. An empty name terminates an event."""
+    """Yield the (name, value) fields of a server-sent event stream.
+
+    The blank line that ends each event is yielded as a field with an empty name.
+    """
     rest = b""
     async for part in parts:
         *lines, rest = (rest + part).split(b"\n")

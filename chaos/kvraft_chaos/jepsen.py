@@ -1,8 +1,9 @@
 """Reads Jepsen histories from `history.edn`, `history.txt` or Jepsen's log output.
 
 `read`, `write` and `cas` become register operations, and `acquire` and `release` become mutex
-operations. Other operations keep their names, and are reported as not checked. Keys are taken from
-the `[key value]` pairs of `jepsen.independent`, or from a `:key` field. Nemesis events are ignored.
+operations. Other operations keep their names, and are reported as not checked. An operation's key
+comes from its `:key` field, or from a `[key value]` pair as used in Jepsen's multi-key tests. Fault
+injection (nemesis) events are ignored.
 """
 
 import re
@@ -38,7 +39,7 @@ class JepsenError(ValueError):
 
 
 class Step(NamedTuple):
-    """One event of a client, in the form that the checkers use."""
+    """A Jepsen client event, converted to the form that kvraft's checkers use."""
 
     process: int
     type: str
@@ -50,7 +51,7 @@ class Step(NamedTuple):
 
 @dataclass(slots=True)
 class _Event:
-    """One event of a client, in Jepsen's form."""
+    """A client event as it was read from the Jepsen file."""
 
     process: int
     type: str
@@ -130,7 +131,7 @@ def _from_line(line: re.Match[str]) -> Iterator[_Event]:
     process: Any = int(name) if re.fullmatch(r"-?[0-9]{1,18}", name) else name.removeprefix(":")
     if not _is_client(process, f):
         return
-    if kind in ("fail", "info"):  # old Jepsen versions write the error instead of the value
+    if kind in ("fail", "info"):  # old Jepsen versions put the error in the value's place
         yield _Event(process, kind, f, error=rest.partition("\t")[2] or rest or None)
     elif (kind, f, rest) == ("ok", "read", ""):
         raise JepsenError("truncated: a read has no value")

@@ -22,7 +22,7 @@ from types import FrameType
 
 
 LOWEST = 10_240
-"""The lowest port to allocate, above the well-known ports and the defaults of `kvraft cluster`."""
+"""The lowest port to allocate. It is above the well-known ports and kvraft's default ports."""
 EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 EPHEMERAL_LOW = 32_768
 """The first ephemeral port by Linux's default, used if the kernel setting cannot be read."""
@@ -183,7 +183,7 @@ CLOSED = "closed"
 
 
 class ProcessReaper:
-    """Kills the registered processes if this process dies. It requires pidfds (Linux 5.3)."""
+    """Kills the registered child processes if this process dies. Requires Linux 5.3 or later."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None

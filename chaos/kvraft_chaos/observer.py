@@ -328,7 +328,9 @@ TIMEOUT_SECONDS = 0.5
 
 
 class Observer:
-    """Polls each node's status in its own thread, so an unresponsive node delays no other poll."""
+    """Polls the status of all nodes, with one thread per node so that a hung node delays no
+    other.
+    """
 
     def __init__(
         self,

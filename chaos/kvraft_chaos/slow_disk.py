@@ -1,7 +1,9 @@
-"""`python -m kvraft_chaos.slow_disk serve ...`: the `kvraft` command with a slow disk.
+"""Runs the `kvraft` command with a simulated slow disk.
 
-Every fsync first waits for the number of milliseconds in the file named by KVRAFT_CHAOS_DISK. This
-needs neither root nor a device mapper, and the rest of the process is unchanged.
+Usage: `python -m kvraft_chaos.slow_disk serve ...`.
+
+The environment variable KVRAFT_CHAOS_DISK names a file that holds a delay in milliseconds. Every
+fsync first waits for that delay. This needs neither root privileges nor a special block device.
 """
 
 import os

@@ -1,4 +1,7 @@
-"""Checks that acknowledged writes take effect exactly once in sets, lists, counters and banks."""
+"""Checks that each acknowledged write takes effect exactly once.
+
+The checks cover the workloads for sets, lists, counters and bank transfers.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -18,9 +21,9 @@ from kvraft_chaos.checkers.verdict import Finding, Verdict
 from kvraft_chaos.history import Event, HistoryError
 
 # -- Appends and set elements
-# An element is a word appended to a list, or a key added to a set. Later reads must contain every
-# acknowledged element, no element whose write failed, and no element that was never written. This
-# check uses only the clients' responses, whereas `replay` uses the store's change log.
+# An element is a word appended to a list, or a key added to a set. A read must return every element
+# that was acknowledged before it, and no element whose write failed or was never sent. This check
+# uses only the clients' responses, not the store's change log.
 
 
 EFFECTS = "effects"
@@ -115,7 +118,7 @@ def _words(value: str | None) -> list[str]:
 
 
 def _is_done(call: TimedCall) -> bool:
-    """Whether the response confirms that the element was added. A `cas` may have been rejected."""
+    """Whether the response confirms that the element was added to its list or set."""
     return call.is_ok and bool(call.result.get("succeeded", True))
 
 
@@ -455,7 +458,9 @@ def _is_account(key: str) -> bool:
 def _counts(
     calls: Iterable[TimedCall], opening: Mapping[str, int]
 ) -> Iterator[tuple[TimedCall, dict[str, int]]]:
-    """Yield each call that read all accounts at one revision, with the balances that it read."""
+    """Yield each call that read all account balances at one revision, together with those
+    balances.
+    """
     for call in calls:
         if not call.is_ok:
             continue

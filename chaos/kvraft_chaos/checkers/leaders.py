@@ -15,7 +15,7 @@ class LeaderFact:
     node: str
     term: int
     source: str
-    """The source of the observation: a log line or a status poll."""
+    """Where the leadership was observed: in the node's log file or in its status response."""
 
 
 LOGGED = re.compile(r"(?:^|\bINFO )leads term (\d+)\b")

@@ -24,8 +24,9 @@ RATE_ERROR = 0.01
 """Maximum relative difference between clock rates that the check tolerates."""
 LATE_MS = 4_000
 """Maximum time by which a lease may outlive its TTL while no fault is active. The limit allows for
-a leader change (two election timeouts of 1.1 s), for the interval between the leader's expiry
-checks (a quarter of the smallest TTL), and for a busy machine.
+a busy machine, and for the interval between the leader's expiry checks (a quarter of the smallest
+TTL). It also allows two election timeouts of 1.1 s, because a node that returns after a fault can
+trigger a leader change.
 """
 
 
@@ -42,7 +43,7 @@ class ObservedLease:
     written: dict[str, TimedCall] = field(default_factory=dict)
     """Maps each key to the acknowledged write that attached it to the lease."""
     alive: list[TimedCall] = field(default_factory=list)
-    """The reads that found a key of the lease."""
+    """The reads that found one of the lease's keys, and so prove that the lease still existed."""
     gone: list[TimedCall] = field(default_factory=list)
     """The calls whose responses show that the lease no longer existed."""
 
@@ -94,10 +95,10 @@ class ObservedLease:
 
 
 def check_lease_times(events: Iterable[Event], healed: str) -> Finding:
-    """Check that no lease expires early, and that no lease expires late once faults are healed.
+    """Check that no lease expires early, and that no lease expires late while no fault is active.
 
-    Late expiry is checked only for leases with keys under the prefix `healed`, which the workload
-    writes after the last fault.
+    Late expiry is checked only for the leases that the workload creates after the last fault. Their
+    keys have the prefix given in `healed`.
     """
     leases = _observed(timed_calls(events))
     wrong = (each for lease in leases for each in _wrong_times(lease, healed) if each is not None)

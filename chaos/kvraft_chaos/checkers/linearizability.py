@@ -1,7 +1,7 @@
-"""Checks histories for linearizability, key by key, on all cores, in bounded time and memory.
+"""Checks histories for linearizability, with limits on time and memory.
 
-Keys are independent, so a history is linearizable if and only if the history of each key is
-(Herlihy, Wing, "Linearizability", 1990, theorem 1).
+Keys are checked separately and in parallel. This is valid because a history is linearizable if and
+only if the history of each key is (Herlihy and Wing, "Linearizability", 1990, theorem 1).
 """
 
 import json
@@ -215,7 +215,7 @@ class Search:
             unknown = unknown.after
 
     def _settle(self) -> None:
-        """Linearize every pending read whose result matches the current state."""
+        """Linearize every read that can come next and whose result matches the current state."""
         entry = self._answered.after
         while entry is not None and entry.step is not None:
             if entry.observes and entry.step(self._state) == self._state:
@@ -354,7 +354,9 @@ def _request(operation: Operation) -> str:
 
 
 CHECK_SECONDS = 10.0
-"""Time limit for one key. A valid history takes milliseconds, but the worst case is exponential."""
+"""Time limit for checking one key. A valid history takes milliseconds, but the worst case of the
+search is exponential.
+"""
 TOTAL_SECONDS = 60.0
 """Time limit for a whole history. Keys that are not checked by then get the verdict UNKNOWN."""
 OPERATION_SECONDS = 0.0002
@@ -542,8 +544,8 @@ def shortened(value: Any) -> str:
 
 
 # -- Revisions: one order for the whole store
-# Linearizability is checked for each key separately, but revisions are shared by all keys. This
-# check takes linear time, and verifies that revisions are unique and increase in real time.
+# Linearizability is checked for each key separately, but all keys share one revision counter. This
+# additional check verifies, in linear time, that revisions are unique and increase in real time.
 
 
 @dataclass(frozen=True, slots=True)
@@ -551,9 +553,9 @@ class RevisionReport:
     verdict: Verdict
     writes: int
     contradiction: str = ""
-    """A description of the first pair of events whose revisions contradict each other."""
+    """A description of the first two events whose revisions are duplicated or out of order."""
     events: tuple[int, ...] = ()
-    """The indexes of the contradicting events."""
+    """The positions in the history of the two events whose revisions conflict."""
 
     def sentence(self) -> str:
         """Return a one-line summary."""

@@ -35,7 +35,7 @@ a grant that is not acknowledged in time.
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A period in which a client certainly held a lock with one fencing token."""
+    """A period in which a client certainly held a lock, from one grant of that lock."""
 
     acquire: TimedCall
     until_ns: int

@@ -9,7 +9,9 @@ from kvraft_chaos.history import Operation
 
 State = Hashable
 Step = Callable[[State], State | None]
-"""A function that returns the next state, or None if the operation is impossible in a state."""
+"""The effect of one operation: a function from a state to the next state. It returns None if the
+operation's recorded result is impossible in the given state.
+"""
 
 
 def yes_or_no(said: Mapping[str, Any], name: str) -> bool | None:

@@ -1,4 +1,4 @@
-"""Checks a history from a chaos run or a user's program against a named model."""
+"""Checks a history from a chaos run or a user's program against a register, bank or lock model."""
 
 import difflib
 import json
@@ -351,7 +351,7 @@ BANK_OPERATIONS = frozenset({"open", "transfer", "read"})
 
 
 def step_of(operation: Operation) -> Step:
-    """Return the state transition of a bank operation."""
+    """Return a function that applies a bank operation to the account balances."""
     try:
         return _step(operation)
     except (KeyError, TypeError, AttributeError, ValueError) as error:
@@ -446,11 +446,11 @@ Place = tuple[str | None, int | None]
 
 
 class LockEvents:
-    """Converts the lock calls of one history to the events that the checkers expect."""
+    """Converts the lock calls recorded by a user's program to the format of the lock checkers."""
 
     def __init__(self) -> None:
         self._ambiguous: Event | None = None
-        self._made_up = count(-1, -1)  # placeholder tokens are negative, unlike real tokens
+        self._made_up = count(-1, -1)  # negative placeholders for unrecorded fencing tokens
         self._invokes: dict[int, Event] = {}
         self._tokens: dict[tuple[int, str | None], int] = {}
         """The most recently granted fencing token, by client process and lock name."""
@@ -583,9 +583,9 @@ def _harmless(model: str) -> frozenset[str]:
 def not_judged(
     events: Sequence[Event], model: str, *, on_judged_keys: bool = False
 ) -> dict[str, int]:
-    """Count the operations that the model does not know, which may be misspelled.
+    """Count the recorded operations whose names the model does not know, such as misspelled ones.
 
-    With `on_judged_keys`, count only operations on keys that the model checks.
+    With `on_judged_keys`, count only those on keys that the model checks.
     """
     words = _harmless(model) if on_judged_keys else OPERATIONS[model] | CHAOS_OPERATIONS
     asked = Counter((event.f, event.key) for event in events if event.type == "invoke")

@@ -27,10 +27,10 @@ EXPECTATIONS = {"absent", *SHOWN}
 
 
 class Register(NamedTuple):
-    """The state of one key.
+    """The state of one key during the linearizability check.
 
-    After a write with an unknown outcome, the revision stays undetermined until a response shows
-    it.
+    After a write with an unknown outcome, the key's revision is unknown until a later response
+    shows it.
     """
 
     value: str | None = ABSENT
@@ -60,7 +60,9 @@ def holding(value: Any) -> Register:
 
 
 Step = Callable[[Register], Register | None]
-"""A function that returns the next state, or None if the operation is impossible in a state."""
+"""The effect of one operation: a function from a state to the next state. It returns None if the
+operation's recorded result is impossible in the given state.
+"""
 
 
 def bound(state: Register, revision: int | None) -> Register | None:
@@ -130,10 +132,10 @@ def refusing(state: Register, expect: dict[str, Any]) -> Register | None:
 
 
 def step_of(operation: Operation) -> Step:
-    """Return the state transition of a register operation.
+    """Return a function that applies the operation to a register's state.
 
-    For an unknown outcome, the transition assumes that the operation changed the key. An operation
-    that changed nothing can simply be left out of the order.
+    If the operation's outcome is unknown, the function assumes that it changed the key. The search
+    covers the other case by leaving the operation out of the order.
     """
     make = STEPS.get(operation.f)
     if make is None:
@@ -150,9 +152,9 @@ def step_of(operation: Operation) -> Step:
 
 
 def _revision(said: dict[str, Any], name: str = "mod_revision") -> int | None:
-    """Return the revision field of an entry.
+    """Return the revision field of an argument or result.
 
-    Raise TypeError if the revision or value has a wrong type.
+    Raises TypeError if its revision or its value has the wrong type.
     """
     revision, value = said.get(name), said.get("value")
     if not isinstance(revision, int | None):
@@ -226,8 +228,10 @@ def observes(operation: Operation) -> bool:
 
 
 def covers(state: Register, other: Register) -> bool:
-    """Whether `state` has the same value as `other`, and allows all revisions
-    that `other` allows.
+    """Whether `state` is at least as general as `other`.
+
+    That is the case if both have the same value, and `state` allows every revision that `other`
+    does.
     """
     bound_less = state.floor <= other.floor and not state.ruled_out
     return state == other or (state[:2] == other[:2] and bound_less)

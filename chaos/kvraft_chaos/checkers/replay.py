@@ -60,7 +60,7 @@ class Refused(Exception):  # noqa: N818  (named like the client's result type)
 
 
 class _Overlay:
-    """A view of the store at one revision, overlaid with the current call's writes."""
+    """A view of the store at one revision that also shows the current call's own writes."""
 
     def __init__(self, view: View, revision: int) -> None:
         self._view, self._revision = view, revision
@@ -287,7 +287,9 @@ def wrote(call: TimedCall) -> bool:
 
 
 def revision_of(call: TimedCall) -> int | None:
-    """Return the revision at which a call wrote or was evaluated, if its response states one."""
+    """Return the revision at which a call wrote or read, or None if its response has no
+    revision.
+    """
     if call.f in {"txn", "delete", "list"}:
         return call.result.get("revision")
     return call.result.get("mod_revision") if wrote(call) else None
@@ -373,7 +375,7 @@ class _Replay:
         the call started.
         """
         self._owners: dict[int, TimedCall] = {}
-        """The call that wrote each revision."""
+        """Maps each revision to the call that wrote it."""
         self._points: list[tuple[int, bool, int]] = []
         """The linearization point of each call, as (revision, is read-only, invocation index)."""
         self.settled = 0

@@ -111,8 +111,8 @@ def _not_the_log(watch: TimedCall, log: Sequence[Change]) -> str | None:
 
 
 def _late_start(calls: Sequence[TimedCall]) -> Finding | None:
-    """Check that a watch without a start revision does not start before an already finished
-    write.
+    """Check that a watch without a start revision reports no write that finished before it
+    began.
     """
     acknowledged = sorted(
         (write for write in writes(calls) if write.call.is_ok),

@@ -249,7 +249,7 @@ def barrier(people: int) -> threading.Barrier:
     return threading.Barrier(people, timeout=ACT_SECONDS)
 
 
-# -- A card company: an external service with a text protocol that charges and refunds
+# -- A simulated payment provider, with a text protocol for charges and refunds
 # The simulated payment provider is independent of the store. Clients reach it through Toxiproxy.
 
 

@@ -138,9 +138,9 @@ def store_buy(sale: Sale, buyer: str) -> bool:
 
 
 def locked_buy(kv: Client, company: CardCompany, number: int) -> None:
-    """Pay while holding a lock on the whole flight.
+    """Pay while holding one lock for all seats of the flight.
 
-    Keepalives make this safe, but buyers must queue.
+    This is safe because the client renews the lock, but it makes buyers wait for each other.
     """
     with kv.lock("flight", wait=10.0):
         company.charge(f"locked-{number}", SLOW)

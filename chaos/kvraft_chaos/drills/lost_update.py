@@ -18,7 +18,9 @@ QUESTION = (
 OPENING, DEPOSIT, WITHDRAWAL = 100, 30, -50
 EXPECTED = OPENING + DEPOSIT + WITHDRAWAL
 LATENCY_MS = 20
-"""Network latency of the concurrent workers, which widens the gap between a read and its write."""
+"""Network latency added to the workers. It widens the gap between a read and the following write,
+so that updates are lost reliably.
+"""
 CROWD, EACH = 4, 5
 
 Change = Callable[[Output, Client, str, int, Barrier], None]

@@ -39,11 +39,11 @@ def _wait(keys: TextIO) -> None:
     os.read(keys.fileno(), 1)  # bypasses Python's buffer; end of input counts as a key press
 
 
-# -- Output: the question, acts, actors, figures, checks and a lesson; in colour on a terminal
+# -- Printing the steps, measurements and checks of a drill
 
 
 Figure = int | float | str
-"""A measured value. A float is a duration in seconds."""
+"""A value that a drill measured. A float is always a duration in seconds."""
 WHO_WIDTH = 12
 """Width of the output column that names who performed each step of a drill."""
 

@@ -52,10 +52,11 @@ def run(
     out: Output,
     environment: Callable[[], contextlib.AbstractContextManager[Environment]] = private_environment,
 ) -> Report:
-    """Run a drill on its own cluster. A signal stops the drill and sets `Report.interrupted`.
+    """Run a drill on its own cluster. A stop signal ends the drill and sets `Report.interrupted`.
 
     Signals do not raise an exception, because an exception during startup or cleanup could leave
-    processes running. The drill runs in a separate thread, which is abandoned after a signal.
+    processes running. Instead the drill runs in a separate thread, and this function stops waiting
+    for that thread after a signal.
     """
     out.open(drill.name, drill.question)
     with signals_noted() as told_to_stop:

@@ -37,7 +37,7 @@ from kvraft_chaos.model.values import Refusal
 
 NEVER = 1 << 80
 CHOSEN_IDS = 1 << 48
-"""Lease IDs that the store assigns are below this value."""
+"""Upper bound of the lease IDs that the store assigns when a client does not choose the ID."""
 HOLDERS_TOLD = 16
 """Maximum number of current holders' fencing tokens that are reported to a waiting client."""
 
@@ -441,8 +441,8 @@ class Locks(State):
     def check_locks(self, command: Acquire) -> None:
         """Reject a lock request that conflicts with existing requests for the same lock.
 
-        An owner may request a lock only once, and all requests must agree on the number of holders
-        allowed.
+        An owner may request a lock only once. All requests must also agree on whether the lock is a
+        semaphore, and on its capacity.
         """
         involved = [each for each in self.places if set(each.names) & set(command.names)]
         if command.owner and any(each.request.owner == command.owner for each in involved):
@@ -594,7 +594,9 @@ class Locks(State):
     # -- Fences and guards
 
     def check_fences(self, fences: Iterable[Fence]) -> None:
-        """Reject stale fencing tokens, and record which locks the command holds exclusively."""
+        """Reject the command if a fencing token is stale. Also note the exclusive locks that it
+        holds.
+        """
         self.fenced = set()
         for fence in fences:
             place = self.holder(fence)

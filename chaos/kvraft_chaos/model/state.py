@@ -129,13 +129,13 @@ class State:
     events: list[tuple[bytes, Record | None, Record | None]] = field(default_factory=list)
     entries_before: dict[bytes, KeyValue] = field(default_factory=dict)
     fenced: set[bytes] = field(default_factory=set)
-    """The exclusive locks for which the command carries a valid fencing token."""
+    """The exclusive locks for which the current command has presented a valid fencing token."""
     touched: int = 0
     written_bytes: int = 0
     documents: Documents = field(default_factory=lambda: Documents(0))
 
     def change(self, key: bytes, entry: KeyValue | None) -> None:
-        """Set a key's entry at the next revision, or delete the key if `entry` is None."""
+        """Write a key as part of the pending revision, or delete the key if `entry` is None."""
         old = self.entries.pop(key, None)
         if entry is not None:
             self.entries[key] = entry

@@ -195,7 +195,7 @@ class Model(Locks):
     def write(
         self, command: c.Put | c.CompareAndSet | c.Update, value: bytes, *, keep_lease: bool
     ) -> KeyValue:
-        """Write a key with the lease that the command asks for; return its entry."""
+        """Write a key, attach it to the requested lease, and return the new entry."""
         key, old = command.key, self.entries.get(command.key)
         lease_id = self.lease_for(command, old.lease_id if old else 0, keep_lease=keep_lease)
         self.check_guard(key)
@@ -426,7 +426,9 @@ class Model(Locks):
         return LimitsResult(limits)
 
     def marker(self, command: c.HashMarker) -> MarkerResult:
-        """Return the log index at which all nodes compute their state hash."""
+        """Handle a state hash request: return the log index at which all nodes compute their
+        hash.
+        """
         return MarkerResult(self.index, command.nonce)
 
 

@@ -190,7 +190,7 @@ FIELDS = {
 
 
 class Evaluation:
-    """Evaluates one condition against one state, without short-circuiting."""
+    """Evaluates a transaction condition against the stored keys, without short-circuiting."""
 
     def __init__(
         self, entries: Entries, documents: Documents, is_held: Callable[[Fence], bool]
@@ -387,9 +387,7 @@ def replaced(action: Action, *, absent: bool) -> Any:
 
 
 def acted(value: bytes | None, kind: ActionKind, operand: Any) -> Any:
-    """Apply an APPEND, ADD, MIN or MAX action. Return the new value, or MISSING if it is
-    unchanged.
-    """
+    """Apply an APPEND, ADD, MIN or MAX action. Return the new value, or MISSING for no write."""
     if kind == ActionKind.APPEND:
         return (value or b"") + operand
     old = None if value is None else number_of(value)
@@ -419,7 +417,7 @@ def reshaped(draft: Draft, action: Action) -> bool:
         operand = draft.documents.take(operand, Reason.INVALID)
         if depth_of(operand) + len(tokens) > DEPTH:
             raise Refusal(Reason.TOO_LARGE)
-    holder = {"": draft.root()}  # wrap the document, so that the root has a parent too
+    holder = {"": draft.root()}  # wrap the document so its root needs no special case
     parent = place(holder, ["", *tokens][:-1])
     token = ["", *tokens][-1]
     there = MISSING if absent and not tokens else step(parent, token)

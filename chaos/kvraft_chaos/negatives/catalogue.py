@@ -1,4 +1,4 @@
-"""Negative controls: clusters and clients with one deliberate bug that a run must detect."""
+"""Negative controls: nodes and clients with a deliberate bug that the checkers must detect."""
 
 import asyncio
 import sys
@@ -20,7 +20,7 @@ index.
 
 
 def ordinary(access: Access, endpoints: Sequence[str], _number: int) -> AsyncClient:
-    """Create a normal client, which knows all nodes and sends a request ID with each mutation."""
+    """Create a normal client, which uses all nodes and sends a request ID with each write."""
     return access.async_client(endpoints)
 
 
@@ -86,7 +86,7 @@ class CheckThenSet(Performer):
 
 
 class Impatient(Performer):
-    """A correct client with a short timeout, so that many calls are made during a partition."""
+    """A correct client with a short timeout, so that it makes many calls during a partition."""
 
     def __init__(self, client: AsyncClient, patience_s: float) -> None:
         """`patience_s` is the timeout. It must exceed the duration of a call without faults."""

@@ -14,7 +14,9 @@ from kvraft_chaos.nemesis.fault import LONGEST_MS, SHORTEST_MS, Cost, Fault
 from kvraft_chaos.nemesis.plan import FAULTS, Plan, PlanError, Step, known_fault
 
 QUIET_MS = 2_000
-"""Fault-free time at the start of a run, for writing data, and at the end, for recovery."""
+"""Fault-free time at each end of a run. It lets clients write data before the first fault, and lets
+the cluster recover after the last.
+"""
 EVERY_MS = 1_300
 """Average interval between fault starts. Faults last 1 to 5 s, so two or three are usually active
 at once if they are allowed to overlap.
@@ -32,10 +34,10 @@ def make_plan(
     storm: bool = False,
     catalogue: Mapping[str, type[Fault]] = FAULTS,
 ) -> Plan:
-    """Return a random plan that uses each of the faults at least once, if time allows.
+    """Return a random plan that uses each of the given faults at least once, if time allows.
 
-    With `storm`, faults overlap freely, so there is often no quorum. `catalogue` contains the
-    faults that the target cluster supports.
+    If `storm` is true, faults may overlap freely, so there is often no quorum. `catalogue` maps
+    fault names to the implementations that the target cluster supports.
     """
     for fault in faults:
         known_fault(fault, "--faults")
@@ -51,7 +53,7 @@ def make_plan(
     )
 
 
-# -- Storms. Keep the order of the random draws, so that a seed gives the same plan in all versions
+# -- Overlapping faults. Keep the order of the random draws, so that each seed keeps its plan
 
 
 def _storm(

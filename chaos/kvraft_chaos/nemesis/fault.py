@@ -132,13 +132,14 @@ class Cost(Enum):
 
 SHORTEST_MS = 1_000
 LONGEST_MS = 5_000
-"""Maximum duration of a random fault: long enough for an election and for a lease to expire."""
+"""Maximum duration of a generated fault. It is long enough for an election and a lease expiry."""
 
 
 class Fault(ABC):
-    """The base class of faults. Each subclass is a kind of fault, and each instance one injection.
+    """The base class of faults.
 
-    Faults may overlap, even on the same link or node.
+    Each subclass is a kind of fault, and each instance is one injection of it. Faults may overlap,
+    even on the same link or node.
     """
 
     name: ClassVar[str]
@@ -152,13 +153,13 @@ class Fault(ABC):
     """For a periodic fault, the interval between its steps. None for other faults."""
 
     affected: tuple[str, ...] = ()
-    """The names of the affected nodes. `inject` sets this attribute."""
+    """The names of the nodes that the fault affects. They are set when the fault is injected."""
 
     @staticmethod
     def needs() -> str | None:
-        """Name a prerequisite of the fault that this machine lacks, or return None.
+        """Return the name of a required tool or feature that this machine lacks, or None.
 
-        A fault with a missing prerequisite is skipped.
+        The fault is skipped if something is missing.
         """
         return None
 

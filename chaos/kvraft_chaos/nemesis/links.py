@@ -91,7 +91,7 @@ class Bridge(ReversibleFault):
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         bridge, *others = arguments["order"]
         left, right = others[: len(others) // 2], others[len(others) // 2 :]
-        self.affected = tuple(right)  # the remaining nodes form a fully connected majority
+        self.affected = tuple(right)  # the bridge node and the other group form a majority
         self.cut(cluster, [link for a in left for b in right for link in _both_ways(a, b)])
         return f"{' '.join(left)} - {bridge} - {' '.join(right)}"
 
@@ -250,7 +250,9 @@ class Flapping(ReversibleFault):
     takes = taking(node=NodeOrRole())
     costs = Cost.MINORITY
     tick_ms: ClassVar[int | None] = 300
-    """The links toggle faster than an election timeout, so the cluster never stabilizes."""
+    """Interval at which the links go down or come up. It is shorter than the election timeout, so
+    the cluster never stabilizes.
+    """
 
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:
         node = resolve(cluster, arguments["node"])

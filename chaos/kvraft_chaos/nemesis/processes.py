@@ -18,7 +18,7 @@ from kvraft_chaos.nemesis.target import NodeDisk, Pausable, Target
 
 
 PAUSE_MS = 2_500
-"""Minimum duration of a pause: longer than an election (1 s) and the workloads' leases (2 s)."""
+"""Minimum duration of a pause. It exceeds the election timeout (1 s) and the lease TTLs (2 s)."""
 
 
 class Kill(ReversibleFault):
@@ -91,7 +91,9 @@ class RestartStorm(ReversibleFault):
 
 
 LONGEST_PAUSE_SECONDS = 60.0
-"""A paused event loop resumes after this time at the latest, so that a failed run can exit."""
+"""Maximum time for which a client's event loop stays paused, so that a failed run can still
+exit.
+"""
 
 
 class LoopClient:

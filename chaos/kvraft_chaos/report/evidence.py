@@ -9,7 +9,7 @@ from typing import Any
 from kvraft_chaos.history import Event, HistoryError, load
 from kvraft_chaos.run.directory import Mark, RunDirectory, load_marks
 
-# -- Families of faults, so that a plot needs few colours: one for light and one for dark pages
+# -- Fault categories, each with one colour for light pages and one for dark pages
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""The files of a run directory, from which a run can be checked, viewed and repeated."""
+"""The files that a chaos run writes, from which it can be checked, viewed and repeated."""
 
 import json
 import threading

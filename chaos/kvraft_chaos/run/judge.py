@@ -34,8 +34,8 @@ from kvraft_client import DeadlineExceeded, NoQuorum, OutcomeUnknown, Unavailabl
 
 
 UNKNOWN_SHARE_MAX = 0.1
-"""Maximum share of operations with an unknown outcome. Such operations may take effect at any time,
-so with more of them a checker would accept almost any history.
+"""Maximum fraction of operations with an unknown outcome. Such operations may take effect at any
+time, so a history with too many of them would pass almost any check.
 """
 STATE_HASH = "state_hash"
 """The operation name under which each node's final state hash is recorded in the history."""
@@ -134,7 +134,7 @@ def complete(marks: Sequence[Mark], planned: int = 0) -> Finding:
 
 
 def share(operations: int, unknown: int) -> Finding:
-    """Check that enough outcomes are known for the verdict to be meaningful."""
+    """Check that few enough operations have an unknown outcome for the verdict to be meaningful."""
     sentence = f"{unknown} of {operations} operations have an unknown outcome"
     if not operations:
         return Finding("unknown-share", Verdict.UNKNOWN, "the history has no operations")

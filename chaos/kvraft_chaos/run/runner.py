@@ -3,7 +3,7 @@
 1. `setup`: one client prepares the workload's data.
 2. `faults`: the clients run the workload while faults are injected.
 3. `healed`: all faults are removed, and the recovery time is measured.
-4. `finals`: one client reads the final data, and every node reports its state hash.
+4. `finals`: one client reads the final data, and every node reports a hash of its state.
 """
 
 import asyncio
@@ -383,7 +383,9 @@ FINALS_SECONDS = 60.0
 of this time.
 """
 HEALED_SECONDS = 1.0
-"""Minimum time for which clients keep running after recovery, to detect late failures."""
+"""Minimum time for which clients keep running after the cluster has recovered, to detect failures
+that appear late.
+"""
 NEMESIS_SECONDS = 300.0
 """Timeout for healing all faults. It is generous, because an operator's commands can be slow and an
 external cluster must not be left broken.

@@ -131,9 +131,7 @@ class Watching:
     """Shows the progress of a chaos run in the terminal."""
 
     def __init__(self, console: Console, plan: Plan, lines: bool) -> None:  # noqa: FBT001
-        """With `lines`, progress is printed line by line instead of in a live panel, even on a
-        terminal.
-        """
+        """If `lines` is true, print progress line by line instead of in a live panel."""
         self._console, self._lines = console, lines or not console.is_terminal
         self._title = f" {plan.workload}, seed {plan.seed}, {plan.duration_ms / 1_000:g} s "
 

@@ -122,7 +122,7 @@ class Pipe:
             stage.output.end()
 
     def discard(self) -> None:
-        """Cancel all timers, because the connection has ended."""
+        """Cancel the timers of all toxics in this direction, because the connection has closed."""
         for stage in self._stages:
             stage.drain()
             stage.closed = True

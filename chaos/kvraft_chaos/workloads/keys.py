@@ -167,9 +167,7 @@ APPEND_CHOICES = {"append": 5, "add": 2, "get": 3}
 
 
 class Append(Workload):
-    """Tests that an update takes effect once when the client retries it with
-    the same request ID.
-    """
+    """Tests that appends and additions take effect only once, even when the client retries them."""
 
     name = "append"
     sentence = "appends and additions, retried until a response arrives; each takes effect once"
@@ -255,7 +253,7 @@ BANK_CHOICES = {"transfer": 6, "list": 2, "txn": 1, "past": 1}
 
 
 class Bank(Workload):
-    """Clients transfer money in transactions, whose condition rejects an overdraft."""
+    """Clients transfer money between accounts, in transactions that reject overdrafts."""
 
     name = "bank"
     sentence = "transfers in transactions; the sum never changes, no overdrafts, no duplicates"

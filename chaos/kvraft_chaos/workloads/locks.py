@@ -16,7 +16,9 @@ from kvraft_chaos.workloads.script import Answer, Call, Script, Workload
 
 LEASES = "lease/"
 HEALED = f"{LEASES}healed/"
-"""The prefix of the keys written after all faults are healed. Their leases must expire on time."""
+"""The prefix of the keys that are written after the last fault. Only the leases of these keys are
+checked for late expiry.
+"""
 TTLS_MS = (1_000, 1_300, 1_800)
 KEYS = 2
 """Number of keys attached to each lease. They must be deleted in one revision."""
@@ -144,7 +146,8 @@ class Lock(Workload):
                 yield Call("hold", name, {"token": token, "ms": chance.randint(*LAPSE_MS)})
                 yield _written(name, token, next(values))
             yield Call("release", name, {"token": token})
-            # Occasionally write with the released token, which the store must reject.
+            # Occasionally write with the fencing token of the released lock. The store must reject
+            # it.
             if chance.random() < LAPSED_SHARE:
                 yield _written(name, token, next(values))
 

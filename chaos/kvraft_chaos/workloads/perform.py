@@ -51,7 +51,7 @@ from kvraft_client.recipes import AsyncQuota, AsyncSeats, AsyncWorkQueue
 
 CALL_SECONDS = 2.0
 """Timeout of a call, including retries. It exceeds the 1.1 s that a node needs to report a lost
-quorum, and is short enough that many calls run during a fault.
+quorum. It is also short enough that each client makes several calls during a fault.
 """
 
 
@@ -68,7 +68,9 @@ class CallHandler:
     store saved.
     """
     reads: bool = False
-    """Whether the call is read-only. A failed read is recorded as `fail`, never as unknown."""
+    """Whether the call is read-only. A read without a response is recorded as failed, not as
+    unknown.
+    """
 
 
 # -- The locks and watches that a client keeps between calls
@@ -551,7 +553,7 @@ class _Locks:
         await lock.acquire()
         try:
             token = lock.token
-        except LockLost:  # the lock expired before the grant arrived
+        except LockLost:  # the lock expired before the client received the grant
             await lock.release()
             raise
         self._held[name, token] = lock
