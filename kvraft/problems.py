@@ -34,9 +34,9 @@ _STALLED = "{peer} is {lag_mib} MiB behind, and is not catching up"
 
 @unique
 class Code(Enum):
-    """A warning or refusal code, with the text templates of its fact and its advice.
+    """Identifies a warning or a refusal, and holds templates for its description and its advice.
 
-    Each placeholder is a machine-readable field, except `detail`, which is free text.
+    Each placeholder in a template is a machine-readable field, except `detail`, which is free text.
     """
 
     UNSPECIFIED = "{detail}"
@@ -48,7 +48,7 @@ class Code(Enum):
     REMOVED = "{node} was removed from this cluster"
     """A node that was removed from the cluster tries to connect with its old data."""
     NOT_A_MEMBER = "{node} is not a member of this cluster, whose members are {members}"
-    """A node connects whose name is not in the cluster's member list."""
+    """A connecting node has a name that is not in the cluster's member list."""
     MEMBERS_UNKNOWN = (
         "{peer} does not know the members yet, and is asking the node at its --join address"
     )
@@ -65,7 +65,7 @@ class Code(Enum):
     )
     """A node runs a release that does not support the cluster version in use."""
     NAME_CONTESTED = "another process is, or recently was, running as {node}"
-    """A second process claims a node's name; it is disconnected and retries during the check."""
+    """A second process claims a node's name, and must retry while the first process is checked."""
     DUPLICATE_PROCESS = (
         "two processes run as {node}, with the same disk ID: the refused process, and the process "
         "at the address of {node} in --peers of {peer}",
@@ -116,7 +116,7 @@ class Code(Enum):
         "keep the node that works with the majority, and start the other node with --rejoin on an "
         "empty directory",
     )
-    """A member connects with an unregistered disk and a history that conflicts with the peer's."""
+    """A member connects with an unregistered disk, and its log or disk IDs conflict with ours."""
     LOST_ENTRIES = (
         "{node} has lost entries that it acknowledged, up to {index} (its log was cut short, or "
         "its directory is an old copy)",
@@ -128,7 +128,7 @@ class Code(Enum):
     DIRECTORY_EMPTY = "{node} is waiting, because its data directory is empty{detail}", _BOOTSTRAP
     """A node with `--rejoin` has an empty data directory, and has found no member with data."""
     MEMBERS_AWAIT_DATA = "{members} has rejoin = true, and waits for data", _BOOTSTRAP
-    """A new cluster cannot bootstrap by itself, because some members have `rejoin = true`."""
+    """A new cluster does not bootstrap automatically, because some members have `rejoin = true`."""
     MEMBER_ABSENT = (
         "{peer} is not reachable",
         "start it; if the store had data, also check this node's --data-dir and volume; only for a "
@@ -157,7 +157,7 @@ class Code(Enum):
         "to rejoin that cluster, start this node with --join and the address of a current "
         "member{detail}",
     )
-    """An empty node is listed by a cluster whose members differ from the node's `--peers`."""
+    """An empty node belongs to a cluster whose members no longer match the node's `--peers`."""
     JOIN_UNREACHABLE = "{node} cannot reach its --join address {address}"
     """A new node cannot reach the address given with `--join`."""
     NOT_ADDED = "{node} waits to be added", "run `kvraft member add {node}={address}`"
@@ -188,7 +188,7 @@ class Code(Enum):
     PROMOTION_NEEDS_DATA = "the newest data"
     """A learner is not promoted, because it has not yet caught up with the leader."""
     PROMOTION_NEEDS_QUORUM = "other members: {detail}"
-    """A learner is not promoted, because too few of the resulting voters are up to date."""
+    """A learner is not promoted, because the enlarged cluster would lack an up-to-date majority."""
     PROMOTION_NEEDS_LEARNER = (
         "a second learner that has caught up, because two voters tolerate no failure"
     )
@@ -311,7 +311,7 @@ class Code(Enum):
         self.fact, self.advice = fact, advice
 
     def of(self, **values: object) -> "Problem":
-        """Return a problem of this kind, given a value for each placeholder."""
+        """Create a problem with this code, filling its text templates with the given values."""
         texts = {name: printable(str(value)) for name, value in values.items()}
         fields = {name: text for name, text in texts.items() if name != "detail"}
         return Problem(self, self.fact.format_map(texts), self.advice.format_map(texts), fields)
@@ -334,17 +334,17 @@ class Problem:
         return self.code is code and self.fields.get("node") == node
 
     def after(self, context: str, **fields: str) -> "Problem":
-        """Return a copy with `context` prepended to the fact, and with additional fields."""
+        """Return a copy with `context` prepended to the description, and with additional fields."""
         return replace(self, fact=context + self.fact, fields={**self.fields, **fields})
 
     def encode(self) -> bytes:
-        """Encode this problem for a peer that understands codes."""
+        """Encode this problem, with its code and fields, for sending to a peer."""
         pairs = (part for pair in self.fields.items() for part in pair)
         return SEPARATOR.join((self.code.name, self.fact, self.advice, *pairs)).encode()
 
     @staticmethod
     def decode(text: str) -> "Problem":
-        """Decode a problem; plain text from a peer that sends no codes becomes UNSPECIFIED."""
+        """Decode a problem from a peer. Plain text from older releases gets code UNSPECIFIED."""
         parts = [printable(part) for part in text.split(SEPARATOR)]
         if len(parts) < 3:
             return Code.UNSPECIFIED.of(detail=text)

@@ -42,20 +42,20 @@ from kvraft.consensus.shared import Shared, entry_point
 from kvraft.problems import Code, Problem
 from kvraft.storage.wal import WriteAheadLog
 
-# PySyncObj elects leaders, commits and applies entries. The components around it correct its
-# defects (see docs/pysyncobj.md). Everything runs on one thread, driven by `tick`, the connection
-# callbacks and `on_durable`. Nothing here blocks, except that `NodeDisk.kick` may write directly to
-# a fast disk. Any failure stops the node.
+# The PySyncObj library elects leaders, and commits and applies entries. The components around the
+# library correct its defects (see docs/pysyncobj.md). All components run on one thread, driven by
+# timer ticks, network events and completed fsyncs. No call blocks, except that the log may be
+# written directly to a fast disk. Any failure stops the node.
 
 
 APPLY_PAUSE_S: Final = 0.001
-"""Delay before a follower applies committed entries. Right after the follower's ack, a client is
-waiting for the leader, which may share its processors with the follower.
+"""Delay before a follower applies committed entries. The delay leaves the CPU to the leader, which
+may run on the same machine and has yet to respond to the client.
 """
 
 
 class RaftEngine:
-    """Raft for one node. The methods are documented in `Consensus`; call `start` first."""
+    """Implements the `Consensus` interface for one node. Call `start` before any other method."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class RaftEngine:
         flow: Flow | None = None,
         switches: Switches | None = None,
     ) -> None:
-        """`peers` are the other initial members; a configuration in the log replaces them."""
+        """`peers` names the other initial members, used until the log has a member list."""
         if name in peers or len(set(peers)) != len(peers):
             raise ValueError(f"member names must be unique, got {name}, {', '.join(peers)}")
         by_the_log = identity.addresses.join or identity.metadata.addresses
@@ -95,20 +95,20 @@ class RaftEngine:
         )
         self._leadership = Leadership()
         self._state_index = 0
-        """Index of the entry being applied, or last applied."""
+        """Index of the log entry that is being applied, or that was applied last."""
         self._written_to = 0  # sequence number of the last record handed to the disk writer
         self._writing = False
         """Whether a log write is in progress; a follower applies no entries during that write."""
         self._apply_at = float("-inf")  # time at which a follower next applies entries
         self._timers_at = float("-inf")  # time of the next timer check
         self._stalled_since: float | None = None
-        """Time since which the log record `_stalled_at` has been waiting for its fsync."""
+        """Time at which this node began to wait for the fsync that is still pending."""
         self._stalled_at = 0
         self._reported: str | None = None  # the leader last reported to the application
         self._could_vote = True
         self._build_parts(identity, directory)
         self._peers_by_age = [*self._shared.peers]
-        """The other members in the order of their addition, which is the replication order."""
+        """The other members, oldest first. The leader replicates to them in this order."""
 
     @entry_point
     def start(self) -> None:
@@ -135,7 +135,7 @@ class RaftEngine:
 
     @entry_point
     def stop(self) -> None:
-        """Record the newest committed entry on disk before the process exits."""
+        """Save the commit index to disk before the process exits."""
         self._membership.committed_history.keep(float("inf"))
 
     # -- for the application
@@ -336,8 +336,8 @@ class RaftEngine:
         self._handshake.refused_by(peer, refusal)
         self._peer_set.on_dial_failed(peer, address)
         is_removed = refusal is not None and refusal.is_about(self._shared.name, Code.REMOVED)
-        # Leaders do not send to removed nodes. If this node still hears a leader, the refusal is
-        # stale or comes from a copied cluster.
+        # A leader sends nothing to removed nodes. So if this node still hears from a leader, the
+        # report of its removal is outdated or comes from a copy of the cluster.
         if is_removed and not self._dispatcher.leader_alive:
             self._membership.removed()
         self._unreachable(peer, "refuses a new connection")
@@ -362,7 +362,7 @@ class RaftEngine:
 
     @entry_point
     def on_durable(self, sequence: int) -> None:
-        """Send the messages that waited for this fsync, and wake up if entries can now commit."""
+        """Send the messages that waited for this fsync, and schedule a commit if possible."""
         self._shared.journal.on_durable(sequence)
         self._writing = not self._shared.journal.durable
         self._links.release(sequence)
@@ -373,7 +373,7 @@ class RaftEngine:
             self._apply_soon()
 
     def _greet(self, peer: str, hello: Hello) -> bool:
-        """Compare a HELLO with the peer's previous HELLO; return True if the peer restarted."""
+        """Return whether the peer has restarted; discard its acks if it has a new disk."""
         known, leader = self._links[peer].hello, self._leadership.current
         if leader and known and not (known.is_disk(hello.disk_id) or hello.is_disk(known.disk_id)):
             leader.forget(peer)
@@ -382,10 +382,10 @@ class RaftEngine:
     # -- time
     @entry_point
     def tick(self) -> None:
-        """Run one loop iteration: check the timers, tick SyncObj, and act on its new state.
+        """Run one loop iteration: check the timers, let PySyncObj work, and act on its new state.
 
-        Timers are checked only every half `tick_ms`. Requests cause many iterations, and checking
-        the timers in every iteration took a third of the processor time of consensus.
+        Timers are checked at most twice per `tick_ms`. Under load there are many iterations, and
+        checking the timers in each of them took a third of the CPU time of consensus.
         """
         shared = self._shared
         now = shared.runtime.now()
@@ -407,7 +407,7 @@ class RaftEngine:
         if self._receiver.incoming is not None and self._receiver.poll():
             shared.runtime.wake()
         if self._writing and shared.syncobj.behind and self._leadership.current is None:
-            return  # the ack is more urgent; `on_durable` triggers applying the entries
+            return  # acknowledge new entries first, and apply entries after the fsync
         self._tick_syncobj(now)
 
     def _tick_syncobj(self, now: float) -> None:
@@ -458,7 +458,6 @@ class RaftEngine:
             leader.proposals.on_add(entry)
 
     def _reconfigured(self) -> None:
-        """Update all components after the configuration has changed."""
         peers = self._shared.peers
         self._peers_by_age = [p for p in dict.fromkeys([*self._peers_by_age, *peers]) if p in peers]
         for peer in peers:
@@ -473,7 +472,7 @@ class RaftEngine:
         return self._membership.disks.replayed.get(name)
 
     def _epoch_ended(self, peer: str) -> None:
-        """Drop the requests pending on a peer, after a connection with it has opened or closed."""
+        """Drop the pending requests to a peer, because a connection has opened or closed."""
         leader = self._leadership.current
         if self._shared.switches.link_epochs:
             if leader:
@@ -484,26 +483,24 @@ class RaftEngine:
             leader.replication.restart(peer)
 
     def _suspect(self, peer: str) -> None:
-        """Start the fast failover check if the peer whose connection closed is the leader."""
         if peer == self._elections.leader and self._leadership.current is None:
             self._elections.lost_leader_connection()
 
     def _unreachable(self, peer: str, why: str) -> None:
-        """Treat the leader as failed if it is this peer and was already suspected."""
         if peer == self._elections.leader and self._elections.leader_unreachable(why):
             self._lost_leader()
             self._shared.runtime.wake()
 
     def _compare_history(self, peer: str) -> None:
-        """Check that a member's committed history does not contradict this node's log."""
+        """Check that a member's committed entries do not conflict with this node's log."""
         link, membership = self._links[peer], self._membership
         cluster_id, history = membership.local.identity.cluster_id, membership.committed_history
         newer = self._shared.switches.compare_newer
         for hello in (link.hello if link.is_reached else None, link.inbound_hello):
             if hello is None or not hello.cluster_id == cluster_id != 0:
                 continue
-            # A node that missed a disk ID rotation must check whether it has since committed
-            # entries together with copies of the other members.
+            # A node that missed a change of the members' disk IDs may be an outdated copy. It must
+            # check whether it has since committed entries together with other copies.
             is_equal = hello is link.hello and membership.counts(peer)
             if (is_equal and not membership.is_behind(hello)) or (
                 newer and history.is_old(hello, membership.disks.stored)
@@ -528,7 +525,6 @@ class RaftEngine:
             self._follow(now)
 
     def _watch_membership(self, now: float) -> None:
-        """Advance bootstrapping or joining; on gaining the right to vote, acknowledge the log."""
         self._membership.poll(now, self._elections.leader)
         may_vote = self._membership.permissions.may_vote
         if may_vote and not self._could_vote:
@@ -557,7 +553,6 @@ class RaftEngine:
             self._lost_leader()
 
     def _after_tick(self) -> None:
-        """Act on the results of SyncObj's tick: commit index, leadership and new log records."""
         shared, leader = self._shared, self._leadership.current
         syncobj = shared.syncobj
         if leader is not None:
@@ -597,7 +592,7 @@ class RaftEngine:
             self._apply_soon()
 
     def _apply_soon(self) -> None:
-        """Schedule a follower to apply committed entries, without delay if a read is waiting."""
+        """Schedule applying committed entries on a follower, at once if a read is waiting."""
         runtime = self._shared.runtime
         if self._reads.waiting:
             runtime.wake()
@@ -631,8 +626,8 @@ class RaftEngine:
         if kind == "request_vote":
             self._elections.request_votes()
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
-            # Dropped: `Elections` answers vote requests, `AppendReceiver` answers appends,
-            # and `Proposals` has failed the pending commands when this node lost leadership.
+            # The three types above are dropped, because kvraft itself responds to vote requests and
+            # appends, and fails the pending commands when this node loses leadership.
             self._shared.fatal(f"SyncObj sent a message of the unknown type {kind}")
         return True
 
@@ -674,7 +669,6 @@ class RaftEngine:
             self._lost_leader()
 
     def _follows(self, leader: str) -> None:
-        """Report a newly discovered leader of the current term to the application."""
         shared = self._shared
         self._reported = leader
         shared.counters["leader_changes"] += 1
@@ -692,7 +686,7 @@ class RaftEngine:
 
 
 def _align(journal: Journal, disk: NodeDisk, flow: Flow, switches: Switches) -> None:
-    """Make the log continue the newest snapshot, and drop the entries that the snapshot covers."""
+    """Align the log with the newest snapshot, and drop the entries that the snapshot covers."""
     if (current := disk.current) is not None:
         journal.align(current.index, current.term, keep_suffix=switches.align_log_to_snapshot)
         journal.trim(current.index, flow.log_tail_bytes)

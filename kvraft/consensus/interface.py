@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, NoReturn, Protocol
 from kvraft.problems import Problem
 
 ANY_MEMBER: Final = "the node of --join"
-"""Placeholder peer name for the `--join` address, whose node name is not yet known."""
+"""Placeholder name for the node at the `--join` address, until its real name is known."""
 
 
 class Role(StrEnum):
@@ -43,11 +43,11 @@ class Applied:
 
 @dataclass(frozen=True, slots=True)
 class NotHandedOver:
-    """The result of a failed leadership transfer."""
+    """Describes why a leadership transfer failed."""
 
     why: str
     may_yet: bool = False
-    """Whether the target was told to campaign, and so may still become leader."""
+    """Whether the transfer's target was told to start an election, and may still become leader."""
     silent: bool = False
     """Whether the transfer failed because no eligible voter responded."""
 
@@ -55,7 +55,7 @@ class NotHandedOver:
 ProposeDone = Callable[[Applied | Failure], None]
 TransferDone = Callable[[NotHandedOver | None], None]
 BarrierDone = Callable[[Failure | None], None]
-"""Receives None once this node has applied all entries committed before the barrier's request."""
+"""Read barrier callback. It gets None once all previously committed entries are applied locally."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class ConsensusStatus:
-    """The consensus state for status, health checks and metrics. `counters` never decrease."""
+    """A node's Raft state, as reported in status responses, health checks and metrics."""
 
     name: str
     role: Role
@@ -85,7 +85,7 @@ class ConsensusStatus:
     snapshot_index: int
     peers: tuple[PeerStatus, ...]
     disk_id: int = 0
-    """The ID under which the member table lists this node's disk; 0 if unknown."""
+    """The ID under which the cluster has registered this node's data directory; 0 if unknown."""
     counters: Mapping[str, int] = field(default_factory=dict)
     problems: tuple[Problem, ...] = ()
     """Warnings, such as why this node cannot vote, or which peers refuse its connections."""
@@ -110,7 +110,7 @@ class TermStart(NamedTuple):
     log_index: int
     term: int
     digest: int
-    """Checksum of the term's second entry; 0 if that entry is not known yet."""
+    """Checksum of the term's second entry, used to detect diverged logs; 0 if not known yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,23 +130,23 @@ class Hello:
     protocol_max: int
     command_version: int
     endpoint: str
-    """The sender's client address; used only for leader hints and the member list."""
+    """The address at which the sender serves clients; used for leader hints and the member list."""
     rejoining: bool = False
-    """Whether the sender has a new disk, and cannot vote until its `MemberDisk` entry commits."""
+    """Whether the sender has a new disk, and cannot vote until the cluster registers that disk."""
     members_index: int = 0
-    """Log index of the last change to the sender's member table; the higher index is newer."""
+    """Log index of the last change to the members' disk IDs that the sender has applied."""
     memory_limit: int = 0
     """Memory limit of the sender's process in bytes; 0 if unknown."""
     committed: Committed | None = None
     """The newest entry that the sender knows to be committed; None if unknown."""
     term_starts: Sequence[TermStart] = ()
-    """The first entries of the latest terms up to `committed`; they identify the log's history."""
+    """The first committed entry of each recent term, used to detect diverged logs."""
     members: Mapping[str, int] = field(default_factory=dict)
-    """The sender's member table: node name to disk ID, or to 0 if no disk is registered. The sender
-    lists its own disk once it may vote. Empty if the members are unknown.
+    """The disk ID of each member as the sender knows it, or 0 if the member has no registered disk.
+    The sender's own ID appears once the sender may vote. Empty if the members are unknown.
     """
     next_disk_id: int = 0
-    """The disk ID that the sender switches to once the member table lists it; 0 if none."""
+    """The ID that the sender's disk will have after the pending disk ID rotation; 0 if none."""
     cluster_name: str = ""
     """The name of the sender's cluster; empty if unknown."""
     is_configured: bool = False
@@ -155,12 +155,12 @@ class Hello:
     address: str = ""
     """The address at which other nodes reach this member; empty if unknown."""
     meant_for: str = ""
-    """The name of the node that the dialler expects to reach; empty for any node."""
+    """The name of the node that the sender intended to connect to; empty for any node."""
     reads_codes: bool = False
-    """Whether the sender understands refusal codes; versions 0.1 to 0.3 read only text."""
+    """Whether the sender can parse error codes in a handshake refusal; 0.1 to 0.3 cannot."""
 
     def is_disk(self, disk_id: int | None) -> bool:
-        """Return whether `disk_id` is the sender's current or announced next disk ID."""
+        """Return whether the sender's disk has this ID now, or will after an ID rotation."""
         return bool(disk_id) and disk_id in (self.disk_id, self.next_disk_id)
 
 
@@ -176,14 +176,14 @@ class SnapshotSource(Protocol):
         """Term of the last entry that the snapshot covers."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return up to `size` bytes of the state's encoding; empty at the end."""
+        """Return up to `size` bytes of the serialized state, or no bytes at its end."""
 
 
 class SnapshotSink(Protocol):
     """A snapshot that another thread writes to disk; no method blocks the caller."""
 
     def write(self, block: bytes) -> None:
-        """Queue one block of the state's encoding."""
+        """Queue one block of the serialized state for writing."""
 
     def backlog_bytes(self) -> int:
         """Return the number of queued bytes, so that the encoder can pause for a slow disk."""
@@ -200,14 +200,14 @@ class SnapshotSink(Protocol):
 
 
 class Loading(Protocol):
-    """A state that is loaded from a snapshot in small steps, while the live state stays in use."""
+    """An incremental load of a snapshot, during which the current state stays in use."""
 
     def step(self) -> bool:
-        """Load for about a millisecond; return True when done. Raises if the state is malformed."""
+        """Load for about 1 ms, and return True when done. Raises if the snapshot is corrupt."""
 
 
 class Listed(Protocol):
-    """A member in a configuration."""
+    """A member of the cluster, as listed in a Raft configuration."""
 
     @property
     def name(self) -> str:
@@ -227,19 +227,19 @@ class Listed(Protocol):
 
 
 class Application(Protocol):
-    """The callbacks from consensus to the state machine. Bad user input must never raise here."""
+    """The callbacks from consensus to the state machine. They must not raise on bad user input."""
 
     def apply(self, index: int, payload: bytes) -> object:
         """Apply a committed entry, once per index and in order. An exception stops the node."""
 
     def members_in(self, payload: memoryview) -> tuple[Mapping[str, int], Sequence[Listed]] | None:
-        """Return the disk IDs and the configuration that a newly appended entry sets.
+        """Return the members' disk IDs and the member list that a new log entry would set.
 
         Either part may be empty. The result is None for entries that do not concern membership.
         """
 
     def begin_load(self, source: SnapshotSource) -> Loading:
-        """Start to build a state from `source`; the live state stays in use."""
+        """Start to load a snapshot into a new state, while the current state stays in use."""
 
     def adopt(self, loading: Loading, index: int) -> None:
         """Replace the live state with the loaded state, which covers the log up to `index`."""
@@ -248,16 +248,16 @@ class Application(Protocol):
         """Take a snapshot of the current state; call `done` once, on success or on failure."""
 
     def on_leading(self, term: int) -> None:
-        """Called once this node is leader and has applied an entry of its term; it may propose."""
+        """Called when this node, as leader, has applied an entry of its term and can propose."""
 
     def on_following(self, leader: str | None, term: int, reason: str) -> None:
         """Called when this node steps down or its leader changes; `leader` is None if unknown."""
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose `MemberDisk` for a member with a new disk. Leader only; calls may repeat."""
+        """On the leader, propose an entry that registers a member's new disk. Calls may repeat."""
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Propose the members' rotated disk IDs in one log entry. Called only on the leader."""
+        """On the leader, propose one log entry that registers new disk IDs for the members."""
 
     def on_peer_message(self, peer: str, payload: bytes) -> None:
         """Handle an application message from a peer, such as a forwarded request."""
@@ -283,9 +283,9 @@ class Runtime(Protocol):
         """Return a uniform random number in [0, 1)."""
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message for a peer; return False if the connection is down or, for bulk, full.
+        """Queue a message for a peer; return False if the connection is down or its queue is full.
 
-        Control messages (`bulk=False`) overtake queued bulk messages at the next piece boundary.
+        Control messages (`bulk=False`) are sent ahead of queued bulk messages, such as log entries.
         """
 
     def flush(self) -> None:
@@ -323,16 +323,16 @@ class LinkListener(Protocol):
     """The callbacks from the peer transport to consensus."""
 
     def hello(self) -> Hello:
-        """Return the HELLO that describes this node in a handshake."""
+        """Return the handshake message (HELLO) that describes this node to its peers."""
 
     def check_hello(self, hello: Hello) -> Problem | None:
-        """Return the reason to refuse a connection with the HELLO's sender, or None to accept."""
+        """Check a peer's handshake; return the reason to refuse the peer, or None to accept it."""
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
         """Called when the peer has accepted our connection; messages can now be sent to it."""
 
     def on_introduced(self, hello: Hello) -> None:
-        """Called with the HELLO of the node at the `--join` address, whose connection closes."""
+        """Called with the handshake of the node at the `--join` address, which reveals its name."""
 
     def on_outbound_down(self, peer: str) -> None:
         """Called when our connection to the peer closes; messages in flight may be lost."""
@@ -344,7 +344,7 @@ class LinkListener(Protocol):
         """Called when the peer's connection to this node closes."""
 
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        """Handle one message; `more` means that further messages of the same socket read follow.
+        """Handle a message from a peer. `more` is True if further messages are ready to be handled.
 
         A malformed message raises `ProtocolError`, which closes the connection.
         """
@@ -353,12 +353,12 @@ class LinkListener(Protocol):
         """Called when part of a large message arrives, which shows that the peer is alive."""
 
     def on_writable(self, peer: str) -> None:
-        """Called when a full connection has room for bulk messages again."""
+        """Called when a connection's send queue was full, and now has room again."""
 
     def on_dial_failed(self, peer: str, address: str, refusal: Problem | None = None) -> None:
-        """Called when a dial is refused, closed or times out; this can trigger a fast failover.
+        """Called when an attempt to connect to a peer fails, which can trigger an early election.
 
-        `refusal` is the peer's reason, if the peer gave a reason.
+        `refusal` is the reason that the peer gave, if the peer refused the handshake.
         """
 
 
@@ -371,7 +371,7 @@ class Consensus(LinkListener, Protocol):
 
     @property
     def term(self) -> int:
-        """The current term. Reading it is cheap, because every response header contains it."""
+        """The current term. Every response header contains it, so reading it must be cheap."""
 
     @property
     def role(self) -> Role:
@@ -390,18 +390,18 @@ class Consensus(LinkListener, Protocol):
         """Transfer leadership to `to`, or else to the most up-to-date voter; then call `done`."""
 
     def bootstrap(self, without: Collection[str]) -> str | None:
-        """Bootstrap the cluster without the given members; return an error text on failure."""
+        """Bootstrap the cluster without waiting for the given members; return any error text."""
 
     def set_members(
         self, cluster_id: int, disks: Mapping[str, int], version: int = 0, name: str = ""
     ) -> None:
-        """Adopt the replicated member table, which maps each node name to its valid disk ID.
+        """Inform consensus of the disk ID that the state machine has registered for each member.
 
         `name` is the cluster name, if all members have agreed on a name.
         """
 
     def set_configuration(self, members: Sequence[Listed], *, is_recorded: bool) -> None:
-        """Adopt the member list of the state machine; call this before `set_members`.
+        """Inform consensus of the state machine's member list. Call this before `set_members`.
 
         `is_recorded` is True if the list comes from a configuration entry, not from the bootstrap.
         """
@@ -410,17 +410,17 @@ class Consensus(LinkListener, Protocol):
         """Return the peer address to record in the log for each member; "" if it is unknown."""
 
     def known_peers(self) -> Mapping[str, Hello]:
-        """Return this node's HELLO, and the newest HELLO of each member reached since startup."""
+        """Return the latest handshake message of this node and of each member it has reached."""
 
     def quorum_reachable(self) -> bool:
         """Return False if requests must currently fail with NO_QUORUM.
 
-        A leader needs contact with a majority. A follower must have heard the leader, and have been
-        heard by it, within an election timeout; otherwise it could not forward requests.
+        A leader needs contact with a majority. A follower must have exchanged messages with the
+        leader in both directions within an election timeout, or it could not forward requests.
         """
 
     def begin_snapshot(self) -> tuple[int, SnapshotSink]:
-        """Start a snapshot of the applied state; return its log index and the sink to write to."""
+        """Start a snapshot of the applied state; return its log index and a writer for its data."""
 
     def keep_log(self, limit_bytes: int) -> None:
         """Set how many bytes of log may be retained for a lagging follower; initially 0."""
@@ -431,16 +431,16 @@ class Consensus(LinkListener, Protocol):
     def send_to_peer(self, peer: str, payload: bytes, *, bulk: bool = False) -> bool:
         """Send an application message to a peer; return False if the message was not queued.
 
-        A full connection rejects bulk messages. Too many queued control messages close it.
+        If the send queue is full, a bulk message is rejected, and any other closes the connection.
         """
 
     # -- called by the driver
     def tick(self) -> None:
-        """Run timers, elections and apply; call it after each event batch and every `tick_ms`."""
+        """Run timers and apply entries. Call this after each batch of events, and periodically."""
 
 
 class ApplyError(Exception):
-    """This version cannot apply a log entry; the message includes the cause and its notes."""
+    """This release of kvraft cannot apply a log entry. The message includes the cause."""
 
     def __init__(self, index: int, term: int | None, error: Exception) -> None:
         self.index = index

@@ -12,16 +12,16 @@ from kvraft.problems import Problem
 
 # -- Connections
 # A node sends on connections that it dialled, and receives on connections that the peer dialled.
-# Whenever either connection opens or closes, the *epoch* of the link changes. Pending responses may
-# then never arrive, so pending requests and messages held for an fsync are dropped.
+# Whenever either connection opens or closes, a counter called the link's *epoch* increases.
+# Responses may then be lost, so pending requests and messages that await an fsync are dropped.
 #
 # Several processes can claim one node name, because of a copied data directory or a wrong address.
-# The process that our dial reached holds the name for as long as a connection with it is open.
-# Messages from another process are buffered, and are read only if our dial reaches that process.
+# The process that accepted our outbound connection owns the name while it stays connected. Messages
+# from any other process are buffered, and are read only if we later connect to it.
 
 
 _WAITING_MESSAGES = 256
-"""Maximum number of messages buffered from a process that our dial has not reached yet."""
+"""Maximum number of messages buffered from a peer until our own connection to it is established."""
 
 
 @dataclass(slots=True)
@@ -32,24 +32,24 @@ class Link:
     inbound: bool = False
     epoch: int = 0
     changed_at: float = 0.0
-    """Time of the last epoch change."""
+    """Time at which a connection with the peer last opened or closed."""
     hello: Hello | None = None
-    """Newest HELLO of the process that our last successful dial reached."""
+    """Latest handshake message of the process that last accepted our outbound connection."""
     address: str = ""
     """The address at which our last successful dial reached the peer."""
     inbound_hello: Hello | None = None
-    """HELLO of the process that most recently connected to this node under the peer's name."""
+    """Handshake message of the process that last connected to this node under the peer's name."""
     seen: Hello | None = None
-    """Newest HELLO under the peer's name, even if it was refused for its cluster or disk ID."""
+    """The peer's latest handshake, even if it was refused for a wrong cluster or disk ID."""
     refusal: Problem | None = None
     """Why the peer refused our last dial, if it did."""
     waiting: deque[bytes] = field(default_factory=lambda: deque(maxlen=_WAITING_MESSAGES))
     rival: Hello | None = None
-    """HELLO of a second process that claims the peer's name."""
+    """Handshake message of a second process that claims the peer's node name."""
     asked_at: float | None = None
-    """Time of the unanswered ping that checks whether the name's holder is still running."""
+    """Send time of the unanswered ping that checks whether the connected peer is still running."""
     answered_at: float = float("-inf")
-    """Time at which the process that holds the name last answered a ping."""
+    """Time at which the connected peer last responded to a ping."""
 
     @property
     def up(self) -> bool:
@@ -58,13 +58,13 @@ class Link:
 
     @property
     def is_reached(self) -> bool:
-        """Whether our dial reached the same process that connected to this node."""
+        """Whether the outbound and the inbound connection were made with the same process."""
         heard, reached = self.inbound_hello, self.hello
         return heard is not None and reached is not None and heard.boot_id == reached.boot_id
 
     @property
     def holder(self) -> Hello | None:
-        """HELLO of the process that currently holds the peer's name, if any."""
+        """Handshake message of the process that is connected as this peer, if there is one."""
         return self.hello if self.outbound or (self.inbound and self.is_reached) else None
 
 
@@ -77,12 +77,12 @@ class _Held:
 
 
 class Links:
-    """Sends messages to peers, holding some back until an fsync, and reports epoch changes."""
+    """Tracks the connections with all peers, and sends messages at once or after an fsync."""
 
     def __init__(
         self, shared: Shared, on_epoch: Callable[[str], None], disk_of: Callable[[str], int | None]
     ) -> None:
-        """`disk_of` returns the disk ID that the member table lists for a name."""
+        """`disk_of` returns the disk ID that is registered for a node name."""
         self._shared = shared
         self._disk_of = disk_of
         self._on_epoch = on_epoch
@@ -93,24 +93,24 @@ class Links:
         return self._of[peer]
 
     def add(self, peer: str) -> None:
-        """Register a new member, so that refusals are listed in the order of the members' age."""
+        """Start tracking a new member, so that warnings list the members oldest first."""
         self._of.setdefault(peer, Link())
 
     def peek(self, name: str) -> Link:
-        """Return the link for a name without storing it, because the name may not be a member's."""
+        """Return a node's connection state without creating a record, as it may be no member."""
         return self._of.get(name) or Link()
 
     def seen(self) -> list[Hello]:
-        """Return the newest HELLO under each name, including those of refused connections."""
+        """Return the latest handshake message of each peer, including peers that were refused."""
         return [link.seen for link in self._of.values() if link.seen is not None]
 
     def hellos(self) -> dict[str, Hello]:
-        """Return the newest HELLO of each other member that this node has reached."""
+        """Return the latest handshake message of each member that this node has connected to."""
         links = {peer: self._of[peer] for peer in self._shared.peers}
         return {peer: link.hello for peer, link in links.items() if link.hello and link.is_reached}
 
     def refusals(self) -> dict[str, Problem]:
-        """Return the peers' reasons for refusing this node, each with the field `refused_by`."""
+        """Return the reason that each peer gave for refusing this node's connection."""
         return {
             peer: link.refusal.after(f"{peer} refuses {self._shared.name}: ", refused_by=peer)
             for peer, link in self._of.items()
@@ -127,13 +127,13 @@ class Links:
 
     # -- sending
     def send(self, peer: str, message: Message, *, bulk: bool = False) -> bool:
-        """Send a message; return False if the connection is down or, for bulk, full."""
+        """Send a message; return False if the connection is down or its send queue is full."""
         return self._of[peer].outbound and self._shared.runtime.send(
             peer, messages.encode(message), bulk=bulk
         )
 
     def send_durable(self, peer: str, message: Message, *, hold: bool = True) -> None:
-        """Send a message once the log is durable; drop it if the link's epoch changes first."""
+        """Send a message after the log's fsync, unless a connection opens or closes before."""
         link, journal = self._of[peer], self._shared.journal
         if not link.outbound:
             return
@@ -144,7 +144,7 @@ class Links:
             self._held.append(_Held(journal.sequence, peer, link.epoch, data))
 
     def release(self, sequence: int) -> None:
-        """Send the held messages whose log records up to `sequence` are now durable."""
+        """Send the messages that waited for the fsync of the log records up to `sequence`."""
         while self._held and self._held[0].sequence <= sequence:
             held = self._held.popleft()
             link = self._of[held.peer]
@@ -153,7 +153,7 @@ class Links:
 
     # -- connections
     def outbound_up(self, peer: str, ack: Hello, address: str) -> list[bytes]:
-        """Record that the peer accepted our dial; return the messages buffered until then."""
+        """Record that the peer accepted our connection; return its messages buffered so far."""
         link = self._of[peer]
         link.hello, link.address, link.outbound = self.up_to_date(ack), address, True
         waiting = list(link.waiting) if link.is_reached else []
@@ -181,14 +181,13 @@ class Links:
         self._next_epoch(peer, link)
 
     def forget(self, peer: str) -> None:
-        """Close a peer's connections permanently, and discard its HELLOs and its refusal."""
         link = self._of[peer]
         link.hello = link.inbound_hello = link.refusal = None
         link.outbound = link.inbound = False
         self._shared.runtime.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
-        """Return whether a message is from the process that our dial reached; if not, buffer it."""
+        """Return True if the sender is the process we connected to; else buffer the message."""
         link = self._of[peer]
         if link.is_reached or not self._shared.switches.one_process:
             return True
@@ -207,19 +206,18 @@ class Links:
 
     # -- disk IDs
     def note_next_disk(self, peer: str, disk_id: int) -> None:
-        """Record the next disk ID that the peer has announced."""
+        """Remember the ID that a peer's disk will have after the pending disk ID rotation."""
         self._change_hellos(peer, lambda hello: replace(hello, next_disk_id=disk_id))
 
     def update_disk_ids(self) -> None:
-        """Switch each peer's HELLO to its next disk ID, if the member table now lists that ID."""
         for peer in self._of:
             self._change_hellos(peer, self.up_to_date)
 
     def up_to_date(self, hello: Hello) -> Hello:
-        """Return the HELLO with its next disk ID as current ID, if the member table lists it."""
+        """Return a peer's handshake with its new disk ID, if an ID rotation has since finished."""
         before = self.peek(hello.name).hello
         if before and (before.boot_id, before.disk_id) == (hello.boot_id, hello.disk_id):
-            # The process may have announced its next disk ID after it sent this HELLO.
+            # The peer may have announced a new disk ID after it sent this handshake.
             hello = replace(hello, next_disk_id=hello.next_disk_id or before.next_disk_id)
         taken = hello.next_disk_id
         if not taken or taken != self._disk_of(hello.name):

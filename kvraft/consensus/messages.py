@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 @dataclass_transform(frozen_default=True)
 def _message(cls: type[T]) -> type[T]:
-    """Make a dataclass that is frozen only for the type checker, which keeps construction fast."""
+    """Make a dataclass that only the type checker treats as frozen, as freezing is slow."""
     return dataclass(slots=True, unsafe_hash=True)(cls)
 
 
@@ -48,7 +48,7 @@ class _AppendAnswer(Message):
     sequence: int
     success: bool
     index: int
-    """On success, the last index that matches the leader's log; else the index to retry from."""
+    """The last index that matches the leader's log or, on a rejection, the index to retry from."""
 
 
 @_message
@@ -58,7 +58,7 @@ class AppendAck(_AppendAnswer):
 
 @_message
 class Progress(_AppendAnswer):
-    """A rejoining node's response to `Append`: it paces the leader, but never counts for commit."""
+    """A rejoining node's response to an append. It drives flow control, but commits nothing."""
 
 
 @_message
@@ -101,7 +101,7 @@ class HigherTerm(Message):
 
 @_message
 class Heartbeat(Message):
-    """A heartbeat, also used to confirm reads; `heard` is the last number that was acknowledged."""
+    """A leader's heartbeat. `heard` is the number of the receiver's last acknowledged heartbeat."""
 
     number: int
     heard: int
@@ -134,7 +134,7 @@ class SnapshotChunk(Message):
 
 @_message
 class SnapshotAck(Message):
-    """Acknowledges a snapshot up to byte `offset`; `installed` means it is durable and loaded."""
+    """Acknowledges snapshot data up to `offset`. `installed` is set once the snapshot is loaded."""
 
     request_term: int
     index: int
@@ -144,7 +144,7 @@ class SnapshotAck(Message):
 
 @_message
 class Join(Message):
-    """Asks the leader to propose `MemberDisk` for the sender's new disk."""
+    """Asks the leader to register the sender's new disk, so that the sender can vote."""
 
     disk_id: int
     command_version: int
@@ -159,7 +159,7 @@ class ReadAsk(Message):
 
 @_message
 class ReadAnswer(Message):
-    """The response to a `ReadAsk`: the index that must be applied before reading."""
+    """The leader's response to a read index request: the index to apply before reading."""
 
     nonce: int
     index: int
@@ -167,7 +167,7 @@ class ReadAnswer(Message):
 
 @_message
 class Ping(Message):
-    """Checks that the receiver is alive, because the process `rival` has claimed its name."""
+    """Checks that the receiver is alive, because a second process has claimed its node name."""
 
     rival: int
 
@@ -181,14 +181,14 @@ class Pong(Message):
 
 @_message
 class NextDisk(Message):
-    """Announces the disk ID that the sender will use once the member table lists that ID."""
+    """Announces the ID that the sender's disk will have after the pending disk ID rotation."""
 
     disk_id: int
 
 
 @_message
 class Moved(Message):
-    """Reports that the sender reaches a member at an address that differs from the log's."""
+    """Reports that a member is reachable at a different address than the log records."""
 
     name: str
     address: str
@@ -212,10 +212,10 @@ VERSION: Final = 1
 TERM_MAX: Final = 1 << 62
 """Largest term accepted from a peer; a correct node never comes close to it."""
 
-_HEAD: Final = Struct("<BBQ")  # type, version, term
-_APPEND: Final = Struct("<QQQQI")  # sequence, previous index and term, commit, entry count
-_ENTRY: Final = Struct("<QBI")  # term, kind, bytes of payload
-_CHUNK: Final = Struct("<QQQQQ")  # index, term, offset, total, commit
+_HEAD: Final = Struct("<BBQ")  # header: message type, encoding version, sender's term
+_APPEND: Final = Struct("<QQQQI")  # sequence, previous index, previous term, commit, entry count
+_ENTRY: Final = Struct("<QBI")  # a log entry's term, type and payload length
+_CHUNK: Final = Struct("<QQQQQ")  # snapshot index and term, offset, total size, commit index
 _COMMAND, _NO_OP = 0, 1
 _APPEND_TYPE, _CHUNK_TYPE, _APPLICATION_TYPE, _MOVED_TYPE = 1, 2, 3, 21
 

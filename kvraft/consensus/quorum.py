@@ -12,8 +12,8 @@ Position = TypeVar("Position", int, float)
 class Configuration:
     """The names of a cluster's voters and learners.
 
-    A voter remains a voter while it rejoins or has no registered disk, so the quorum size does not
-    shrink. `Membership.counts` decides for each response whether it counts towards the quorum.
+    A voter stays in the configuration while it rejoins with a new disk, so the quorum size does not
+    shrink. Its responses, however, do not count toward the quorum until it has rejoined.
     """
 
     voters: frozenset[str]

@@ -13,46 +13,46 @@ class Timing:
     """
 
     heartbeat_ms: int = 100
-    """Heartbeat interval: a fifth of the minimum election timeout, so that two may be lost."""
+    """Heartbeat interval. It is a fifth of the minimum election timeout, to tolerate lost ones."""
     election_min_ms: int = 500
     """Minimum election timeout, and the retry interval for unanswered requests. A node that heard
-    its leader within this time refuses to vote (Raft thesis 4.2.3).
+    from its leader within this time refuses to vote (Raft thesis 4.2.3).
     """
     election_max_ms: int = 1_000
-    """Maximum election timeout. A leader that hears no majority for this long steps down."""
+    """Maximum election timeout. A leader cut off from a majority for this long steps down."""
     split_vote_min_ms: int = 100
     """Minimum delay before an election is retried after a split vote."""
     split_vote_max_ms: int = 200
-    """Maximum delay before retrying after a split vote; short, as there is no leader meanwhile."""
+    """Maximum delay before an election is retried after a split vote."""
     redial_grace_ms: int = 50
     """Time for a disconnected leader to accept a new connection before followers campaign."""
     rank_delay_ms: int = 25
-    """Delay between the followers' campaigns in a fast failover, to avoid a split vote."""
+    """Delay between the followers' campaigns after a leader disconnects; avoids split votes."""
     fast_retry_ms: int = 50
-    """Retry delay for a campaign during a fast failover, until the election timeout passes."""
+    """Retry delay for an early election that was started because the leader disconnected."""
     transfer_contact_ms: int = 300
-    """The target of a leadership transfer must have acknowledged a heartbeat sent within this time
-    (three heartbeat intervals), because writes wait during the transfer.
+    """Leadership is transferred only to a node that acknowledged a heartbeat within this time.
+    Writes wait during a transfer, so an unresponsive target would stall them.
     """
     disk_stall_ms: int = 2_000
-    """If a leader's fsync takes longer than this, it stops sending, so that another node leads."""
+    """A leader whose fsync takes longer than this stops sending, which forces an election."""
     tick_ms: int = 20
-    """Interval between ticks of an idle engine."""
+    """Interval at which an idle node runs its consensus timers."""
     redial_ms: int = 50
-    """Delay between dials of a peer, plus up to 50 % jitter; short, to use a healed link soon."""
+    """Delay between attempts to connect to a peer. Up to 50 % of random jitter is added."""
     tell_commit_ms: int = 5
-    """Delay before followers get a commit index that no append has carried; up to twice as long
-    under load. It exceeds the gap between one client's writes, but is too short for watchers to
-    notice.
+    """Delay before the leader sends a new commit index in a separate message, if no append has
+    carried it. The delay can double under load. It is longer than the gap between one client's
+    writes, but too short for watchers to notice.
     """
     rejoin_report_ms: int = 5_000
     """Interval between log lines that explain why a node does not participate in its cluster."""
     greet_again_ms: int = 2_000
-    """Time without a leader after which a bootstrapped node reconnects to resend its HELLO."""
+    """If a newly bootstrapped node sees no leader for this long, it repeats its handshakes."""
     rotation_ms: int = 10_000
-    """Time limit for a disk ID rotation, which normally takes milliseconds. During this time, a new
-    process without the announced disk ID is refused as a possible copy. The limit keeps a member
-    that cannot reach the leader from refusing such processes forever.
+    """Time limit for a disk ID rotation, which normally takes milliseconds. During a rotation, a
+    newly started peer is refused as a possible copy unless it has the new disk ID. Without the
+    limit, a member that cannot reach the leader would refuse such peers forever.
     """
     lagging_follower_ms: int = 30_000
     """Time for which the log is retained for a lagging follower that makes no progress. It is long
@@ -61,20 +61,20 @@ class Timing:
     keep_commit_ms: int = 50
     """Minimum interval between writes of the commit index file."""
     handshake_ms: int = 1_000
-    """Timeout from the start of a dial to the HELLO response. A TCP connection alone proves
-    nothing, because a proxy also accepts connections for a dead node (Toxiproxy #123).
+    """Timeout for connecting to a peer, including the handshake. A TCP connection alone does not
+    show that the peer is alive, because a proxy also accepts connections for a dead node.
     """
     lookup_ms: int = 200
     """Timeout of a DNS lookup after which the peer's last known address is dialled instead."""
     refused_redial_ms: int = 1_000
-    """Delay before redialling after a refused HELLO, which usually needs an operator's action."""
+    """Delay before reconnecting after a refused handshake, which an operator usually has to fix."""
     unacknowledged_ms: int = 3_000
     """TCP_USER_TIMEOUT: a connection with data unacknowledged for this long is closed, so that a
     healed link is redialled instead of waiting for TCP's retransmission backoff.
     """
     resend_ms: int = 50
-    """Minimum TCP retransmission timeout, instead of the default 200 ms (Linux 6.15 or newer). At
-    25 % packet loss, it halves the leader changes. Keep it above the 40 ms of delayed acks.
+    """Minimum TCP retransmission timeout, instead of the default 200 ms (Linux 6.15 or newer). This
+    halves the leader changes at 25 % packet loss. It must exceed TCP's 40 ms ack delay.
     """
     keepalive_ms: int = 1_000
     """Idle time before the first TCP keepalive, and the interval between keepalives. An inbound
@@ -83,9 +83,9 @@ class Timing:
     close_ms: int = 250
     """Maximum time that a stopping node spends on sending its queued messages."""
     scrub_step_ms: int = 100
-    """Interval between the scrubber's reads of 64 KiB; verifying 1 GiB takes half an hour."""
+    """Interval between the 64 KiB reads that verify file checksums; 1 GiB takes half an hour."""
     scrub_pause_ms: int = 10_000
-    """Delay before each pass of the scrubber over all files."""
+    """Delay before each background pass that verifies the checksums of all files."""
     repair_pause_ms: int = 30_000
     """Delay before repairing a file that was damaged again, because the disk may be broken."""
     event_repeat_ms: int = 10_000
@@ -107,9 +107,9 @@ class Flow:
     overflow the connection is closed, so that no control message is lost unnoticed.
     """
     handshakes: int = 64
-    """Maximum inbound connections awaiting a HELLO; a further connection closes the oldest."""
+    """Maximum number of inbound connections in their handshake. Above it, the oldest is closed."""
     append_bytes: int = 4 << 20
-    """Maximum size of an append message. The replica keeps each entry below this size."""
+    """Maximum size of an append message. Every single log entry must fit into this size."""
     window_appends: int = 64
     """Maximum number of unacknowledged appends per follower."""
     log_tail_bytes: int = 16 << 20
@@ -119,95 +119,95 @@ class Flow:
     snapshot_window: int = 4
     """Maximum number of unacknowledged snapshot chunks per follower."""
     load_bytes: int = 2 << 20
-    """Assumed minimum speed of loading a snapshot, in bytes per second: a quarter of normal."""
+    """Assumed minimum speed of loading a snapshot, in bytes per second; a quarter of the usual."""
     apply_batch: int = 256
     """Maximum entries applied in one tick, so that a long backlog does not block the event loop."""
     apply_bytes: int = 128 << 10
-    """Maximum payload bytes applied in one tick, about 5 ms of work; one entry always fits."""
+    """Maximum payload bytes applied in one tick (about 5 ms). At least one entry is applied."""
 
 
 # -- Switches for the safety checks around PySyncObj
-# Tests and mutants turn the safety checks off one at a time, to show that a test fails without each
-# check. Production never changes the defaults.
+# Tests turn the safety checks off one at a time, to prove that the test suite detects each missing
+# check. In production, all checks are always on.
 
 
 @dataclass(frozen=True, slots=True)
 class Switches:
-    """The safety checks around PySyncObj (docs/pysyncobj.md) and disks; only tests disable them."""
+    """Switches that let tests disable individual safety checks (see docs/pysyncobj.md)."""
 
     normalise_appends: bool = True
-    """A follower never truncates matching entries. Off: SyncObj gets appends unchanged."""
+    """If disabled, a follower may truncate log entries even though they match the leader's log."""
     term_on_acks: bool = True
-    """An ack counts only in the term of its request. Off: acks from any term count."""
+    """If disabled, the leader also counts acks of requests that were sent in an earlier term."""
     clamp_snapshot_commit: bool = True
-    """Snapshot chunks commit nothing. Off: each chunk advances SyncObj's commit index."""
+    """If disabled, each received snapshot chunk advances the follower's commit index."""
     align_log_to_snapshot: bool = True
-    """Recovery keeps the log entries after the snapshot. Off: it drops them, as SyncObj does."""
+    """If disabled, a restarting node drops the log entries that follow its snapshot."""
     hold_acks_for_disk: bool = True
-    """A follower acknowledges entries only after their fsync. Off: acks are sent immediately."""
+    """If disabled, a follower acknowledges log entries before it has fsynced them."""
     vote_durable: bool = True
-    """Votes and vote requests are sent only after the vote's fsync. Off: they are sent at once."""
+    """If disabled, a node sends votes and vote requests before it has fsynced its vote."""
     leader_counts_own_disk: bool = True
-    """The leader counts its own entries only after their fsync. Off: it counts them at once."""
+    """If disabled, the leader counts its own copy of an entry toward the quorum before fsync."""
     distrust_stored_commit: bool = True
-    """The commit index is learned again after a restart. Off: the whole log counts as committed."""
+    """If disabled, a restarted node treats every entry in its log as committed."""
     single_callback: bool = True
-    """A deposed leader fails its pending proposals. Off: the proposals wait forever."""
+    """If disabled, the pending proposals of a leader that steps down wait forever."""
     probe: bool = True
-    """Only one append is in flight until a follower's position is known. Off: appends burst."""
+    """If disabled, the leader pipelines appends before it knows where a follower's log matches."""
     fast_backtracking: bool = True
-    """A rejected append backtracks by a whole term. Off: it backtracks by one entry."""
+    """If disabled, a rejected append makes the leader go back one entry, not a whole term."""
     prevote: bool = True
-    """A node campaigns only after winning a pre-vote. Off: it campaigns without a pre-vote."""
+    """If disabled, a node starts an election without first winning a pre-vote."""
     stickiness: bool = True
-    """A node refuses to vote while its leader is alive. Off: it votes regardless."""
+    """If disabled, a node votes for a candidate even while its current leader is alive."""
     higher_term_notice: bool = True
-    """A node in an old term is told the current term. Off: its messages are ignored silently."""
+    """If disabled, a node does not tell the current term to peers that are in an older term."""
     check_quorum: bool = True
-    """A leader without contact to a majority steps down. Off: it remains leader."""
+    """If disabled, a leader does not step down when it loses contact with a majority."""
     own_term_barrier: bool = True
-    """A leader serves reads only after committing an entry of its term. Off: it does not wait."""
+    """If disabled, a new leader serves reads before it has committed an entry of its term."""
     barrier_fresh_round: bool = True
-    """Only a heartbeat round started after a read confirms that read. Off: any round does."""
+    """If disabled, the leader confirms a read with heartbeats sent before the read arrived."""
     send_time_contact: bool = True
-    """Contact with a peer dates from sending the heartbeat. Off: from receiving the response."""
+    """If disabled, the leader mistakes a delayed heartbeat response for recent contact."""
     link_epochs: bool = True
-    """Pending requests to a peer are dropped when a connection changes. Off: they stay pending."""
+    """If disabled, requests to a peer stay pending after a connection with that peer is lost."""
     ask_again: bool = True
-    """Unanswered requests to peers are retried. Off: each request is sent only once."""
+    """If disabled, a node never retries a request to which a peer has not responded."""
     rejoin_silence: bool = True
-    """A rejoining node sends no votes or acks that count. Off: it votes and acks immediately."""
+    """If disabled, a node with a new disk votes and acknowledges before it has rejoined."""
     rejoin_burned_vote: bool = True
-    """A rejoined node does not vote in the current term. Off: it may vote in that term."""
+    """If disabled, a node that has rejoined with a new disk may vote again in the same term."""
     disk_identity: bool = True
-    """Only the disk listed in the member table counts for a node name. Off: any disk counts."""
+    """If disabled, a peer counts toward a quorum even if it runs on an unregistered disk."""
     fast_failover: bool = True
-    """Followers campaign 50 ms after the leader disconnects. Off: after an election timeout."""
+    """If disabled, followers wait for the election timeout even if the leader has disconnected."""
     hear_all: bool = True
-    """An empty node votes only after it has reached all members. Off: it votes immediately."""
+    """If disabled, a node with an empty disk votes before it has connected to all members."""
     keep_committed: bool = True
-    """The newest committed entry is recorded on disk. Off: a restarted node must ask a leader."""
+    """If disabled, a node does not save its commit index, and so forgets it in a restart."""
     compare_names: bool = True
-    """A node whose `--peers` lists different members is refused. Off: only non-members are."""
+    """If disabled, a node accepts a peer whose `--peers` setting lists different members."""
     cluster_names: bool = True
-    """A node with a different cluster name is refused. Off: cluster names are ignored."""
+    """If disabled, a node accepts a peer that has a different cluster name."""
     one_process: bool = True
-    """Only the process at a peer's address is heard. Off: any process that uses the name is."""
+    """If disabled, a node accepts messages from any process that uses a peer's name."""
     keep_holder: bool = True
-    """A live peer keeps its name when a second process claims it. Off: the newest process wins."""
+    """If disabled, a second process that claims a live peer's node name replaces that peer."""
     renew_disks: bool = True
-    """Members rotate their disk IDs when a disk copy is in use. Off: the copy's ID stays valid."""
+    """If disabled, the members keep their disk IDs even when a copy of a disk is found in use."""
     know_successors: bool = True
-    """A peer that announced its next disk ID must present that ID. Off: the old ID suffices."""
+    """If disabled, a peer's old disk ID is still accepted after the peer announced a new one."""
     compare_newer: bool = True
-    """Histories are also compared with peers that have a newer member table. Off: only members."""
+    """If disabled, a node does not check for diverged logs with peers that have newer disk IDs."""
     compare_leader: bool = True
-    """A leader with an unknown disk must have our committed entries. Off: any history passes."""
+    """If disabled, a node follows a leader on an unknown disk without comparing their logs."""
     distrust_process: bool = True
-    """After lost entries, only that process is refused. Off: every process with its disk ID is."""
+    """If disabled, a follower that lost entries gets all processes with its disk ID refused."""
     members_on_append: bool = True
-    """A configuration takes effect when it is appended to the log. Off: when it is applied."""
+    """If disabled, a configuration takes effect when it is applied, not when it is appended."""
     vote_for_newcomers: bool = True
-    """A node votes for a candidate whose promotion is missing from its log. Off: it refuses."""
+    """If disabled, a node refuses to vote for a new voter whose promotion is not in its log."""
     lone_vote_durable: bool = True
-    """A single voter becomes leader only once its vote is durable. Off: it leads immediately."""
+    """If disabled, a cluster's only voter becomes leader before it has fsynced its own vote."""

@@ -41,16 +41,16 @@ COUNTERS = (
     "terms_adopted",
     "terms_led",
 )
-"""The counters that `status` reports; each starts at 0."""
+"""The names of the counters in the consensus status. Each counter starts at 0."""
 
 
 @dataclass(slots=True)
 class Shared:
-    """What all parts of one node's engine use."""
+    """The state and services that all components of a node's consensus engine share."""
 
     name: str
     configuration: Configuration
-    """The newest configuration in the log; `Configurations` updates it together with `peers`."""
+    """The newest cluster configuration in the log, whether committed or not."""
     timing: Timing
     flow: Flow
     switches: Switches
@@ -64,12 +64,12 @@ class Shared:
     counters: Counter[str] = field(default_factory=lambda: Counter(dict.fromkeys(COUNTERS, 0)))
 
     disk_stalled: bool = False
-    """Whether the disk hangs. The node then neither campaigns nor sends as leader."""
+    """Whether the disk hangs. If so, the node starts no elections and sends nothing as leader."""
     last_heartbeat: int = 0
     last_append: int = 0
     """The numbers of the newest heartbeat round and append; both keep growing across terms."""
     dead: bool = False
-    """Whether `fatal` was called; the node must not send anything afterwards."""
+    """Whether a fatal error has occurred, after which the node must not send anything."""
 
     def __post_init__(self) -> None:
         self.peers = self.configuration.others(self.name)
@@ -96,7 +96,7 @@ R = TypeVar("R")
 
 
 class Guarded(Protocol):
-    """An object whose methods can be decorated with `entry_point`."""
+    """An object whose methods can use the `entry_point` decorator, which makes errors fatal."""
 
     _shared: Shared
 

@@ -25,25 +25,25 @@ from kvraft.storage.snapshots import SnapshotStore, SnapshotWriter
 from kvraft.storage.wal import WriteAheadLog
 
 # -- SyncObj's form of a log command
-# SyncObj unpickles the commands that it applies, so it must never get raw bytes from the network or
-# the disk. Only payloads are sent and stored. The pickle around a payload is built here, opcode by
-# opcode, so that a slice extracts the payload. `test_pysyncobj_contract.py` checks the format.
+# PySyncObj unpickles the commands that it applies, so it must never get raw bytes from the network
+# or the disk. kvraft therefore sends and stores only payloads, and builds the pickle around each
+# payload here. The pickle has a fixed layout, which `test_pysyncobj_contract.py` checks.
 
 
 NO_OP = b"\x01"
-"""The command that SyncObj appends as a new leader: `_COMMAND_TYPE.NO_OP` without a body."""
+"""The no-op command that PySyncObj appends to the log when a node becomes leader."""
 
-# _COMMAND_TYPE.REGULAR; PROTO 5; BININT1 0 (the method's id); BINBYTES <length>
+# PySyncObj's type byte for a regular command, then pickle opcodes for the method ID and payload.
 _HEAD = b"\x00\x80\x05K\x00B"
 _LENGTH = Struct("<I")
-# TUPLE1; TUPLE2; STOP
+# The pickle opcodes TUPLE1, TUPLE2 and STOP, which finish the command.
 _TAIL = b"\x85\x86."
 PAYLOAD_AT = len(_HEAD) + _LENGTH.size
 OVERHEAD = PAYLOAD_AT + len(_TAIL)
 
 
 def wrap(payload: bytes | memoryview) -> bytes:
-    """Return the command that makes SyncObj call method 0 with `payload`."""
+    """Wrap a payload in the pickled method call that PySyncObj expects as a log command."""
     return b"".join((_HEAD, _LENGTH.pack(len(payload)), payload, _TAIL))
 
 
@@ -53,15 +53,15 @@ def payload_of(command: bytes) -> memoryview:
 
 
 def snapshot_notice(index: int, term: int) -> bytes:
-    """Return a stand-in for SyncObj's own snapshot format, with only the last index and term."""
+    """Return an empty snapshot in PySyncObj's format that carries only the last index and term."""
     last, before = (NO_OP, index, term), (NO_OP, index - 1, term)
     return gzip.compress(pickle.dumps((None, last, before, ())), mtime=0)
 
 
 # -- Records in the write-ahead log, and their replay
-# ADD appends an entry. CUT truncates the log from an index. TERM stores term and vote. RESET
-# restarts the log after a snapshot. MEMBERS stores the member table. Each new segment starts with
-# TERM and MEMBERS, which depend on no earlier record, so that older segments can be deleted.
+# There are five record types. ADD appends an entry, CUT truncates the log, TERM stores the term and
+# vote, RESET empties the log after a snapshot, and MEMBERS stores the members' disk IDs. Each
+# segment starts with a TERM and a MEMBERS record, so that older segments can be deleted.
 
 
 VERSION: Final = 1
@@ -69,12 +69,12 @@ ADD, CUT, TERM, RESET, MEMBERS = 1, 2, 3, 4, 5
 FIRST_INDEX: Final = 1
 """Index of the first entry: SyncObj's no-op of term 0, the same on all nodes."""
 
-_ADD: Final = Struct("<QQB")  # index, term, is a no-op
+_ADD: Final = Struct("<QQB")  # log index, term, whether the entry is a no-op
 _CUT: Final = Struct("<Q")
-_TERM: Final = Struct("<QBB")  # term, vote is spent, has rejoined; the candidate's name follows
+_TERM: Final = Struct("<QBB")  # term and the two flags of `Vote`; the candidate's name follows
 _RESET: Final = Struct("<QQ")
 _MEMBERS: Final = Struct("<QQB")  # cluster ID, index of the last change, member count
-_MEMBER: Final = Struct("<QB")  # disk ID, length of the name that follows
+_MEMBER: Final = Struct("<QB")  # a member's disk ID and the length of its name, which follows
 
 
 class RecordError(ValueError):
@@ -103,7 +103,7 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The member table as last applied; after a restart, it determines whose votes count."""
+    """The members' registered disk IDs. A vote counts toward a quorum only from a listed disk."""
 
     cluster_id: int = 0
     index: int = 0
@@ -111,7 +111,7 @@ class Members:
 
 
 def pack_add(entry: Entry) -> bytes:
-    """Encode an ADD record, which stores the command's payload without the pickle around it."""
+    """Encode a log entry for the write-ahead log, without PySyncObj's pickle wrapper."""
     head = _ADD.pack(entry.log_index, entry.term, entry.command == NO_OP)
     return b"".join((head, payload_of(entry.command)))
 
@@ -135,7 +135,7 @@ def pack_members(members: Members) -> bytes:
 
 @dataclass(slots=True)
 class Replay:
-    """The log as rebuilt from write-ahead log records; a snapshot covers all earlier entries."""
+    """The Raft log, term, vote and disk IDs, as recovered from the write-ahead log at startup."""
 
     entries: list[Entry] = field(default_factory=list)
     sequences: list[int] = field(default_factory=list)
@@ -215,28 +215,28 @@ def _members(data: bytes) -> Members:
 
 
 # -- Term starts, which distinguish two histories even after their entries are trimmed
-# All entries of a term come from one leader, so two logs in which a term starts identically agree
-# throughout that term. Clusters that run on copies of the same disks can elect leaders for the same
-# term at the same index. Their logs differ in the term's second entry, because the first entry is
-# always the same no-op.
+# Two logs can be compared by the start of each term, because all entries of a term come from one
+# leader. However, two clusters that run on copies of the same disks can start the same term at the
+# same index, and the first entry is always a no-op. So the checksum of each term's second entry is
+# compared too.
 
 
 STARTS_KEPT: Final = 40
-"""Number of term starts that are kept: as many as fit into a HELLO."""
+"""Number of recent terms whose first entry is remembered: as many as fit into a handshake."""
 DIGESTED_BYTES: Final = 4_096
-"""Number of leading bytes of an entry that are checksummed, so that building a HELLO is cheap."""
+"""Only this many leading bytes of an entry are checksummed, which keeps handshakes cheap."""
 
 
 def term_starts(
     entries: Sequence[Entry], older: Sequence[TermStart], last_index: int
 ) -> tuple[TermStart, ...]:
-    """Return the first entries of the latest terms up to `last_index`, oldest first, without gaps.
+    """Return the first entry of each recent term up to `last_index`, oldest first.
 
-    `entries` is the log in memory; `older` holds the term starts known from before that log.
+    `entries` is the log in memory. `older` has the first entries of terms that were trimmed.
     """
     first = entries[0]
     known = [start for start in older if start.log_index <= first.log_index]
-    # The start of the first entry's term is unknown, so older term starts would leave a gap.
+    # If the start of the log's oldest term is unknown, drop the earlier terms too, to avoid a gap.
     if not known or known[-1].term != first.term:
         known = [TermStart(FIRST_INDEX, 0, 0)] if first.log_index == FIRST_INDEX else []
     at = 0
@@ -286,11 +286,11 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 
 
 _RECENT_SHARE: Final = 16
-"""The newest commands stay in memory, up to `Flow.log_tail_bytes` divided by this number. A healthy
-follower never lags further than that.
+"""The newest commands stay in memory, up to a total size of `Flow.log_tail_bytes` divided by this
+number. A healthy follower never needs older commands.
 """
 _STEPS: Final = 16
-"""Number of steps in which the age of commands is measured for eviction from memory."""
+"""The commands in memory are evicted oldest first, in this many batches of similar size."""
 _EVICT_MAX: Final = 1_000
 """Maximum number of commands evicted from memory at once, which takes half a millisecond."""
 _REWRITE_MAX: Final = 10_000
@@ -306,7 +306,7 @@ class JournalError(AdvisedError):
 class Journal:
     """The Raft log, with every change recorded on disk and the newest commands also in memory.
 
-    The methods that SyncObj calls use list positions; all other methods use log indexes.
+    The methods that PySyncObj calls take positions in the entry list. The others take log indexes.
     """
 
     def __init__(
@@ -327,26 +327,26 @@ class Journal:
         self.entries = state.entries or [Entry(NO_OP, FIRST_INDEX, 0)]
         """The log entries; an entry's command is empty if it was evicted from memory."""
         self._sequences = state.sequences or [0]
-        self._sizes = array("I")  # size of each command before position `_recent`
-        self._checksums = array("I")  # checksum of each command before position `_recent`
-        self._recent = 0  # all commands from this list position on are in memory
+        self._sizes = array("I")  # sizes of the old commands, which may have been evicted
+        self._checksums = array("I")  # checksums of the old commands, which may have been evicted
+        self._recent = 0  # position in the entry list from which all commands are in memory
         self._old_index = self.first_index + self._back_from(len(self.entries) - 1, recent_bytes)
-        self._steps: deque[int] = deque()  # the last log index at each aging step
+        self._steps: deque[int] = deque()  # last log index of each batch of commands to evict
         self._step_bytes = recent_bytes // _STEPS
         self._next_step = 0
         self.vote = state.vote
         self.members = state.members
         self.sequence = log.sequence
-        """Sequence number of the newest change; it is durable once `durable_sequence` is equal."""
+        """Sequence number of the newest write-ahead log record, which may not be durable yet."""
         self.durable_sequence = log.sequence
         self.durable_index = self.entries[-1].log_index
         self.commit = self.getRaftCommitIndex()
-        """SyncObj's commit index. It is not stored, as it could reach disk before its entries."""
-        self._applied = applied  # returns the applied index
+        """The commit index. It is not logged, as it could reach the disk before its entries do."""
+        self._applied = applied
         self._on_add = on_add
         self.on_cut: Callable[[int], None] | None = None
         self.older_starts = older_starts
-        """The starts of terms whose first entries have been trimmed from the log."""
+        """The first entry of each earlier term, remembered after the entry was trimmed."""
         self._adopting = False
         log.preamble = self._preamble
 
@@ -364,7 +364,7 @@ class Journal:
         self._on_add(entry)
 
     def clear(self) -> None:
-        """Raise JournalError, except while SyncObj adopts a snapshot that `reset` has recorded."""
+        """Refuse to clear the log, unless PySyncObj is loading a snapshot that replaces it."""
         if not self._adopting:
             raise JournalError("SyncObj tried to clear the log")
 
@@ -385,20 +385,20 @@ class Journal:
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
         """Return an entry, or a size-limited prefix of a slice.
 
-        SyncObj slices all entries that it has to send or apply, and continues where a short result
-        ended. To decide whether to truncate the log, it takes an open-ended slice, which must
-        contain at least two entries if they exist.
+        PySyncObj requests all entries to send or apply as one slice, and asks again for any
+        remainder. It also takes an open-ended slice to decide whether to truncate the log. That
+        slice must contain at least two entries if they exist.
 
-        Evicted entries have empty commands; `with_commands` reloads the commands before sending.
+        An entry that was evicted from memory has an empty command, which `with_commands` reloads.
         """
-        if key.__class__ is int:  # the hot path: a dozen calls for each entry
+        if key.__class__ is int:  # fast path: PySyncObj reads each entry about a dozen times
             return self.entries[key]
         assert isinstance(key, slice)
         stop = key.start + self._flow.apply_batch
         if key.stop is not None and key.stop < stop:
             stop = key.stop
         found = self.entries[key.start : stop]
-        if len(found) < 2:  # the hot path: a single entry is never limited
+        if len(found) < 2:  # fast path: the size limit does not apply to a single entry
             return found
         taken: list[Entry] = []
         size, least = 0, 2 if key.stop is None else 1
@@ -416,7 +416,7 @@ class Journal:
         self.commit = index
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (SyncObj's name)
-        """Return the first index: after a restart, the commit index must be learned again."""
+        """Return the log's initial index, because a restarted node relearns the commit index."""
         return FIRST_INDEX if self._distrust_stored_commit else self.last_index
 
     def setCurrentTerm(self, term: int, voted_for: str | None) -> None:  # noqa: N802
@@ -435,7 +435,7 @@ class Journal:
         """Do nothing: this journal needs no timer."""
 
     def _destroy(self) -> None:
-        """Do nothing: the owner of the write-ahead log closes it."""
+        """Do nothing, because the write-ahead log is closed by the code that opened it."""
 
     # -- called by the rest of consensus
     @property
@@ -461,7 +461,7 @@ class Journal:
         return self.entries[at].term if 0 <= at < len(self.entries) else None
 
     def holds(self, index: int, command: bytes) -> bool:
-        """Return whether entry `index`, which must be in the log, has this command."""
+        """Return whether the log entry at `index`, which must exist, contains this command."""
         at = index - self.entries[0].log_index
         ours = self.entries[at].command
         if ours:
@@ -488,7 +488,7 @@ class Journal:
             self._forget_commands()
 
     def spend_vote(self) -> int:
-        """Record a finished rejoin, with no vote left in this term; return the sequence number."""
+        """Log that this node rejoined and must not vote this term; return the record number."""
         return self._set_vote(replace(self.vote, spent=True, rejoined=True))
 
     def set_members(self, members: Members) -> None:
@@ -496,10 +496,10 @@ class Journal:
         self.members = members
 
     def align(self, index: int, term: int, *, keep_suffix: bool = True) -> None:
-        """Make the log continue a snapshot that ends at (index, term); raise JournalError on a gap.
+        """Align the log with a snapshot that ends at (index, term); raise JournalError on a gap.
 
-        Entries after the snapshot are kept. If the log ends before the snapshot or conflicts with
-        its last entry, the log has no committed entries after the snapshot, and is reset.
+        If the log contains the snapshot's last entry, the later entries are kept. Otherwise the log
+        has no committed entries after the snapshot, and is emptied.
         """
         if keep_suffix and self.term_at(index) == term:
             return
@@ -510,8 +510,8 @@ class Journal:
                 "restore the directory, or start with --rejoin",
             )
         if term > self.vote.term:
-            # A crash lost this term's record but not the snapshot. No vote of this term was
-            # durable, so no vote was sent.
+            # A crash kept the snapshot but lost the log record of its term. Restoring the term
+            # without a vote is safe, because a vote is sent only after it is durable.
             self._set_vote(Vote(term, None, spent=False, rejoined=self.vote.rejoined))
         self.reset(index, term)
 
@@ -521,11 +521,11 @@ class Journal:
         self.entries = [Entry(NO_OP, index, term)]
         self._sequences = [sequence]
         self._sizes, self._checksums, self._recent = array("I"), array("I"), 0
-        self.durable_index = 0  # set again once the record is durable
+        self.durable_index = 0  # raised again after the next fsync
 
     @contextmanager
     def adopting(self) -> Iterator[None]:
-        """Ignore SyncObj's log changes while it loads a snapshot; `reset` has already made them."""
+        """Ignore PySyncObj's log changes while it loads a snapshot, as the log is already reset."""
         self._adopting = True
         try:
             yield
@@ -542,7 +542,7 @@ class Journal:
             self.older_starts = self.term_starts(index)
             del self.entries[:at], self._sequences[:at], self._sizes[:at], self._checksums[:at]
             self._recent = len(self._sizes)
-        # The old records are needed until the records that `detach` wrote are durable.
+        # If a repair has rewritten entries, keep the old records until the new ones are durable.
         return self._sequences[0] if self._sequences[0] <= self.durable_sequence else 0
 
     def bytes_behind(self, index: int) -> int:
@@ -552,7 +552,6 @@ class Journal:
         return sum(self._sizes[at:]) + sum([len(entry.command) for entry in recent])
 
     def _back_from(self, at: int, size: int) -> int:
-        """Return the list position that lies `size` bytes of commands before position `at`."""
         while at > 0:
             size -= len(self.entries[at].command) or self._sizes[at]
             if size < 0:
@@ -570,14 +569,14 @@ class Journal:
             command, index, term = entries[at]
             self._sizes.append(len(command))
             self._checksums.append(crc32(command))
-            # Keep the log's first entry, which has no record on disk, and the second entry of each
-            # term, which distinguishes diverged histories.
+            # Two kinds of entries stay in memory: the first entry, which has no record on disk, and
+            # the second entry of each term, which is used to detect diverged logs.
             if at and entries[at - 1].term == entries[max(at - 2, 0)].term:
                 entries[at] = Entry(b"", index, term)
         self._recent = len(self._sizes)
 
     def with_commands(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Reload the evicted commands of consecutive entries; raise StorageError on damage."""
+        """Return the entries with evicted commands read from disk; may raise StorageError."""
         at = entries[0].log_index - self.entries[0].log_index
         return entries if at >= self._recent else list(self.whole(at, at + len(entries)))
 
@@ -588,10 +587,10 @@ class Journal:
         return first
 
     def detach(self, index: int, sequence: int) -> bool:
-        """Trim the log to the snapshot at `index`, so that no record below `sequence` is needed.
+        """Make the log independent of the records below `sequence`, so that they can be deleted.
 
-        Later entries in such records are rewritten. If those entries are too many or were evicted,
-        nothing changes and the result is False; the caller then needs a newer snapshot.
+        The log is trimmed to the snapshot at `index`, and later entries are rewritten if necessary.
+        Returns False, with no change, if they are too many or not in memory: take a newer snapshot.
         """
         at = index - self.first_index
         if self._sequences[at] >= sequence:
@@ -610,7 +609,7 @@ class Journal:
         return True
 
     def whole(self, at: int, stop: int) -> Iterator[Entry]:
-        """Yield the entries at positions `at` to `stop`, reading evicted commands from disk."""
+        """Yield a range of log entries, and read from disk the commands that are not in memory."""
         stop = min(stop, len(self.entries))
         while at < stop:
             if self.entries[at].command:
@@ -655,7 +654,7 @@ class Writer(Protocol):
 
 
 class QueuedSnapshot:
-    """A `SnapshotSink` whose blocks are written in order by a background thread."""
+    """A snapshot file whose blocks are queued, and written in order by a background thread."""
 
     def __init__(self, store: SnapshotStore, writer: Writer, index: int, term: int) -> None:
         self._writer = writer
@@ -664,7 +663,7 @@ class QueuedSnapshot:
         writer.submit(lambda: self._create(store, index, term), lambda _: None)
 
     def _create(self, store: SnapshotStore, index: int, term: int) -> None:
-        # The file is set on the writer thread, so queued blocks need not wait for the event loop.
+        # Assign the file on the writer thread, so that queued writes need not wait for the loop.
         self._file = store.create(index, term, b"")
 
     def write(self, block: bytes) -> None:
@@ -690,7 +689,7 @@ class QueuedSnapshot:
 
 
 class NodeDisk:
-    """Disk operations for consensus. Only `kick` may block, and only if the disk is fast."""
+    """Disk operations for consensus. None blocks, except that a fast disk is fsynced inline."""
 
     def __init__(
         self, wal: WriteAheadLog, store: SnapshotStore, directory: DataDirectory, writer: Writer
@@ -707,18 +706,17 @@ class NodeDisk:
         return self._store.current
 
     def pin(self) -> SnapshotFile | None:
-        """Return the newest durable snapshot, kept readable until `unpin`."""
+        """Return the newest durable snapshot, and keep its file readable until `unpin`."""
         return self._store.pin()
 
     def unpin(self, snapshot: SnapshotFile) -> None:
         self._store.unpin(snapshot)
 
     def kick(self) -> None:
-        """Write and fsync the log buffer; on a fast disk, `on_durable` runs before this returns."""
+        """Write and fsync the buffered log records: inline on a fast disk, else on a thread."""
         self._writer.kick()
 
     def create(self, index: int, term: int) -> QueuedSnapshot:
-        """Start writing a snapshot file."""
         return QueuedSnapshot(self._store, self._writer, index, term)
 
     def drop_before(self, sequence: int) -> None:
@@ -726,11 +724,11 @@ class NodeDisk:
         self._writer.submit(lambda: self._wal.drop_before(sequence), lambda _: None)
 
     def scrub(self, done: Callable[[Damage | Progress], None], *, anew: bool) -> None:
-        """Verify the next piece of the node's files; `anew` restarts from the first file."""
+        """Verify the checksums of the next part of the node's files, or start over if `anew`."""
         self._writer.submit(lambda: self._scrubber.step(anew=anew), done)
 
     def keep_committed(self, committed: Committed) -> None:
-        """Write a committed, durable entry to the commit index file."""
+        """Save the position of the newest committed entry in the commit index file."""
         self._writer.submit(lambda: self._metadata.remember(committed), lambda _: None)
 
     def keep_term_starts(self, starts: Sequence[TermStart]) -> None:

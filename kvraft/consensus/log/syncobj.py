@@ -34,11 +34,11 @@ _ALWAYS_S: Final = -1.0
 _UNLIMITED: Final = 1 << 60
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 
-# SyncObj's notification pipe is unused here, and would cost two file descriptors per node and two
-# system calls per command. SyncObj reads this setting again for each command.
+# Disable PySyncObj's wake-up pipe, which kvraft does not need. The pipe would cost two file
+# descriptors per node and two system calls per command.
 library.PIPE_NOTIFIER_ENABLED = False
 
-# SyncObj's own clock is a slower Python function, which it calls two dozen times per entry.
+# Replace PySyncObj's clock, a slow Python function that is called two dozen times per entry.
 library.monotonicTime = time.monotonic
 
 
@@ -88,7 +88,7 @@ class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
         self._onMessageReceived(node, message)
 
     def serve(self, node: Node) -> None:
-        """Register a peer as a read-only node: SyncObj replicates to it but does not count it."""
+        """Register a peer as a PySyncObj read-only node, which gets entries but has no vote."""
         self._onReadonlyNodeConnected(node)
         self._onNodeDisconnected(node)
 
@@ -115,7 +115,7 @@ class NoPoller:
         """Return immediately, because there are no sockets to wait for."""
 
 
-@cache  # the module cannot change, and the simulator starts nodes often
+@cache  # cached, because the simulator starts nodes often and the result cannot change
 def check_version(source: Path | None = None, version: str = VERSION) -> None:
     """Raise UntestedLibraryError unless PySyncObj is byte for byte the tested version."""
     path = source or Path(library.__file__)
@@ -129,7 +129,7 @@ def check_version(source: Path | None = None, version: str = VERSION) -> None:
 
 
 class SyncObjNode:
-    """Drives one SyncObj instance. An exception from SyncObj is fatal, as it may corrupt state."""
+    """Drives one PySyncObj instance. Its exceptions are fatal, as its state may be corrupt."""
 
     def __init__(
         self,
@@ -155,8 +155,8 @@ class SyncObjNode:
         self._poll_interval_s = timing.heartbeat_ms / 1000
         self.pressing = False
         """Whether SyncObj has an election to win or entries to commit in its next tick."""
-        self._commands = False  # whether there are commands to append
-        # Whether a peer's next index has changed, and whether SyncObj may still have to send.
+        self._commands = False  # whether proposed commands wait to be appended to the log
+        # Flags: a peer's next index has changed; PySyncObj may still have entries to send.
         self._moved = self._sending = False
         self._send_until = self._poll_at = 0.0
         self._machine = self._build(name, on_entry)
@@ -233,8 +233,8 @@ class SyncObjNode:
         commands, self._commands = self._commands, False
         begun = library.monotonicTime() if commands else 0.0
         self.pressing = False
-        # Send new commands immediately. Without new commands, batching stays on, because SyncObj
-        # would otherwise search for entries to send a second time, after applying.
+        # Turn batching off to send new commands immediately. Otherwise leave batching on, which
+        # saves PySyncObj a second search for entries to send.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
         # SyncObj stops appending commands after one send interval, so a longer tick may have left
@@ -243,11 +243,11 @@ class SyncObjNode:
             self._commands = True
 
     def tick_if_needed(self, now: float) -> bool:
-        """Tick SyncObj if it has work; return whether committed entries remain to be applied.
+        """Run PySyncObj if it has work; return whether committed entries remain to be applied.
 
-        Work means new commands, votes, or entries to commit or apply. A leader is also ticked once
-        per heartbeat interval, and for one send interval after a peer's next index changes, because
-        SyncObj sends only when that interval has passed.
+        Work means new commands, votes, or entries to commit or apply. A leader also runs once per
+        heartbeat interval. After a peer's next index changes, a leader keeps running until
+        PySyncObj's send timer has fired.
         """
         leads = self.state == LEADER
         if leads and self._moved:
@@ -267,9 +267,9 @@ class SyncObjNode:
 
     # -- actions of this node
     def propose(self, payload: bytes) -> bytes:
-        """Queue a payload on the leader, to be appended in the next tick; return its command.
+        """Queue a payload on the leader, to be appended to the log in the next tick.
 
-        The journal receives the same command object, so identity matches an entry to its proposal.
+        Returns the command object, by which the caller can later recognise the new log entry.
         """
         command = wrap(payload)
         self._commands = True
@@ -285,7 +285,7 @@ class SyncObjNode:
         self._outlet.disconnected(self._quorum)
 
     def adopt_term(self, term: int) -> None:
-        """Make SyncObj a follower in a higher term, by sending a vote request that it refuses."""
+        """Make PySyncObj adopt a higher term, by passing it a vote request that it will refuse."""
         message = {"type": "request_vote", "last_log_index": 0, "last_log_term": -1}
         self._outlet.deliver(self._quorum, {**message, "term": term})
 
@@ -363,10 +363,10 @@ class SyncObjNode:
         self._outlet.disconnected(self._nodes[peer])
 
     def load(self, index: int, term: int, commit: int = 0) -> bool:
-        """Tell SyncObj that the state covers the log up to (index, term); return True on success.
+        """Tell PySyncObj that a snapshot up to (index, term) is loaded; return True on success.
 
-        The journal must already be aligned with the snapshot. `commit` is the known commit index,
-        and matters only if it is higher than `index`.
+        The log must already be aligned with the snapshot. `commit` is the known commit index, and
+        matters only if it is higher than `index`.
         """
         known = max(index, commit)
         message = {"type": "append_entries", "term": self.term, "commit_index": known}
@@ -383,13 +383,13 @@ class SyncObjNode:
 def _configuration(timing: Timing, on_state: Callable[[int, int], None]) -> SyncObjConf:
     return SyncObjConf(
         autoTick=False,
-        appendEntriesUseBatch=True,  # see `SyncObjNode.tick`
+        appendEntriesUseBatch=True,  # switched off temporarily to send new commands at once
         appendEntriesPeriod=timing.tick_ms / 1000,  # interval between checks for entries to send
         appendEntriesBatchSizeBytes=_UNLIMITED,  # SyncObj splits large entries incorrectly
         raftMinTimeout=_NEVER_S,  # the `Elections` class decides when to campaign
         raftMaxTimeout=2 * _NEVER_S,
         connectionTimeout=3 * _NEVER_S,
-        leaderFallbackTimeout=_NEVER_S,  # see `SyncObjNode.resign`
+        leaderFallbackTimeout=_NEVER_S,  # lowered temporarily to make the leader step down
         commandsWaitLeader=False,
         commandsQueueSize=0,
         useFork=False,

@@ -17,7 +17,7 @@ class Addresses:
     dial: Mapping[str, str] = field(default_factory=dict)
     """Address overrides from `--dial`; no other address is tried for these peers."""
     join: str = ""
-    """The address of any member, from which this node learns the other members."""
+    """The `--join` address: any existing member, from which this node learns the member list."""
 
     @property
     def given(self) -> dict[str, str]:
@@ -28,7 +28,7 @@ class AddressBook:
     """Chooses the address to dial for each peer; after a failed dial, it tries the next address."""
 
     def __init__(self, name: str, settings: Addresses, before: Mapping[str, str]) -> None:
-        """`before` is `Addresses.given` from this node's last run at its address in the log."""
+        """`before` has the peer addresses that were configured before this node last moved."""
         self._before = before
         self._name = name
         self._settings = settings
@@ -45,13 +45,13 @@ class AddressBook:
         return self._chosen[peer]
 
     def failed(self, peer: str, address: str) -> None:
-        """Switch to the peer's next address, unless the choice changed during the failed dial."""
+        """After a failed dial, try the peer's next known address, unless it has already changed."""
         if address and address == self.address(peer):
             candidates = self._candidates(peer)
             self._chosen[peer] = candidates[(candidates.index(address) + 1) % len(candidates)]
 
     def hear(self, peer: str, address: str) -> None:
-        """Record a reported address of a peer; a new address is used for the next dial."""
+        """Remember an address that a node reported for a peer. A new address is dialled next."""
         if address and address != self._heard.get(peer):
             self._heard[peer] = self._chosen[peer] = address
 

@@ -1,8 +1,8 @@
 """Bootstrapping a cluster: the conditions under which a node with an empty disk may first vote.
 
 The node must have reached every member, and no member may have data that a new cluster would
-discard. Before its first vote, the node stores the members' disk IDs. After all nodes crash, a node
-may therefore also vote if another member has stored its disk ID.
+discard. Each node stores all members' disk IDs before its first vote. A node may also vote if
+another member has already stored its disk ID, so that a bootstrap can resume after a crash.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,21 +15,21 @@ from kvraft.problems import Code, Problem
 
 
 class InitialMembers(NamedTuple):
-    disks: Mapping[str, int]  # 0 for a member that was not reached
-    origin: int  # digest of the backup that a member was restored from; 0 if all are empty
+    disks: Mapping[str, int]  # each member's disk ID, or 0 if the member was not reached
+    origin: int  # digest of the backup that the cluster is restored from; 0 for an empty cluster
 
 
 class BootstrapCheck:
-    """Decides, from the peers' HELLOs, whether a node without a cluster may bootstrap one."""
+    """Decides from the peers' handshakes whether a node with no data may bootstrap a cluster."""
 
     def __init__(self, shared: Shared, links: Links) -> None:
         self._shared = shared
         self._links = links
         self.stranger: Hello | None = None
-        """Newest HELLO of an unknown node that has data and lists this node as a member."""
+        """Latest handshake of an unknown node that has data and lists this node as a member."""
 
     def members(self, mine: Hello, without: Collection[str] | None = None) -> InitialMembers | None:
-        """Return the initial members, or None if this node must wait.
+        """Return the initial members of the new cluster, or None if it cannot bootstrap yet.
 
         `without` names the members that an operator has chosen not to wait for.
         """
@@ -68,7 +68,6 @@ class BootstrapCheck:
         return found
 
     def _has_others(self, mine: Hello) -> bool:
-        """Return whether a member has data of a cluster that does not list this node's disk."""
         others = [one for one in self._links.seen() if one.members.get(mine.name) != mine.disk_id]
         return any(_data_of(one, mine.name) for one in others)
 
@@ -78,7 +77,7 @@ class BootstrapCheck:
 
 
 def _data_of(hello: Hello, name: str) -> str | None:
-    """Describe the peer's data that a bootstrap with node `name` would discard, or return None."""
+    """Describe the data that a peer would lose in a new bootstrap; None if it has no such data."""
     if hello.cluster_id:
         return f"has the data of cluster {hello.cluster_id:016x}"
     if hello.members.get(hello.name):
@@ -88,7 +87,7 @@ def _data_of(hello: Hello, name: str) -> str | None:
 
 
 def members_changed(stranger: Hello) -> Problem:
-    """Return the warning that this node's settings lack one of the cluster's members."""
+    """Return the warning that the cluster has a member which this node's settings do not list."""
     such_as = f", such as {stranger.address}" if stranger.address else ""
     cluster_id = f"{stranger.cluster_id:016x}"
     return Code.MEMBERS_CHANGED.of(peer=stranger.name, cluster_id=cluster_id, detail=such_as)

@@ -35,9 +35,9 @@ class Configurations:
         self._was_recorded = False
         self.unapplied: list[_Change] = []
         self.listed: Mapping[str, Listed] = {}
-        """The newest record in the log for each member in `names`."""
+        """The newest details, such as the address, that the log has for each member."""
         self.names = shared.configuration.members
-        """The members of the applied and unapplied configurations, any of which may prevail."""
+        """All members of the applied configuration and of the pending configurations in the log."""
 
     @property
     def applied(self) -> Configuration:
@@ -50,7 +50,7 @@ class Configurations:
         return self._was_recorded or bool(self.unapplied)
 
     def on_add(self, entry: Entry, members: Sequence[Listed]) -> bool:
-        """Record a new entry's member list; return whether the unapplied configurations changed."""
+        """Track the member list in a new log entry; return whether the pending lists changed."""
         before = self.unapplied
         self.unapplied = [each for each in before if each.log_index < entry.log_index]
         if members:
@@ -60,7 +60,6 @@ class Configurations:
         return has_changed
 
     def set_applied(self, members: Sequence[Listed], index: int, *, is_recorded: bool) -> None:
-        """Adopt the member list that the state machine has at `index`."""
         self._applied, self._was_recorded = _change(index, 0, members), is_recorded
         self._update()
 

@@ -23,7 +23,7 @@ STOPPED_ADVICE: Final = (
 
 
 class Diagnostics:
-    """Produces the membership warnings for the status and the log; no decision depends on them."""
+    """Produces the membership warnings for the node's status and log output."""
 
     def __init__(
         self,
@@ -42,14 +42,13 @@ class Diagnostics:
         self._bootstrap = bootstrap
         self._hello = hello
         self.diskless_voters: list[str] = []
-        """The other voters that had no disk ID in the member table at the last `refresh`."""
-        # The first warning is logged early, but gives a new node a moment to find its peers.
+        """The other voters that have no registered disk, and therefore cannot vote."""
+        # Delay the first warning briefly, so that a new node has time to find its peers.
         since_s = (shared.timing.rejoin_report_ms - shared.timing.greet_again_ms) / 1000
         at_once = local.identity.rejoining and not local.identity.addresses.join
         self._reported_at = float("-inf") if at_once else shared.runtime.now() - since_s
 
     def refresh(self) -> None:
-        """Find the voters that have no disk ID in the member table."""
         shared, disks = self._shared, self._disks.stored.disks
         voters = shared.configuration.voters - {shared.name}
         self.diskless_voters = sorted(voters - disks.keys()) if disks else []
@@ -62,7 +61,7 @@ class Diagnostics:
                 self._shared.runtime.event(str(problem), warning=True)
 
     def problems(self, facts: Facts, leader: str | None) -> list[Problem]:
-        """Return why this node cannot participate now, or could not if another node failed."""
+        """Return the problems that keep this node out of its cluster, or would after a failover."""
         if facts.must_join:
             mine = self._hello()
             unknown = self._cluster_unknown(mine) if leader is None else []
@@ -83,7 +82,6 @@ class Diagnostics:
         return found
 
     def _one_way(self, for_ms: int = 0) -> list[Problem]:
-        """Warn of peers that accept this node's connection but do not connect back."""
         peers = ", ".join(self._links.one_way(self._shared.runtime.now() - for_ms / 1000))
         if not peers:
             return []
@@ -92,7 +90,6 @@ class Diagnostics:
         return [Code.ONE_WAY_CONNECTION.of(node=self._shared.name, peers=peers, detail=where)]
 
     def _cluster_unknown(self, mine: Hello) -> list[Problem]:
-        """Return why a node with an empty disk has not yet found its cluster's current members."""
         name, addresses = mine.name, self._local.identity.addresses
         if mine.cluster_id:
             return []

@@ -1,7 +1,7 @@
-"""The member table, which maps each node name to a disk ID, and all changes to that table.
+"""The member table, which maps each node name to the ID of its disk (data directory).
 
-Only the node with the listed disk counts towards a quorum. The journal stores the table. The node
-metadata stores the initial members, and the table as of the last disk ID rotation.
+A node counts toward a quorum only if it runs on the listed disk. The table is stored in the
+write-ahead log. The node metadata has a copy from the bootstrap or the last disk ID rotation.
 """
 
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from kvraft.consensus.membership.identity import LocalNode
 from kvraft.consensus.shared import Shared
 
 _KEPT_DISK_IDS: Final = 64
-"""Number of its own previous disk IDs that a node remembers."""
+"""Number of previous IDs of its own disk that a node remembers after disk ID rotations."""
 
 
 class DiskTable:
@@ -22,25 +22,25 @@ class DiskTable:
         self._local = local
         self._unapplied: list[tuple[Entry, Mapping[str, int]]] = []
         self.replayed: Mapping[str, int] = {}
-        """The state machine's member table; during log replay, it can be older than `stored`."""
+        """The members' disk IDs in the state machine; they may be outdated during log replay."""
         cluster_id, metadata = local.identity.cluster_id, local.identity.metadata
-        if metadata.members_index > self.stored.index:  # a crash lost the journal's record
+        if metadata.members_index > self.stored.index:  # a crash lost the table's log record
             disks = {name: disk_id for name, disk_id in metadata.members.items() if disk_id}
             shared.journal.set_members(Members(cluster_id, metadata.members_index, disks))
 
     @property
     def stored(self) -> Members:
-        """The newest member table that this node has ever applied."""
+        """The newest table of the members' disk IDs that this node has ever applied."""
         return self._shared.journal.members
 
     @property
     def initial(self) -> Mapping[str, int]:
-        """The disk IDs known before this node's first vote; used until there is a member table."""
+        """The members' disk IDs recorded at bootstrap, used until the log provides them."""
         return self._local.identity.metadata.members
 
     @property
     def current(self) -> Mapping[str, int]:
-        """The stored member table, including the changes that are in the log but not applied."""
+        """The members' disk IDs, including changes that are in the log but not yet applied."""
         disks = self._shared.journal.members.disks
         if self._unapplied and disks:
             for change in filter(self._is_ahead, self._unapplied):
@@ -49,22 +49,22 @@ class DiskTable:
 
     @property
     def is_changing(self) -> bool:
-        """Whether the log contains an unapplied change to the member table."""
+        """Whether the log contains an unapplied change to the members' disk IDs."""
         return any(map(self._is_ahead, self._unapplied))
 
     @property
     def excludes_own_disk(self) -> bool:
-        """Whether a member table exists and does not list this disk under this node's name."""
+        """Whether the cluster has registered its members' disks, but not this node's disk."""
         disks = self.stored.disks
         return bool(disks) and disks.get(self._shared.name) != self._local.identity.disk_id
 
     def by_member(self) -> dict[str, int]:
-        """Return each member's disk ID (0 if none), from the table or else the initial members."""
+        """Return each member's disk ID, or 0 for a member without a registered disk."""
         disks = self.stored.disks or self.initial
         return {name: disks.get(name, 0) for name in (self._shared.name, *self._shared.peers)}
 
     def newest_id(self, disk_id: int) -> int:
-        """Return the ID that a disk must present: its announced next ID, or else the given ID."""
+        """Return the new ID that a disk has announced in an ID rotation, or else its given ID."""
         for known, following in self._local.identity.metadata.successors:
             if known == disk_id:
                 return following
@@ -76,19 +76,19 @@ class DiskTable:
         self._local.save_metadata(replace(metadata, members=disks, origin=origin))
 
     def on_add(self, entry: Entry, disks: Mapping[str, int]) -> None:
-        """Adopt a disk change as soon as it is in the log, even if uncommitted (Raft thesis 4.1).
+        """Adopt a member's new disk ID as soon as its entry is in the log (Raft thesis 4.1).
 
-        The entry may be committed without this node knowing. In that case the new disk counts, and
-        the old disk, which may still be in use, must not count.
+        The entry may already be committed without this node knowing. The old disk may still be in
+        use, and from then on its votes and acks must not count toward a quorum.
         """
         if disks and entry.log_index > self.stored.index:
             self._unapplied = [*filter(self._is_ahead, self._unapplied), (entry, disks)]
 
     def apply(self, table: Members) -> bool:
-        """Adopt the state machine's member table; return whether the stored table changed.
+        """Store the members' disk IDs from the state machine; return whether they changed.
 
-        The cluster ID is saved before the loop can write the table's log record, so a crash never
-        leaves a table without the ID.
+        The cluster ID reaches the disk first, so that a crash never leaves the members' disk IDs
+        without their cluster ID.
         """
         old, local = self.stored, self._local
         self.replayed = table.disks
@@ -105,7 +105,7 @@ class DiskTable:
         return True
 
     def note_next_id(self, peer: str, disk_id: int) -> None:
-        """Store a member's announced next disk ID, which a copy of its disk cannot present."""
+        """Store the new disk ID that a member announced, to tell that member from its copies."""
         known, metadata = self.current.get(peer, 0), self._local.identity.metadata
         is_news = known not in (0, disk_id) and self.newest_id(known) != disk_id
         if is_news and self._shared.switches.know_successors:
@@ -114,16 +114,15 @@ class DiskTable:
             self._local.save_metadata(replace(metadata, successors=newest))
 
     def _is_ahead(self, change: tuple[Entry, object]) -> bool:
-        """Return whether the entry is still in the log and not yet part of the stored table."""
         entry, journal = change[0], self._shared.journal
         in_log = journal.term_at(entry.log_index) == entry.term
         return in_log and entry.log_index > journal.members.index
 
     def finish_rotation(self, table: Members) -> None:
-        """Switch to this disk's next ID if the member table lists that ID.
+        """Finish a disk ID rotation: switch to this disk's new ID once the cluster registers it.
 
-        The table is stored with the ID, because the entry may not be in this node's log yet. After
-        a crash, the node must know that its disk counts and that copies of other disks do not.
+        All members' IDs are saved too, because their log entry may not have reached this node yet.
+        After a crash, the node needs those IDs to tell the real members from copies.
         """
         old = self._local.identity.metadata
         if old.next_disk_id and table.disks.get(self._shared.name) == old.next_disk_id:

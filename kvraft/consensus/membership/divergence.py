@@ -24,9 +24,9 @@ class CommittedHistory:
         self._keep_at = 0.0
 
     def _newer(self, kept: Committed | None) -> Committed | None:
-        """Return the newer of `kept` and the applied entry that last changed the member table.
+        """Return the newest entry known to be committed: `kept`, or the last disk ID change.
 
-        The commit index file can be older: it lags by up to `keep_commit_ms`, and is not fsynced.
+        `kept` comes from the commit index file, which is written with a delay and is not fsynced.
         """
         journal = self._shared.journal
         index = journal.members.index
@@ -59,7 +59,7 @@ class CommittedHistory:
 
     @property
     def settled(self) -> int:
-        """Index up to which this log must never change."""
+        """Index up to which the log is known to be committed, and so must never change."""
         syncobj, kept = self._shared.syncobj, self._kept
         known = 0 if kept is None else kept.log_index
         return max(syncobj.commit, syncobj.applied, self._shared.journal.first_index, known)
@@ -75,7 +75,7 @@ class CommittedHistory:
         return Committed(index, term, shared.term)
 
     def keep(self, now: float) -> bool:
-        """Record the newest committed entry, at most every `keep_commit_ms`; True if written."""
+        """Save the commit index to disk at a limited rate; return True if it was written."""
         if now < self._keep_at or not self._shared.switches.keep_committed:
             return False
         newest = self.newest
@@ -87,7 +87,7 @@ class CommittedHistory:
         return True
 
     def can_compare(self, hello: Hello) -> bool:
-        """Return whether the HELLO's commit index has reached ours; True if it has no history."""
+        """Return whether a peer's handshake is recent enough to compare committed entries."""
         theirs, mine = hello.committed, self.newest
         if not hello.members or mine is None:
             return True
@@ -115,20 +115,20 @@ class CommittedHistory:
     def is_old(self, hello: Hello, members: Members) -> bool:
         """Return whether this node may be running on an old copy of its data directory.
 
-        That is the case if the histories diverged after our member table last changed, and the
-        peer's member table is newer.
+        That is the case if the peer has a newer table of the members' disk IDs, and the two logs
+        diverged after this node last updated its own table.
         """
         parted = self._divergence_index(hello)
         return parted is not None and members.index < parted and hello.members_index > members.index
 
     def differs(self, hello: Hello) -> bool:
-        """Return whether the HELLO's sender has committed different entries than this node."""
+        """Return whether a peer's handshake shows committed entries that conflict with ours."""
         return self._divergence_index(hello) is not None
 
     def is_shown(self, hello: Hello) -> bool:
-        """Return whether a HELLO proves that its sender has this node's newest committed entry.
+        """Return whether a peer's handshake proves that it has our newest committed entry.
 
-        A HELLO from version 0.1 carries no history, and is trusted.
+        Peers of version 0.1 send no information about their log, and are trusted.
         """
         mine = self.newest
         if not hello.members or mine is None:
@@ -137,7 +137,6 @@ class CommittedHistory:
         return terms[-1:] == [mine.term]
 
     def _divergence_index(self, hello: Hello) -> int | None:
-        """Return the first index at which the two committed histories differ, or None."""
         theirs, mine = hello.committed, self.newest
         if theirs is None or mine is None:
             return None
@@ -152,7 +151,7 @@ class CommittedHistory:
         return index >= shared.journal.first_index and shared.journal.term_at(index) != theirs.term
 
     def _learn(self, starts: Sequence[TermStart]) -> None:
-        """Adopt a peer's older term starts, if installing a snapshot has discarded our own."""
+        """Copy from a peer where older terms began, if a snapshot install erased that data."""
         journal = self._shared.journal
         if journal.term_starts(journal.first_index):
             return

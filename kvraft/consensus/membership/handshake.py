@@ -1,4 +1,4 @@
-"""Handshakes: applies the decisions of `peer_check`, and tracks which peers refuse this node."""
+"""Accepts or refuses the handshakes of peers, and tracks which peers refuse this node."""
 
 from math import inf
 from typing import Final
@@ -14,13 +14,13 @@ from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 
 _DISPUTES: Final = (Code.DUPLICATE_PROCESS, Code.LOST_ENTRIES)
-"""Refusal codes that forbid this process to vote or replicate with any peer."""
+"""If any peer refuses this process with one of these codes, it stops voting and replicating."""
 _PINGS_SINCE: Final = 4
-"""The first command version that supports `Ping`; older nodes close the connection on a ping."""
+"""The first cluster version that supports pings. Older nodes close the connection on a ping."""
 
 
 class Handshake:
-    """Handles every HELLO, on connections of either direction."""
+    """Checks the handshake message (HELLO) of every inbound and outbound peer connection."""
 
     def __init__(
         self, shared: Shared, links: Links, membership: Membership, rotation: DiskIdRotation
@@ -29,14 +29,14 @@ class Handshake:
         self._links = links
         self._membership = membership
         self._rotation = rotation
-        self._distrusted: dict[int, Problem] = {}  # boot ID -> reason to refuse that process
+        self._distrusted: dict[int, Problem] = {}  # reason to refuse a process, by its boot ID
         self._replacing: set[int] = set()
         """Boot IDs of the processes whose snapshot would replace this node's committed entries."""
-        self._outdated: dict[str, Problem] = {}  # member -> refusal for its outdated version
-        self._reached_id = 0  # ID of the first cluster that this node's dials reached
+        self._outdated: dict[str, Problem] = {}  # members refused for running an old release
+        self._reached_id = 0  # cluster ID of the first peer with data that this node connected to
 
     def is_of_cluster(self, hello: Hello) -> bool:
-        """Return whether the HELLO's sender belongs to this node's cluster.
+        """Return whether the sender of a handshake belongs to this node's cluster.
 
         A node with an empty disk joins only a cluster that it has reached through its own settings.
         """
@@ -44,17 +44,17 @@ class Handshake:
         return hello.cluster_id == cluster_id != 0
 
     def reached(self, hello: Hello) -> None:
-        """On a joining node, remember the first cluster ID that an outbound connection reached."""
+        """On a joining node, remember the ID of the first cluster that it connects to."""
         if self._membership.local.identity.rejoining:
             self._reached_id = self._reached_id or hello.cluster_id
 
     def outdated(self) -> list[Problem]:
-        """Return a warning for each member refused as too old; version 0.1 logs no such refusal."""
+        """Return a warning for each member that was refused because its release is too old."""
         away = [peer for peer in self._shared.peers if not self._links[peer].up]
         return [self._outdated[peer] for peer in away if peer in self._outdated]
 
     def on_hello(self, hello: Hello) -> Problem | None:
-        """Decide on a HELLO and apply the effects; return why the peer is refused, or None."""
+        """Process a peer's handshake; return the reason to refuse the peer, or None."""
         name, now = hello.name, self._shared.runtime.now()
         link, view = self._links.peek(name), self._view(hello, now)
         refusal, effects = peer_check.decide(view, hello)
@@ -81,7 +81,7 @@ class Handshake:
         return refusal
 
     def _view(self, hello: Hello, now: float = inf) -> View:
-        """Collect the inputs of the decision. Only a contest for a name depends on `now`."""
+        """Collect the state needed to check a handshake. `now` matters only for duplicate names."""
         shared, membership, link = self._shared, self._membership, self._links.peek(hello.name)
         history, table = membership.committed_history, membership.disks.stored
         listed = membership.configurations.listed.get(hello.name)
@@ -129,7 +129,7 @@ class Handshake:
         self._links.send(peer, Pong(self._shared.term, message.rival))
 
     def on_pong(self, peer: str, message: Pong) -> None:
-        """Record that a name's holder is alive; rotate the disk IDs if its rival is a copy."""
+        """Record that a pinged peer is alive; rotate the disk IDs if its duplicate is a copy."""
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return
@@ -138,9 +138,9 @@ class Handshake:
             self._rotation.start()
 
     def distrust(self, peer: str, acknowledged: int) -> None:
-        """Refuse a process that has lost entries that it acknowledged.
+        """Refuse further connections from a follower that has lost entries it had acknowledged.
 
-        The process may run on an old copy, so other processes with the same disk ID are accepted.
+        Only that process is refused: it may run on an old copy while the original disk is intact.
         """
         hello = self._links[peer].hello
         assert hello is not None, f"{peer} has responded, so its HELLO is known"
@@ -155,7 +155,7 @@ class Handshake:
     def may_replace(self, peer: str) -> bool:
         """Return whether this peer's snapshot may replace the entries committed on this node.
 
-        If the peer's HELLO is too old to decide, the connections are reset to get a new HELLO.
+        If the peer's handshake is too old to decide that, this node reconnects to get a new one.
         """
         history, hello = self._membership.committed_history, self._links[peer].hello
         if hello is None:
@@ -171,7 +171,7 @@ class Handshake:
         return reason is None
 
     def recheck_peers(self) -> None:
-        """Close the connections that the new member table no longer allows."""
+        """Disconnect the peers that are no longer acceptable after a change of disk IDs."""
         for peer in self._shared.peers:
             link = self._links[peer]
             is_connected = link.inbound or link.outbound
@@ -179,9 +179,9 @@ class Handshake:
                 self._shared.runtime.reset(peer, str(refusal), warning=True)
 
     def refused_by(self, peer: str, reason: Problem | None) -> None:
-        """Record the peer's reason for refusing our dial; `reason` is None if it gave no reason.
+        """Record why a peer refused our connection; `reason` is None if the peer gave no reason.
 
-        A dispute outlasts an unreachable peer: it ends only when the peer accepts our connection.
+        A refusal that suspends this node stays in effect until the same peer accepts a connection.
         """
         before = self._links[peer].refusal
         if reason is not None or (before is not None and before.code not in _DISPUTES):

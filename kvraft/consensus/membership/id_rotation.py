@@ -1,13 +1,13 @@
 """Disk ID rotation: all members switch to new disk IDs when a copy of a member's disk is in use.
 
 A copied disk presents the same ID as the original, and cannot be told apart from it. So each member
-draws a new random ID, stores it, announces it, and claims both IDs from then on. The leader
+generates a new random ID, stores it, announces it, and uses both IDs for the time being. The leader
 registers the new IDs of all reachable members in one log entry. After that entry, the copies have
 unknown disk IDs, even if all nodes restart.
 
-The same entry unregisters the disk of each unreachable member. Otherwise one node could count that
-member while another node counts its copy, and both could have a majority. Whichever of the two
-processes first receives the entry draws a new ID and rejoins; the other process is refused.
+The same entry unregisters the disk of each unreachable member. Otherwise that member and its copy
+could each be part of a different majority. Whichever of the two processes first receives the entry
+generates a new ID and rejoins, and the other process is refused.
 """
 
 from collections.abc import Mapping
@@ -21,13 +21,13 @@ from kvraft.consensus.messages import NextDisk
 from kvraft.consensus.shared import Shared
 
 ROTATES_SINCE: Final = 4
-"""The first cluster version in which all members understand the `NextDisk` message."""
+"""The first cluster version in which all members support disk ID rotation."""
 NO_DISK: Final = 0
-"""The member table's value for a node name that has no registered disk."""
+"""The disk ID recorded for a member that has no registered disk."""
 
 
 class DiskIdRotation:
-    """Draws and announces this disk's next ID; on the leader, proposes all members' new IDs."""
+    """Generates and announces a new ID for this node's disk. The leader proposes all new IDs."""
 
     def __init__(self, shared: Shared, links: Links, membership: Membership) -> None:
         self._shared = shared
@@ -35,7 +35,7 @@ class DiskIdRotation:
         self._membership = membership
         self._local = membership.local
         self._since = shared.runtime.now() if self._local.identity.next_disk_id else None
-        """Start time of the pending disk ID rotation, which resumes after a restart; or None."""
+        """Start time of the pending disk ID rotation, or None if there is no rotation."""
         self._told_at = self._proposed_at = self._runs_until = float("-inf")
 
     @property
@@ -43,7 +43,7 @@ class DiskIdRotation:
         return self._since is not None
 
     def is_running(self, now: float) -> bool:
-        """Return whether this node recently drew a disk ID that the member table still lacks."""
+        """Return whether this node recently generated a disk ID that is not registered yet."""
         return now < self._runs_until and bool(self._local.identity.next_disk_id)
 
     @property
@@ -64,8 +64,8 @@ class DiskIdRotation:
         self._shared.runtime.event(text, warning=True)
 
     def on_next_disk(self, peer: str, message: NextDisk) -> None:
-        """Record a member's next disk ID, and take part in the rotation."""
-        counts = self._membership.counts(peer)  # judged by the peer's previous disk ID
+        """Record the new disk ID that a member announced, and start this node's own rotation."""
+        counts = self._membership.counts(peer)  # check before recording the peer's new disk ID
         self._links.note_next_disk(peer, message.disk_id)
         table = self._membership.disks
         if table.stored.disks.get(peer) == message.disk_id:
@@ -76,9 +76,9 @@ class DiskIdRotation:
             self.start()
 
     def table_changes(self, disks: Mapping[str, int], index: int) -> None:
-        """Draw a new disk ID to rejoin with, if the new member table unregisters this node's disk.
+        """Generate a new disk ID to rejoin with, if the cluster has unregistered this node's disk.
 
-        This node missed a rotation, so a copy of its disk may have any of its earlier IDs.
+        This node missed a disk ID rotation, so a copy of its disk may have any of its earlier IDs.
         """
         name, old = self._shared.name, self._membership.disks.stored
         is_listed = name in self._membership.configurations.applied.members
@@ -87,7 +87,7 @@ class DiskIdRotation:
             self._draw()
 
     def _draw(self) -> None:
-        """Draw this disk's next ID, store it, and then announce it."""
+        """Generate a new ID for this node's disk, and store it before announcing it to peers."""
         runtime, local = self._shared.runtime, self._local
         self._since = self._told_at = runtime.now()
         drawn = int(runtime.random() * (1 << ROTATED_BITS)) | 1
@@ -101,9 +101,9 @@ class DiskIdRotation:
             self._links.send(peer, NextDisk(self._shared.term, self._local.identity.next_disk_id))
 
     def poll(self, now: float, *, leading: bool) -> None:
-        """Propose the new disk IDs, once every reachable member has announced its next ID."""
+        """Propose the new disk IDs, once every reachable member has announced its own."""
         membership, links, shared = self._membership, self._links, self._shared
-        if not self._local.identity.next_disk_id:  # the member table now lists the new ID
+        if not self._local.identity.next_disk_id:  # the new ID is registered: the rotation is done
             self._since = None
             return
         assert self._since is not None, "a rotation is pending"
@@ -112,7 +112,7 @@ class DiskIdRotation:
             self._told_at = now
             self._announce()
         if not leading or now - self._proposed_at <= limit_s or membership.disks.is_changing:
-            return  # a node that rejoins through a pending change must apply it before it can vote
+            return  # wait for pending disk changes, which a rejoining node must apply to vote
         disks = {shared.name: self._local.identity.next_disk_id}
         for peer in shared.peers:
             link = links[peer]

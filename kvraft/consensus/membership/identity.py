@@ -14,7 +14,7 @@ ROTATED_BITS: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The IDs and stored facts that describe this node's data directory and this process."""
+    """The IDs, settings and stored metadata of this node's data directory and process."""
 
     disk_id: int
     boot_id: int
@@ -35,12 +35,12 @@ class NodeIdentity:
     term_starts: Sequence[TermStart] = ()
     """The first entry of each recent term, including terms already trimmed from the log."""
     next_disk_id: int = 0
-    """The disk ID that this node switches to once the member table lists it; 0 if none."""
+    """The ID that this node's disk will have after the pending disk ID rotation; 0 if none."""
     addresses: Addresses = field(default_factory=Addresses)
 
 
 class Directory(Protocol):
-    """The data directory. Each method blocks until the data is durable; the calls are rare."""
+    """Saves metadata in the data directory. Calls are rare, and block until the data is durable."""
 
     def save_identity(self, cluster_id: int, rejoining: bool) -> None:  # noqa: FBT001 - as stored
         """Save the cluster ID, and whether the node is rejoining."""
@@ -63,7 +63,7 @@ class LocalNode:
 
     @property
     def disk_ids(self) -> tuple[int, ...]:
-        """This disk's past, current and next IDs."""
+        """All IDs of this node's disk: earlier IDs, the current ID, and any pending new ID."""
         metadata = self.identity.metadata
         return self.original_disk_id, *metadata.disk_ids, metadata.next_disk_id
 
@@ -83,5 +83,5 @@ class LocalNode:
 
 
 def family(disk_id: int) -> int:
-    """Return the high bits of a disk ID, which survive rotations and are shared by copies."""
+    """Return the high bits of a disk ID, which ID rotation never changes and all copies share."""
     return disk_id >> ROTATED_BITS

@@ -1,9 +1,9 @@
-"""Drives a node's membership state machine, and decides whose votes count.
+"""Drives a node's membership state machine, and decides which peers count toward a quorum.
 
-A node whose disk is not in the member table, because the disk or the node is new, sends no votes
-and no acks that count. The node asks the leader to propose `MemberDisk`, and becomes active once
-that entry is committed and its own log is durable. It does not vote in the current term, because it
-may already have voted with its previous disk.
+A new node, or a node with a new disk, does not count toward a quorum at first. It asks the leader
+to register its disk, and becomes active once the registration is committed and its own log is
+durable. It does not vote in the current term, because it may already have voted with its previous
+disk.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -29,7 +29,7 @@ PROTOCOL_MAX: Final = 1
 
 
 class Membership:
-    """This node's state in its cluster, and the permissions of this node and of its peers."""
+    """Tracks this node's membership state, and decides which nodes may vote or lead."""
 
     def __init__(
         self,
@@ -45,8 +45,8 @@ class Membership:
         self.local = local = LocalNode(identity, directory)
         self.cluster = ClusterName(identity.cluster_name, directory.save_name)
         self.cluster_version = 0
-        """The command version in use; a node that does not support it cannot read the log."""
-        # Read the history first: `DiskTable` may recover a table whose entry the log lacks.
+        """The version of the log's command format in use. Every member must support it."""
+        # Order matters: `DiskTable` may restore disk IDs from an entry that is not in the log.
         self.committed_history = CommittedHistory(shared, identity.committed, self._contradicted)
         self.disks = disks = DiskTable(shared, local)
         self.configurations = Configurations(shared)
@@ -59,8 +59,8 @@ class Membership:
         self._is_disputed = False
         self._ends_at = 0.0  # time at which to exit after detecting a diverged history
         self._suspects: dict[int, int] = {}
-        """Maps each disk ID whose process lost acknowledged entries to the boot ID of a process
-        whose log has since been verified, or to 0.
+        """The disk IDs of followers that lost acknowledged entries. Each maps to the ID of a
+        process whose log on that disk has since been verified, or to 0.
         """
         for entry in shared.journal.entries:
             self._read_entry(entry)
@@ -83,7 +83,7 @@ class Membership:
         )
 
     def _transition(self, event: Event) -> None:
-        """Enter the state that follows an event; stop the node if `TRANSITIONS` forbids it."""
+        """Enter the state that follows an event; stop the node if the transition is illegal."""
         facts = self._observe()
         if not is_legal(self.state, event, facts.state):
             change = f"from {self.state.name} to {facts.state.name} on {event.name}"
@@ -105,7 +105,7 @@ class Membership:
 
     @property
     def lacks_backup(self) -> bool:
-        """Whether this node lacks the backup that the cluster starts from, and so must not lead."""
+        """Whether the cluster starts from a backup that this node lacks, so it must not lead."""
         expected = self.local.identity.metadata.origin and not self.local.identity.origin
         return bool(expected) and self._shared.journal.last_index == FIRST_INDEX
 
@@ -151,8 +151,8 @@ class Membership:
         if hello is None:
             return False
         if disks:
-            # A rejoining peer counts as soon as its disk is registered here. That is safe, because
-            # the peer sends no votes or acks until it is a voter.
+            # A rejoining peer counts toward a quorum as soon as its disk is registered. That is
+            # safe, because the peer sends no votes or acks until it has finished rejoining.
             boot_id = self._suspects.get(hello.disk_id, hello.boot_id)
             known = disks.get(peer, 0)
             return boot_id == hello.boot_id and (
@@ -165,15 +165,15 @@ class Membership:
         return self.local.identity.cluster_id in (0, hello.cluster_id)
 
     def _is_successor(self, hello: Hello, known: int) -> bool:
-        """Return whether a known disk has rotated its ID in an entry that this node lacks.
+        """Return whether a member's disk got a new ID in a log entry that this node still lacks.
 
-        That disk may be needed to elect the leader that will deliver the entry.
+        That member's vote may be needed to elect the leader that will deliver the entry.
         """
         is_newer = hello.members_index > self.disks.stored.index
         return is_newer and family(hello.disk_id) == family(known) != 0
 
     def may_lead(self, peer: str) -> bool:
-        """Return whether to accept this peer as leader, allowing for an outdated member table."""
+        """Return whether to accept this peer as leader, even if our disk IDs are outdated."""
         if self.counts(peer) or self.local.identity.cluster_id == 0 or self._is_of_cluster(peer):
             return True
         self._ask_again(peer)
@@ -182,7 +182,8 @@ class Membership:
     def may_stand(self, peer: str) -> bool:
         """Return whether this node may vote for the peer (Raft thesis 4.1).
 
-        The peer may have become a voter through entries that this node lacks, and need its vote.
+        A candidate may have become a voter in entries that this node lacks, and still need our
+        vote.
         """
         if self.counts(peer):
             return True
@@ -190,7 +191,7 @@ class Membership:
         is_voter = peer in shared.configuration.voters
         known = self.disks.current.get(peer)
         if hello is None or (family(hello.disk_id) == family(known) if known else is_voter):
-            return False  # a copy of a known disk, or a voter without a registered disk
+            return False  # the candidate runs on a copied disk, or its disk is not registered
         if hello.members_index > self.disks.stored.index and self._is_of_cluster(peer):
             return shared.switches.vote_for_newcomers
         self._ask_again(peer)
@@ -201,13 +202,13 @@ class Membership:
         return hello is not None and hello.cluster_id == self.local.identity.cluster_id
 
     def _ask_again(self, peer: str) -> None:
-        """Reconnect for a new HELLO if a leader's or candidate's last HELLO said "rejoining"."""
+        """Repeat the handshake with a peer that was still rejoining at its last handshake."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
             self._shared.runtime.reset(peer, "its HELLO predates its rejoin")
 
     def suspect(self, disk_id: int) -> None:
-        """Stop counting processes with this disk ID until their log is verified as complete."""
+        """Exclude this disk from quorums until its log is verified to be complete."""
         self._suspects[disk_id] = 0
 
     def has_compared(self, peer: str) -> None:
@@ -217,13 +218,12 @@ class Membership:
             self._suspects[hello.disk_id] = hello.boot_id
 
     def is_behind(self, hello: Hello) -> bool:
-        """Return whether the HELLO's sender has not yet learned of this disk's ID rotation."""
+        """Return whether a peer's handshake still lists an earlier ID of this node's disk."""
         known = hello.members.get(self._shared.name, 0)
         return known not in (0, self.local.identity.disk_id) and known in self.local.disk_ids
 
     # -- events
     def on_add(self, entry: Entry) -> None:
-        """Process a new log entry, which may change the member table or the configuration."""
         if self._read_entry(entry):
             self._reconfigured()
 
@@ -236,14 +236,12 @@ class Membership:
         return self.configurations.on_add(entry, listed)
 
     def set_members(self, cluster_id: int, disks: Mapping[str, int], index: int) -> None:
-        """Adopt the member table that the state machine has at `index`."""
         if self.disks.apply(Members(cluster_id, index, dict(disks))):
             self._transition(Event.MEMBERS_APPLIED)
 
     def set_configuration(
         self, members: Sequence[Listed], index: int, *, is_recorded: bool
     ) -> None:
-        """Adopt the member list that the state machine has at `index`."""
         self.configurations.set_applied(members, index, is_recorded=is_recorded)
         self._reconfigured()
         settings, metadata = self.local.identity.addresses, self.local.identity.metadata
@@ -271,7 +269,7 @@ class Membership:
             self._shared.runtime.leave()
 
     def _contradicted(self, reason: str) -> None:
-        """Stop participating after a history conflict; exit once the peer had time to notice."""
+        """Stop voting because the logs have diverged, and exit after the peer could notice."""
         if not self._ends_at:
             self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
             self._ends_at = self._shared.runtime.now() + self._shared.timing.greet_again_ms / 1000
@@ -279,7 +277,7 @@ class Membership:
             self._shared.runtime.event(f"this node stops participating: {reason}", warning=True)
 
     def stop_permanently(self, reason: str) -> NoReturn:
-        """Stop until an operator decides which data to keep: this may be the only good copy."""
+        """Stop this node until an operator intervenes, as its data may be the only good copy."""
         self.local.save_metadata(replace(self.local.identity.metadata, stopped=reason))
         self._shared.fatal(f"{reason}; {STOPPED_ADVICE}")
 
@@ -317,7 +315,7 @@ class Membership:
         return None
 
     def _record_initial(self, initial: InitialMembers) -> None:
-        """Store the initial members before the first vote, so that voting survives a crash."""
+        """Store the initial members before the first vote, so the node can vote after a crash."""
         identity = self.local.identity
         self.disks.set_initial(initial.disks, initial.origin)
         if identity.rejoining:
@@ -329,7 +327,7 @@ class Membership:
         )
 
     def _greet_again(self) -> None:
-        """Reconnect once, so that peers that cannot reach everyone learn the initial members."""
+        """Repeat the handshakes, so that partly connected peers learn the initial members."""
         self._greet_at = float("inf")
         for peer in self._shared.peers:
             self._shared.runtime.reset(peer, "reconnecting to announce the initial members")
@@ -350,11 +348,11 @@ class Membership:
             shared.runtime.event(text)
 
     def _ask_to_join(self, leader: str | None) -> None:
-        # This node may still be the leader, if the unregistered disk is the leader's own.
+        # This node may itself be the leader even though its disk is not registered.
         if leader is not None and leader != self._shared.name:
             identity = self.local.identity
             disk_id = identity.next_disk_id or identity.disk_id
             join = Join(self._shared.term, disk_id, identity.command_version)
-            # Wait until the current table is durable. After a crash, an older table would make this
-            # node draw another disk ID although the leader has registered this ID.
+            # Send the request only after the log's fsync. Otherwise a crash could make this node
+            # generate yet another disk ID after the leader has registered this one.
             self._links.send_durable(leader, join)

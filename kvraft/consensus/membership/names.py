@@ -7,7 +7,7 @@ from kvraft.consensus.interface import Hello
 from kvraft.problems import COPY_ADVICE, Code, Problem
 
 NODE_NAME_BYTES: Final = 64
-"""Maximum length of a node name, which is part of every HELLO and status."""
+"""Maximum length of a node name, which is sent in every handshake and status response."""
 NODE_NAME_RULE: Final = f"at most {NODE_NAME_BYTES} printable ASCII characters"
 
 
@@ -23,13 +23,13 @@ class ClusterName:
     """
 
     def __init__(self, name: str, save: Callable[[str], None]) -> None:
-        """`name` is the configured or stored name; `save` stores a name durably, and blocks."""
+        """`name` is the initial cluster name. `save` is a blocking call that stores a name."""
         self.name = name
         self._save = save
         self._is_agreed = False
 
     def agree(self, name: str) -> str | None:
-        """Adopt the replicated cluster name; return a fatal error if it conflicts with ours."""
+        """Adopt the cluster name from the log; return an error text if ours is different."""
         if not name or self._is_agreed:
             return None
         if self.name not in ("", name):
@@ -42,9 +42,10 @@ class ClusterName:
         return None
 
     def lacking(self, hellos: Collection[Hello], version: int) -> list[Problem]:
-        """Return a warning if members without `--cluster` keep the name from taking effect.
+        """Return a warning if the cluster name is not in effect as some members lack `--cluster`.
 
-        There is no warning while a member runs a version older than `version`, this node's version.
+        There is no warning during an upgrade, while some member runs an older version than this
+        node.
         """
         silent = [each.name for each in hellos if not each.cluster_name]
         old = [each.name for each in hellos if each.command_version < version]

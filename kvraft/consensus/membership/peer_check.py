@@ -1,4 +1,4 @@
-"""The handshake decision: `decide` accepts or refuses a HELLO, as a pure function of a `View`."""
+"""Decides whether to accept a peer's handshake (HELLO). All functions here are pure."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from kvraft.problems import Code, Problem
 
 
 class Challenge(Enum):
-    """The state of the ping that checks whether the process holding a node name is still alive."""
+    """Progress of the ping that checks if a connected peer is alive when a duplicate appears."""
 
     NONE = auto()
     PENDING = auto()
@@ -23,7 +23,7 @@ class Challenge(Enum):
 class Effect(Flag):
     """Actions that the caller performs in addition to accepting or refusing the connection."""
 
-    RECORD_HELLO = auto()  # the bootstrap must consider the peer's data, even after a refusal
+    RECORD_HELLO = auto()  # remember the handshake even if refused, for the bootstrap checks
     RECORD_STRANGER = auto()  # an unknown cluster lists this node as a member
     DIAL_JOIN = auto()
     CHALLENGE_HOLDER = auto()
@@ -41,42 +41,42 @@ class Decision(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """The local state needed to decide on one HELLO. "The peer" is the sender of that HELLO."""
+    """The local state that is needed to accept or refuse one peer's handshake."""
 
     own: Hello
     switches: Switches
     cluster_version: int
     applied_index: int
-    own_disk_ids: Collection[int]  # this disk's past, current and next IDs
+    own_disk_ids: Collection[int]  # all earlier, current and pending IDs of this node's disk
     must_join: bool
     voters: frozenset[str]
     members: frozenset[str]  # the members of the newest configuration
-    disks: Mapping[str, int]  # the stored member table
-    hellos: Mapping[str, Hello]  # the newest HELLO of each other member
+    disks: Mapping[str, int]  # the registered disk ID of each member
+    hellos: Mapping[str, Hello]  # the latest handshake message of each other member
 
-    is_of_cluster: bool  # whether the peer is in the cluster that this node is in or joins
-    is_listed: bool  # whether the peer is in the applied or an unapplied configuration
-    listed_since: int  # the log index at which the peer's name was last added
+    is_of_cluster: bool  # whether the peer belongs to this node's cluster
+    is_listed: bool  # whether the peer is a member in the applied or a pending configuration
+    listed_since: int  # the log index at which a member with the peer's name was last added
     expected_disk: int  # the disk ID that the peer must present; 0 if none is registered
     has_expected_disk: bool
     history_differs: bool
-    own_history_is_old: bool  # the peer's member table has changed since the histories diverged
-    shows_history: bool  # whether the HELLO proves that the peer has our newest committed entry
+    own_history_is_old: bool  # whether this node may run on an old copy of its data directory
+    shows_history: bool  # whether the peer has proved that it has our newest committed entry
     sends_snapshot: bool  # whether the peer sends a snapshot that replaces committed entries
-    distrust: Problem | None  # set if the peer has lost entries that it acknowledged
+    distrust: Problem | None  # the reason to refuse a peer that lost acknowledged entries
 
-    previous: Hello | None  # the process that our dial reached last under the peer's name
-    holder: Hello | None  # the process that holds the peer's name, if it is a different process
-    holder_ignores_pings: bool  # whether the name's holder is too old to support pings
+    previous: Hello | None  # handshake of the process that we last connected to under this name
+    holder: Hello | None  # handshake of another process that is connected under the same name
+    holder_ignores_pings: bool  # whether the connected process is too old to support pings
     challenge: Challenge
     is_rotating: bool  # whether a disk ID rotation has started recently
     may_rotate: bool  # whether this node can start a disk ID rotation
 
 
 def decide(view: View, hello: Hello) -> Decision:
-    """Decide whether to accept a connection, in either direction, with the sender of a HELLO."""
+    """Decide from a peer's handshake whether to accept the inbound or outbound connection."""
     ours, theirs = view.own.cluster_name, hello.cluster_name
-    # A missing cluster name means unknown, not different. Ignore the rest of a foreign HELLO.
+    # Check the cluster name first, and only if both nodes have one: a missing name is unknown.
     if view.switches.cluster_names and ours and theirs and ours != theirs:
         code = Code.CLUSTER_NAME_MISMATCH
         return Decision(code.of(node=hello.name, cluster=theirs, peer_cluster=ours))
@@ -166,7 +166,7 @@ def _check_cluster(own: Hello, hello: Hello) -> Problem | None:
 
 
 def check_disk(view: View, hello: Hello) -> Problem | None:
-    """Refuse an unregistered disk, unless the peer is rejoining or our member table is outdated."""
+    """Refuse a peer on an unregistered disk, unless it is rejoining or our records are outdated."""
     if not view.switches.disk_identity or view.has_expected_disk or hello.rejoining:
         return None
     name, mine = hello.name, view.own.name
@@ -185,15 +185,15 @@ def check_disk(view: View, hello: Hello) -> Problem | None:
 
 
 def _history_fault(view: View, hello: Hello) -> str:
-    """Describe the fault in the history of a peer with an unregistered disk, or return ""."""
+    """Return why the log of a peer on an unregistered disk cannot be trusted, or "" if it can."""
     if not view.switches.compare_leader or not view.disks:
         return ""
     if view.own_history_is_old:
-        return ""  # this node may be the outdated copy, and then stops itself
+        return ""  # this node may be the outdated copy, in which case it will stop itself
     if view.history_differs:
         return "has committed different entries"
-    # Trust a member that lists the new disk, or a node that missed many terms could never follow
-    # it.
+    # Trust the peer if another member has registered its disk. Otherwise a node that missed many
+    # terms could never accept this peer as leader.
     is_vouched_for = any(
         other.is_disk(view.disks.get(peer)) and other.members.get(hello.name) == hello.disk_id
         for peer, other in view.hellos.items()
@@ -204,10 +204,10 @@ def _history_fault(view: View, hello: Hello) -> str:
 
 
 def _check_holder(view: View, hello: Hello) -> Decision:
-    """Refuse a process while another process holds its node name.
+    """Refuse a process while another process is connected under the same node name.
 
-    Followers send no messages to each other, so silence does not prove that the holder is dead. The
-    holder is pinged, and loses the name if it does not respond in time.
+    Followers send no messages to each other, so silence does not prove that the connected process
+    is dead. That process is therefore pinged, and is replaced if it does not respond in time.
     """
     if view.holder is None:
         return Decision(None)
@@ -216,7 +216,7 @@ def _check_holder(view: View, hello: Hello) -> Decision:
         return Decision(contested, Effect.CHALLENGE_HOLDER)
     if challenge is Challenge.PENDING:
         return Decision(contested)
-    # A holder too old to support pings counts as alive while its connection is open.
+    # A process that is too old to support pings is assumed alive while it stays connected.
     if challenge is Challenge.EXPIRED and not view.holder_ignores_pings:
         return Decision(contested, Effect.EVICT_HOLDER)
     code = Code.DUPLICATE_PROCESS if hello.disk_id == view.holder.disk_id else Code.WRONG_ADDRESS
@@ -228,8 +228,8 @@ def _check_holder(view: View, hello: Hello) -> Decision:
 def _may_be_copy(view: View, hello: Hello) -> bool:
     """Return whether the peer may be the copy that triggered the current disk ID rotation.
 
-    The real member is the previously connected process, or a process with the ID that it announced.
-    A copy may have drawn a different ID on its own.
+    The real member is the process that was connected before, or a process with the new disk ID that
+    the member announced. Any other process may be a copy.
     """
     last = view.previous
     return last is None or (last.boot_id != hello.boot_id and not hello.is_disk(last.next_disk_id))

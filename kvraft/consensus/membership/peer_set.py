@@ -41,14 +41,14 @@ class PeerSet:
         """Maps each peer to the address of its next dial; "" if no address is known."""
         self._since: dict[str, int] = {}
         self._unlisted: set[str] = set()  # peers that were not members at the last poll
-        self._is_reached = False  # whether a peer has confirmed this node's advertised address
+        self._is_reached = False  # whether a peer has connected to our advertised address
         self._is_started = self._is_joining = False
         self._join_at = 0.0
         self._told: list[str] = []
         self.poll_at = 0.0
 
     def start(self) -> None:
-        """Start dialling. Call this after replaying the log, which may name removed members."""
+        """Start connecting to peers. Replay the log first, so that removed members are skipped."""
         self._is_started = True
         self.reconfigure()
         if self._dialled:
@@ -60,19 +60,18 @@ class PeerSet:
         self._book.recorded = {name: member.address for name, member in listed.items()}
         for name, member in listed.items():
             if self._since.get(name, member.since) != member.since and name in self._dialled:
-                self._forget(name)  # the name was reused, so the connection may be stale
+                self._forget(name)  # a new member has reused the name of a removed member
             self._since[name] = member.since
         if self._is_started:
             for peer in sorted(self._wanted() | self._dialled.keys()):
                 self._dial(peer)
 
     def _wanted(self) -> set[str]:
-        """Return the peers to dial. A rejoining node skips log members that may have left since."""
+        """Return the peers to dial. A rejoining node's log may be stale, so it uses `--peers`."""
         listed = self._listed()
         return listed & {*self._settings.peers} if self._local.identity.rejoining else listed
 
     def _listed(self) -> set[str]:
-        """Return the other members, plus the configured peers until a configuration is applied."""
         given = () if self._configurations.applied.voters else self._settings.peers
         return {*self._configurations.names, *given} - {self._shared.name}
 
@@ -97,7 +96,7 @@ class PeerSet:
         self._dial(hello.name)
 
     def on_introduced(self, hello: Hello) -> None:
-        """Dial the node at the `--join` address again, now that its name is known."""
+        """Reconnect to the node at the `--join` address, now that its node name is known."""
         self._stop_joining()
         self._handshake.reached(hello)
         if self._handshake.is_of_cluster(hello):
@@ -113,7 +112,7 @@ class PeerSet:
             self._dial(peer)
 
     def on_moved(self, peer: str, message: Moved) -> None:
-        """Record the address at which a peer has reached a member."""
+        """Handle a peer's report that it has reached a member at a new address."""
         if not self._membership.counts(peer):
             return
         if message.name == self._shared.name:
@@ -142,7 +141,7 @@ class PeerSet:
         return {**known, **self._confirmed(), shared.name: own}
 
     def _confirmed(self) -> dict[str, str]:
-        """Return the advertised addresses of the members reached there or through an alias."""
+        """Return the members' advertised addresses that a working connection has confirmed."""
         return {
             peer: hello.address
             for peer, hello in self._links.hellos().items()
@@ -153,13 +152,13 @@ class PeerSet:
         }
 
     def _is_aliased(self, peer: str) -> bool:
-        """Return whether a peer is reached through `--dial`, or an unrecorded `--join` address."""
+        """Return whether a peer is reached at an override address from `--dial` or `--join`."""
         by_join = self._links[peer].address == self._settings.join != self._book.recorded.get(peer)
         return by_join or peer in self._settings.dial
 
     # -- periodic checks
     def poll(self, now: float, *, is_led: bool) -> None:
-        """Drop non-members, dial `--join` if no peer answers, and report moved members."""
+        """Disconnect former members, dial `--join` if isolated, and announce changed addresses."""
         self.poll_at = now + POLL_INTERVAL_S
         unlisted = self._dialled.keys() - self._listed()
         for peer in sorted(unlisted & self._unlisted):
@@ -175,7 +174,6 @@ class PeerSet:
                 self._warn_of_differences()
 
     def _dial_the_rest(self) -> None:
-        """Dial the peers that were skipped or not yet trusted while this node was joining."""
         for peer in sorted(self._wanted() | self._dialled.keys()):
             link = self._links[peer]
             if link.inbound and not link.outbound and link.inbound_hello is not None:
@@ -209,7 +207,7 @@ class PeerSet:
             self._handshake.accepted_by(ANY_MEMBER)
 
     def _announce_moves(self) -> None:
-        """Send changed addresses to all members, as the leader may not reach the moved member."""
+        """Tell all members of changed addresses, as the leader may not know a new address yet."""
         for name, address in self._confirmed().items():
             if address != self._book.recorded.get(name):
                 for peer in self._shared.peers:

@@ -6,13 +6,13 @@ from typing import Final, NamedTuple
 
 
 class State(Enum):
-    """How a node relates to its cluster. Voters and learners go through the same states."""
+    """The membership state of a node. Voters and learners go through the same states."""
 
     UNINITIALIZED = auto()  # the node has not bootstrapped a cluster or received cluster data
     JOINING = auto()  # the node asks the leader to register its disk, and cannot vote yet
     ACTIVE = auto()
-    SUSPENDED = auto()  # a peer reports this process as a duplicate or as missing entries
-    DIVERGED = auto()  # a member has committed a different history; the node is about to stop
+    SUSPENDED = auto()  # a peer says that this process is a duplicate or has lost entries
+    DIVERGED = auto()  # a member has committed conflicting entries, so this node will stop
     REMOVED = auto()
 
 
@@ -20,10 +20,10 @@ class Event(Enum):
     """An event that can change a node's membership state."""
 
     BOOTSTRAPPED = auto()  # the initial members are recorded on this disk
-    MEMBERS_APPLIED = auto()  # a member table or a configuration was applied
-    JOINED = auto()  # the member table lists the new disk, and the log is durable
+    MEMBERS_APPLIED = auto()  # the node has applied a change to the members or their disk IDs
+    JOINED = auto()  # the cluster has registered the node's new disk, and the log is durable
     DISPUTED = auto()
-    CLEARED = auto()  # no peer reports this process as a duplicate or as missing entries
+    CLEARED = auto()  # no peer says any more that this process is a duplicate or lost entries
     CONTRADICTED = auto()
     REMOVED = auto()
 
@@ -65,8 +65,8 @@ TRANSITIONS: Final[Mapping[State, Mapping[Event, set[State]]]] = {
 class Permissions(NamedTuple):
     """The actions that a membership state allows."""
 
-    may_replicate: bool  # accept a leader's entries and snapshots, or remain the leader
-    may_vote: bool  # campaign, and send votes and acks that count towards a quorum
+    may_replicate: bool  # whether the node may accept entries and snapshots, or remain leader
+    may_vote: bool  # whether the node may campaign, vote, and count toward a quorum
 
 
 PERMISSIONS: Final[Mapping[State, Permissions]] = {
@@ -80,7 +80,7 @@ PERMISSIONS: Final[Mapping[State, Permissions]] = {
 
 
 class Facts(NamedTuple):
-    """The facts that determine the membership state; the first true field takes precedence."""
+    """The conditions that determine the membership state, in order of precedence."""
 
     is_removed: bool = False
     has_diverged: bool = False
@@ -102,5 +102,4 @@ class Facts(NamedTuple):
 
 
 def is_legal(old: State, event: Event, new: State) -> bool:
-    """Return whether the event may lead from the old state to the new state."""
     return new is old or new in TRANSITIONS[old].get(event, ())

@@ -34,7 +34,7 @@ _NO_WAKE: Final = frozenset(
         m.Pong,
     }
 )
-"""Message types that rarely need a tick; their handlers request a tick when necessary."""
+"""Message types that do not trigger an engine tick, unless their handler requests one."""
 
 
 class Dispatcher:
@@ -141,10 +141,10 @@ class Dispatcher:
             self._receiver.on_chunk(peer, message)
 
     def _timeout_now(self, peer: str, message: m.TimeoutNow) -> None:
-        """Start an election at the leader's request.
+        """Start an election because the leader is transferring leadership to this node.
 
-        The request is ignored if the leader no longer hears this node, because the request is then
-        delayed and the leader has abandoned the transfer.
+        The request is ignored if the leader has not heard from this node recently. Such a request
+        was delayed in transit, and the leader has already abandoned the transfer.
         """
         if not self._follower_contact.is_heard(self._shared.runtime.now()):
             return
@@ -153,7 +153,7 @@ class Dispatcher:
 
     # -- to a leader
     def _answers(self, peer: str, message: m.Message, request_term: int) -> LeaderState | None:
-        """Return the leader state if the message responds to a request of this term, or else None.
+        """Return this leader's state, or None if the response is not for a request of this term.
 
         An ack from an older term proves nothing, because its entries may have been overwritten.
         """
@@ -186,14 +186,14 @@ class Dispatcher:
     def _read_ask(self, peer: str, message: m.ReadAsk) -> None:
         """Handle a follower's read index request, unless this leader's disk hangs.
 
-        Each read triggers heartbeats, which would keep a leader with a hanging disk in office.
+        Each read triggers heartbeats, which would keep followers from electing a healthy leader.
         """
         leads = self._leadership.current and not self._shared.disk_stalled
         if leads and message.term == self._shared.term:
             self._reads.on_ask(peer, message)
 
     def _join(self, peer: str, message: m.Join) -> None:
-        """Forward a request to register a new disk, and discard the old disk's acknowledgements."""
+        """Handle a peer's request to register its new disk, and discard its old disk's acks."""
         hello, shared, leader = self._links[peer].hello, self._shared, self._leadership.current
         if leader is None or hello is None or not hello.is_disk(message.disk_id):
             return
@@ -210,7 +210,7 @@ class Dispatcher:
     # -- elections
     @property
     def leader_alive(self) -> bool:
-        """Whether this follower recently heard a leader, or this leader recently heard a quorum."""
+        """Whether this node recently heard from a leader or, as the leader, from a majority."""
         if leader := self._leadership.current:
             now, limit = self._shared.runtime.now(), self._shared.timing.election_min_ms
             return leader.contact.has_quorum(now, limit)

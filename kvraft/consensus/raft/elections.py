@@ -18,15 +18,15 @@ from kvraft.consensus.messages import (
 from kvraft.consensus.shared import Shared
 
 # -- Heartbeats
-# Each heartbeat has a number, which the response echoes. The last contact with a peer is the time
-# at which the acknowledged heartbeat was *sent*, so a delayed response cannot fake recent contact.
-# The leader uses these times to decide when to step down, and the responses to confirm reads.
+# Each heartbeat has a number, which the response echoes. The leader uses the responses to confirm
+# reads, and steps down if it loses contact with a majority. Contact is dated by the time at which
+# the heartbeat was *sent*, so that a delayed response does not look like recent contact.
 
 
 _NEVER, _ALWAYS = float("-inf"), float("inf")
 _HEARTBEATS_KEPT = 8_192
-"""Number of heartbeats whose send time is kept; responses to older heartbeats are ignored. Each
-read round sends a heartbeat, so thousands may be sent within one election timeout.
+"""Number of heartbeats whose send time is kept. Responses to older heartbeats are ignored. Each
+batch of reads sends a heartbeat, so thousands may be sent within one election timeout.
 """
 
 
@@ -40,21 +40,20 @@ class LeaderContact:
         now = shared.runtime.now()
         self._sent_at: dict[int, float] = {}
         self._echoed: dict[str, int] = {}
-        # A new leader treats its voters as in contact, because the election has just finished.
+        # A new leader assumes that it is in contact with all voters, as it has just been elected.
         counting = filter(membership.counts, shared.peers)
         self._contact = dict.fromkeys(counting, now) | {shared.name: _ALWAYS}
         self._quorum_at = shared.configuration.reached(self._contact, _NEVER)
-        """The latest time at which a majority was in contact."""
+        """The latest time at which this leader was in contact with a majority."""
         self._due = now
 
     def forget(self, peer: str) -> None:
-        """Discard the heartbeat responses that the peer sent with its previous disk."""
+        """Discard a peer's heartbeat responses, because it was removed or has a new disk."""
         self._echoed.pop(peer, None)
         self._contact.pop(peer, None)
         self._count()
 
     def reconfigure(self) -> None:
-        """Discard the heartbeat responses of nodes that are no longer members."""
         for peer in self._contact.keys() - {self._shared.name, *self._shared.peers}:
             self.forget(peer)
         self._count()
@@ -64,7 +63,6 @@ class LeaderContact:
             self.beat(now)
 
     def beat(self, now: float) -> None:
-        """Send a round of heartbeats to all peers."""
         shared = self._shared
         self._due = now + shared.timing.heartbeat_ms / 1000
         shared.last_heartbeat += 1
@@ -76,7 +74,7 @@ class LeaderContact:
             self._links.send(peer, Heartbeat(term, shared.last_heartbeat, heard, commit))
 
     def on_ack(self, peer: str, message: HeartbeatAck) -> bool:
-        """Record a heartbeat response of this term; return False if the response does not count."""
+        """Record a heartbeat response; return False if it does not count toward the quorum."""
         if message.number > self._shared.last_heartbeat or not self._membership.counts(peer):
             self._shared.counters["acks_uncounted"] += 1
             return False
@@ -95,12 +93,12 @@ class LeaderContact:
         self._quorum_at = self._shared.configuration.reached(self._contact, _NEVER)
 
     def age(self, peer: str, now: float) -> float | None:
-        """Return the seconds since the send time of the peer's newest acknowledged heartbeat."""
+        """Return the age in seconds of the newest heartbeat that the peer has acknowledged."""
         at = self._contact.get(peer)
         return None if at is None else now - at
 
     def has_quorum(self, now: float, within_ms: int) -> bool:
-        """Return whether a majority was in contact within the last `within_ms` milliseconds."""
+        """Return whether this leader had contact with a majority in the last `within_ms` ms."""
         return self._quorum_at > now - within_ms / 1000
 
     def has_answers(self, number: int) -> bool:
@@ -120,7 +118,7 @@ class FollowerContact:
         self._heard_at = _NEVER
 
     def reset(self) -> None:
-        """Start over for a new leader or term, assuming that the leader hears this node."""
+        """Reset for a new leader or term, assuming at first that the leader is reachable."""
         self._answered.clear()
         self._heard_at = self._shared.runtime.now()
 
@@ -137,12 +135,12 @@ class FollowerContact:
             self._links.send(leader, HeartbeatAck(message.term, message.number))
 
     def is_heard(self, now: float) -> bool:
-        """Return whether the leader heard this node within the longest election timeout."""
+        """Return whether the leader has received our responses within an election timeout."""
         return now - self._heard_at <= self._shared.timing.election_max_ms / 1000
 
 
 # -- Elections
-# SyncObj's own election timer never fires; SyncObj only grants votes. `Elections` adds PreVote,
+# PySyncObj only grants votes, and its own election timer never fires. This module adds PreVote,
 # refuses votes while a leader is alive, and steps down on seeing a higher term. If the connection
 # to the leader closes, followers start an election without waiting for the full timeout.
 
@@ -163,7 +161,7 @@ class Elections:
         self.leader: str | None = None
         self.leader_seen = _NEVER
         self.reason = "started"
-        """The reason for the next role change, for the log."""
+        """The reason for the next role change, which is shown in the node's log output."""
         self._drawn_timeout = self._timeout()
         self._deadline = shared.runtime.now() + self._split_delay()
         self._quick_campaigns = 0
@@ -173,8 +171,8 @@ class Elections:
         self._refusals: set[str] = set()
         self._asked_at = _NEVER
         self._forced_term = 0
-        self._suspected_until: float | None = None  # deadline for reaching a suspected leader
-        self._fast = False  # whether the leader is known dead, so that the timeout is skipped
+        self._suspected_until: float | None = None  # deadline for reconnecting to the leader
+        self._fast = False  # whether the leader is known to be down, which skips the timeout
         self._fast_end = _NEVER
 
     # -- hearing a leader
@@ -193,7 +191,7 @@ class Elections:
 
     @property
     def leader_alive(self) -> bool:
-        """Whether this follower heard its leader so recently that it must refuse to vote."""
+        """Whether this follower heard from its leader so recently that it must refuse to vote."""
         age = self._shared.runtime.now() - self.leader_seen
         return age < self._shared.timing.election_min_ms / 1000
 
@@ -213,9 +211,9 @@ class Elections:
 
     # -- fast failover: a process that died is noticed by its lost connection
     def lost_leader_connection(self) -> None:
-        """Suspect the leader, because its connection to this node has closed, and dial it.
+        """Try to reconnect to the leader, because its connection to this node has closed.
 
-        If the leader does not respond within `redial_grace_ms`, this node campaigns.
+        If the leader does not respond within `redial_grace_ms`, this node starts an election.
         """
         shared = self._shared
         if shared.switches.fast_failover and self._suspected_until is None and not self._fast:
@@ -224,16 +222,16 @@ class Elections:
             shared.runtime.dial_now(self.leader)
 
     def lost_own_connection(self, peer: str) -> None:
-        """Redial a suspected leader immediately, because our connection to it has closed too."""
+        """Reconnect at once if both connections with the leader have now closed."""
         if self._suspected_until is not None and peer == self.leader:
             self._shared.runtime.dial_now(peer)
 
     def leader_answered(self) -> None:
-        """Stop suspecting the leader, because the same process has accepted a new connection."""
+        """Cancel the early election, because the leader has accepted a new connection."""
         self._suspected_until = None
 
     def leader_unreachable(self, why: str) -> bool:
-        """Schedule an early election; return False if the leader was not suspected.
+        """Schedule an early election and return True, if the leader had disconnected before.
 
         Followers campaign one after another in name order, so that they do not split the vote.
         """
@@ -257,7 +255,7 @@ class Elections:
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
                 return self.leader_unreachable("does not answer a new connection")
-            self._suspected_until = None  # still connected, so the election timeout decides
+            self._suspected_until = None  # still connected: wait for the election timeout
         if now < self._deadline:
             if self._shared.syncobj.is_candidate:
                 self._ask_votes_again(now)
@@ -360,8 +358,9 @@ class Elections:
     def _count_votes(self) -> None:
         """Become leader if a majority has voted for this node.
 
-        Vote requests are sent only once this node's own vote is durable. A single voter must wait
-        for that fsync here; otherwise it could lead one term twice, and send a learner two logs.
+        A candidate requests votes only after its own vote is durable. A sole voter sends no
+        requests, so it waits for the fsync here. Otherwise a crash could let it lead one term
+        twice.
         """
         shared = self._shared
         if self._is_only_voter and not shared.journal.durable and shared.switches.lone_vote_durable:
@@ -402,7 +401,7 @@ class Elections:
         self._links.send_durable(peer, answer, hold=shared.switches.vote_durable)
 
     def _vote(self, peer: str, message: VoteRequest) -> bool:
-        """Let SyncObj decide the vote; grant a repeated request too, as responses can be lost."""
+        """Return whether PySyncObj grants the vote, or has already granted it to this peer."""
         syncobj, journal = self._shared.syncobj, self._shared.journal
         if message.term > self._shared.term:
             self.reason = f"{peer} started an election"
@@ -446,7 +445,7 @@ class Elections:
     def _may_answer(self, peer: str, request: PreVoteRequest | VoteRequest) -> bool:
         membership = self._membership
         if membership.lacks_backup and request.last_index == FIRST_INDEX:
-            return False  # the candidate lacks the restored backup too, possibly unknowingly
+            return False  # an empty candidate would discard the backup being restored
         return membership.permissions.may_vote and membership.may_stand(peer)
 
     def _is_up_to_date(self, index: int, term: int) -> bool:

@@ -38,24 +38,23 @@ class LeaderState:
         self.proposals = Proposals(shared)
 
     def reconfigure(self) -> None:
-        """Update the leader's components after the configuration has changed."""
         self.replication.reconfigure()
         self.contact.reconfigure()
         self.lagging.reconfigure()
 
     def forget(self, peer: str) -> None:
-        """Discard the acknowledgements that the peer sent with its previous disk."""
+        """Discard a peer's acknowledgements, because the peer now runs on a different disk."""
         self.contact.forget(peer)
         self.replication.forget_match(peer)
 
     def close(self) -> None:
-        """Stop sending, and fail the pending proposals."""
+        """Stop replicating and fail the pending proposals, because this node has stepped down."""
         self.sender.stop_all()
         self.replication.close()
         self.proposals.fail()
 
 
 class Leadership:
-    """Gives long-lived components access to the current `LeaderState`; None on a follower."""
+    """Holds this node's leader state for other components. The state is None on a follower."""
 
     current: LeaderState | None = None

@@ -20,14 +20,14 @@ from kvraft.problems import Code, Problem
 POLL_INTERVAL_S: Final = 0.25
 """Interval between checks of the followers' replication lag."""
 BEHIND_POLLS: Final = 8
-"""A follower counts as lagging once it lacks entries committed this many polls ago."""
+"""A follower is considered lagging if it lacks entries committed this many lag checks ago."""
 NEAR_POLLS: Final = 2
-"""A follower stops counting as lagging once it has the entries committed this many polls ago."""
+"""A lagging follower has caught up once it has the entries committed this many lag checks ago."""
 WARNED_POLLS: Final = 4
-"""Number of polls before a lagging follower causes a warning; most recover within that time."""
+"""Number of lag checks before a lagging follower causes a warning. Most recover sooner."""
 ENTRY_BYTES: Final = 2 << 10
-"""Overhead charged per entry against the log retention limit. Each retained entry also takes
-memory, though less than a tenth of this amount.
+"""Bytes added to each entry's size when the retained log is compared with its limit. This also
+bounds memory use, because each retained entry takes less than a tenth of this amount in memory.
 """
 
 
@@ -35,7 +35,7 @@ class Position(NamedTuple):
     """A follower's replication progress."""
 
     log_index: int
-    """The follower's log matches up to this index, or will once its snapshot is installed."""
+    """Index up to which the follower's log matches ours, or will after its snapshot install."""
     snapshot_bytes: int = 0
     """Size of the snapshot being sent to the follower; 0 if there is none."""
     received_bytes: int = 0
@@ -49,7 +49,7 @@ class _LaggingFollower:
     """Number of consecutive polls in which the follower was lagging."""
     lacks_bytes: int = 0
     least_bytes: float = inf
-    """The follower's smallest lag since it connected, or started or finished a snapshot."""
+    """The follower's smallest lag in bytes during this catch-up phase, used to detect progress."""
     awaited_until: float = -inf
     """Time until which the log is retained for the follower."""
 
@@ -75,7 +75,6 @@ class LaggingFollowers:
         }
 
     def poll(self, now: float) -> None:
-        """Update the followers' lag, and sample the commit index."""
         self.watch_all(now)
         self._commits.append(self._shared.syncobj.commit)
 
@@ -98,14 +97,15 @@ class LaggingFollowers:
         if position == before:
             return
         patience_s = self._shared.timing.lagging_follower_ms / 1000
-        if position.may_be_loading:  # a loading follower is silent, and may even restart
+        # allow for the time that the follower needs to load the snapshot
+        if position.may_be_loading:
             load_s = position.snapshot_bytes / self._shared.flow.load_bytes
             follower.awaited_until = now + patience_s + load_s
         elif follower.lacks_bytes < follower.least_bytes:
             follower.least_bytes, follower.awaited_until = follower.lacks_bytes, now + patience_s
 
     def needed(self, index: int, now: float, limit_bytes: int) -> int:
-        """Return the oldest log index that must be retained for a follower, or else `index`."""
+        """Return the index up to which the log can be trimmed, given the followers' needs."""
         journal = self._shared.journal
         for follower in self._followers.values():
             has = follower.position.log_index
@@ -162,10 +162,10 @@ class LogRetention:
         """The callback `lagging` returns None unless this node is the leader."""
         self._shared = shared
         self._lagging = lagging
-        self._untrimmed = 0  # index of the snapshot whose log trim is postponed, or 0
+        self._untrimmed = 0  # index of the last snapshot if its log trim is postponed, else 0
         self.poll_at = -inf
         self.limit_bytes = 0
-        """Maximum bytes of log retained for a follower; set by the application from free space."""
+        """Maximum bytes of log retained for a lagging follower; depends on free disk space."""
 
     def poll(self, now: float) -> None:
         """Trim the retained log as soon as no follower needs it."""

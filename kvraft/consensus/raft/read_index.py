@@ -1,9 +1,9 @@
 """Read barriers by ReadIndex (Raft thesis 6.4), for reads on the leader and on followers.
 
-All waiting barriers share one attempt. On the leader, an attempt is a heartbeat round that starts
-after the barriers were requested and after an entry of the leader's term is committed. A follower
-asks the leader for the read index, and ignores the response if the leader or term has changed. A
-failed attempt is retried until the barrier is older than an election timeout.
+Waiting reads are confirmed in batches. The leader confirms a batch with a heartbeat round that
+starts after the reads arrived and after an entry of its own term is committed. A follower asks the
+leader for the read index, and ignores the response if the leader or term has changed. A failed
+attempt is retried until the read is older than an election timeout.
 """
 
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class _Waiting:
 
 @dataclass(slots=True)
 class _Attempt:
-    """The barriers that share one heartbeat round or request; `index` is 0 until it is known."""
+    """A batch of reads that is confirmed by one heartbeat round, or one request to the leader."""
 
     barriers: list[_Waiting]
     asked_at: float
@@ -41,26 +41,26 @@ class Reads:
     def __init__(
         self, shared: Shared, links: Links, leadership: Leadership, first_nonce: int
     ) -> None:
-        """`first_nonce` is random, so that a response meant for a previous process is ignored.
+        """Request IDs start at the random `first_nonce`, so that they differ between restarts.
 
-        A leader may hold the request of a killed process, and respond to the restarted process.
+        Otherwise a restarted node could accept a response that was meant for its previous process.
         """
         self._shared = shared
         self._links = links
         self._leadership = leadership
         self._queued: list[_Waiting] = []
-        self._attempt: _Attempt | None = None  # the attempt whose read index is not confirmed yet
-        self._applying: list[_Attempt] = []  # attempts whose read index is not applied yet
+        self._attempt: _Attempt | None = None  # the batch of reads that awaits its read index
+        self._applying: list[_Attempt] = []  # batches that wait for their index to be applied
         self.waiting = False
-        """Whether any barrier may be pending; most loop iterations skip `poll` because of it."""
+        """Whether any read barrier may be pending. If not, the engine skips polling for reads."""
         self._nonce = first_nonce
 
     def ask(self, done: BarrierDone) -> None:
-        """Queue a barrier; `poll` starts it together with all others of this loop iteration."""
+        """Queue a read barrier, to be confirmed in one batch with the other queued barriers."""
         self._queue(_Waiting(self._shared.runtime.now(), done))
 
     def on_ask(self, peer: str, message: ReadAsk) -> None:
-        """Queue a follower's request on the leader; only a later heartbeat round can confirm it."""
+        """Queue a follower's read index request, to be confirmed by a new heartbeat round."""
         now = self._shared.runtime.now()
         self._queue(_Waiting(now, None, peer, message.nonce))
 
@@ -86,7 +86,7 @@ class Reads:
             self._queued = [one for one in self._queued if one.done is not None]
 
     def poll(self, now: float, leader: str | None) -> None:
-        """Start an attempt for the queued barriers, and fail the barriers that have timed out."""
+        """Start confirming the queued read barriers, and fail the barriers that have timed out."""
         self.waiting = bool(self._queued or self._attempt or self._applying)
         self._expire(now)
         if self._attempt is not None:
@@ -143,13 +143,13 @@ class Reads:
         self._attempt = _Attempt(barriers, now, nonce=self._nonce, leader=leader)
 
     def _repeat_if_overdue(self, attempt: _Attempt, now: float) -> None:
-        """Retry an unanswered request to the leader; heartbeat rounds need no explicit retry."""
+        """Repeat a read index request if the leader has not responded in time."""
         limit = self._shared.timing.election_min_ms / 1000
         if attempt.nonce and now - attempt.asked_at > limit and self._shared.switches.ask_again:
             self.restart()
 
     def _expire(self, now: float) -> None:
-        """Fail the barriers that are older than an election timeout; each list is oldest first."""
+        """Fail the read barriers that have waited for longer than an election timeout."""
         horizon = now - self._shared.timing.election_max_ms / 1000
         groups = [self._queued, *(attempt.barriers for attempt in self._applying)]
         if self._attempt is not None:

@@ -21,20 +21,20 @@ REPAIRED: Final = "the damaged files were replaced, and a check of all files fou
 
 
 class Repair:
-    """Runs the scrubber over the node's files, and replaces the damaged files."""
+    """Verifies the checksums of the node's files in the background, and replaces damaged files."""
 
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
         self.poll_at = shared.runtime.now() + shared.timing.scrub_pause_ms / 1000
         self.snapshot: SnapshotFile | None = None
         """A damaged snapshot, which must be replaced if it is still the newest snapshot."""
-        self._log_below = 0  # the log is damaged below this sequence number, a segment's first
-        self._drop_at: int | None = None  # delete damaged segments once this sequence is durable
+        self._log_below = 0  # the log is damaged somewhere below this record number; 0 if intact
+        self._drop_at: int | None = None  # record to fsync before deleting damaged segments
         self._asked = False  # whether a requested snapshot is still in progress
-        self._scrubbing = False  # whether a scrub step is in progress
+        self._scrubbing = False  # whether a background checksum check is in progress
         self._pause_until = -inf
-        self._found: dict[Part, str] = {}  # damage found since the last clean scrub pass
-        self._is_new_pass = False  # whether the scrubber must restart from the first file
+        self._found: dict[Part, str] = {}  # damage found since all files last checked clean
+        self._is_new_pass = False  # whether verification must restart from the first file
 
     def snapshot_damaged(self, snapshot: SnapshotFile, error: StorageError) -> None:
         """Record that a snapshot is unreadable, so that it is replaced."""
@@ -64,7 +64,7 @@ class Repair:
             yield Code.FILE_DAMAGED.of(node=self._shared.name, detail=fact)
 
     def poll(self, now: float) -> None:
-        """Run the next step of a repair or, if nothing is damaged, of the scrubber."""
+        """Run the next step of a repair or, if nothing is damaged, of checksum verification."""
         self._poll_soon()
         current = self._shared.disk.current
         if self._scrubbing or now < self._pause_until:
@@ -109,7 +109,7 @@ class Repair:
         self._asked = False
 
     def _replace_log(self, index: int) -> None:
-        """Detach the log from its damaged segments using the snapshot at `index`; delete them."""
+        """Delete the damaged log segments, once a snapshot has made them unnecessary."""
         shared, journal = self._shared, self._shared.journal
         if self._drop_at is not None:
             if journal.durable_sequence >= self._drop_at:

@@ -18,10 +18,10 @@ from kvraft.consensus.shared import Shared
 from kvraft.storage.errors import StorageError
 
 # -- Proposals
-# SyncObj's own callbacks may never fire or may report a wrong result, so they are not used.
-# Proposals are matched to journal entries by order, and to applied entries by index. A deposed
-# leader fails its proposals immediately: with NOT_LEADER if the entry was not appended, and with
-# LEADERSHIP_LOST (outcome unknown) if it was.
+# PySyncObj's proposal callbacks may never fire or may report a wrong result, so kvraft tracks
+# proposals itself. It matches them to new log entries by order, and to results by log index. A
+# leader that steps down fails its proposals immediately: with NOT_LEADER if the entry was not
+# appended, and with LEADERSHIP_LOST (outcome unknown) if it was.
 
 
 class Proposals:
@@ -37,7 +37,7 @@ class Proposals:
 
     @property
     def in_log(self) -> bool:
-        """Whether no proposal is waiting for SyncObj's next tick to be appended to the log."""
+        """Whether all proposals submitted to PySyncObj have been appended to the log."""
         return not self._queued
 
     def propose(self, payload: bytes, done: ProposeDone) -> None:
@@ -77,7 +77,7 @@ class Proposals:
         """Fail every pending proposal, because this node has lost leadership."""
         if not self._shared.switches.single_callback:
             return
-        # SyncObj drops the queued commands before it can lead again; `on_add` checks that.
+        # PySyncObj discards its queued commands before it can lead again, so none is appended.
         for _, done in (*self._held, *self._queued):
             done(Failure.NOT_LEADER)
         for done in self._appended.values():
@@ -98,8 +98,8 @@ class AppendReceiver:
         self._links = links
         self._membership = membership
         self._leader = ""
-        self._matched = (0, 0)  # (term, index) up to which our log matches that term's leader
-        self._commit = 0  # highest commit index known to cover only matching entries
+        self._matched = (0, 0)  # term, and index up to which our log matches that term's leader
+        self._commit = 0  # the leader's commit index, capped at the last entry known to match
 
     # -- commit
     def note_commit(self, peer: str, term: int, commit: int) -> None:
@@ -117,7 +117,7 @@ class AppendReceiver:
 
     # -- appends
     def on_append(self, peer: str, message: Append) -> None:
-        """Store the missing entries of an append or reject it, and respond to the leader."""
+        """Store the new entries of an append, or reject the append, and respond to the leader."""
         if not self._shared.switches.normalise_appends:
             self._pass_unchanged(peer, message)
             return
@@ -140,7 +140,6 @@ class AppendReceiver:
             self._accept(peer, message, end)
 
     def _store(self, peer: str, message: Append, skip: int) -> None:
-        """Append the entries that the log lacks, ignoring the message's first `skip` entries."""
         journal, entries = self._shared.journal, message.entries
         base = message.previous_index
         first_given = skip
@@ -198,14 +197,14 @@ class AppendReceiver:
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 
     def announce(self) -> None:
-        """Acknowledge the log unprompted after joining, because earlier responses did not count."""
+        """Send the leader an ack after joining, as earlier responses did not count for commit."""
         term, end = self._matched
         if term == self._shared.term and self._leader:
             ack = AppendAck(term, term, 0, True, end)
             self._links.send_durable(self._leader, ack)
 
     def _pass_unchanged(self, peer: str, message: Append) -> None:
-        """Pass the append to SyncObj unchanged; only for tests with `normalise_appends` off."""
+        """Pass an append to PySyncObj unchecked. Only tests that disable the check use this."""
         journal = self._shared.journal
         base = message.previous_index
         end = base + len(message.entries)
@@ -223,9 +222,9 @@ class AppendReceiver:
 
 
 # -- Leader
-# SyncObj chooses the entries to send, and `Replication` decides whether they may be sent now. A
-# follower is paused by telling SyncObj that it is disconnected. The terms follow etcd-io/raft:
-# match, next, and the states Probe, Replicate and Snapshot (here `Pause.SNAPSHOT`).
+# PySyncObj chooses the entries to send, and `Replication` adds flow control. To pause sending to a
+# follower, it tells PySyncObj that the follower is disconnected. The terminology follows
+# etcd-io/raft: match index, next index, and the states Probe, Replicate and Snapshot.
 
 
 class State(Enum):
@@ -246,12 +245,12 @@ class Pause(Enum):
 
 @dataclass(slots=True)
 class Follower:
-    """A follower's progress, as the leader of one term knows it."""
+    """The leader's record of one follower's replication progress in the current term."""
 
     match: int = 0
     """Highest index known to be durable on the follower and equal to the leader's log."""
     has_lost: bool = False
-    """Whether the follower lost entries below `match`; it counts again once it has them."""
+    """Whether the follower lost acknowledged entries, which excludes it from commit quorums."""
     next: int | None = None
     """Index of the next entry to send; None until the first append of this term."""
     resume_at: int = 1
@@ -263,18 +262,18 @@ class Follower:
     """Sequence number of the unanswered probe, 0 if there is none."""
     probe_sent_at: float = 0.0
     probe_must_match: bool = False
-    """Whether the probe follows an entry that the follower has acknowledged. A rejection then means
-    that the follower's disk has lost data.
+    """Whether the probe's previous entry is one that the follower has already acknowledged. If the
+    follower rejects such a probe, its disk has lost data.
     """
     probe_empty: bool = False
     """Whether to probe without entries, because the entries already sent may only be delayed."""
     stale_upto: int = 0
-    """Rejections of appends up to this sequence number are stale: the leader has backtracked."""
+    """Rejections of appends up to this sequence number are ignored, as they predate a retry."""
     in_flight: deque[tuple[int, float]] = field(default_factory=deque)
     """Sequence number and send time of each unanswered append."""
     paused: Pause | None = None
     missed: bool = False
-    """Whether an append that SyncObj considers sent was dropped because the leader's disk hung."""
+    """Whether an append to this follower was dropped because the leader's disk hung."""
 
 
 class Replication:
@@ -339,8 +338,7 @@ class Replication:
     def stop_snapshot(self, peer: str) -> None:
         """Stop sending a snapshot. If it was fully sent, the next probe checks whether it arrived.
 
-        A follower that is short of memory restarts to load a snapshot, and needs no second
-        snapshot.
+        A follower that is low on memory restarts to load a snapshot, and must not be sent it again.
         """
         out = self._sender.sending(peer)
         if out is not None and out.is_sent:
@@ -361,7 +359,7 @@ class Replication:
 
     # -- sending, when SyncObj asks for it
     def on_append(self, peer: str, message: dict[str, Any]) -> bool:
-        """Send an append for SyncObj if flow control allows; SyncObj always assumes it was sent."""
+        """Send an append that PySyncObj has produced, unless flow control holds it back."""
         shared, follower = self._shared, self.followers[peer]
         if message["term"] != shared.term:
             return False
@@ -434,8 +432,7 @@ class Replication:
         return Pause.WINDOW if len(follower.in_flight) >= shared.flow.window_appends else None
 
     def _parts(self, entries: Sequence[Entry]) -> list[tuple[Entry, ...]]:
-        """Split entries into append messages of at most `append_bytes` each."""
-        if len(entries) == 1:  # the hot path; `Proposals.propose` ensures that one entry fits
+        if len(entries) == 1:  # fast path: a single entry always fits into one message
             return [tuple(entries)]
         limit, parts = self._shared.flow.append_bytes, []
         part: list[Entry] = []
@@ -452,7 +449,6 @@ class Replication:
 
     # -- responses
     def on_answer(self, peer: str, message: AppendAck | Progress) -> None:
-        """Handle a follower's response to an append of this term."""
         shared, follower = self._shared, self.followers[peer]
         in_flight = follower.in_flight
         while in_flight and in_flight[0][0] <= message.sequence:
@@ -485,7 +481,8 @@ class Replication:
     def note_position(self, peer: str, index: int, *, counts: bool) -> None:
         """Record that the peer's log matches the leader's log up to `index`.
 
-        `counts` means that the entries are durable on an active member, and count towards commit.
+        `counts` is True if the peer is an active member, whose copy counts toward the commit
+        quorum.
         """
         follower = self.followers[peer]
         follower.resume_at = max(follower.resume_at, index + 1)
@@ -510,13 +507,14 @@ class Replication:
     def _probe_from(
         self, peer: str, follower: Follower, index: int, *, empty: bool = False
     ) -> None:
-        """Return to probing from `index`, but not from before the peer's match index.
+        """Probe the follower's log again from `index`, but never from below its match index.
 
-        `empty` sends the probe without entries, because the entries in flight may only be delayed.
+        With `empty`, the probe carries no entries, because those sent before may still arrive.
         """
         index = max(min(index, self._shared.journal.last_index + 1), follower.match + 1)
         follower.resume_at = index
-        if follower.state is State.REPLICATE or not empty:  # else keep earlier probes valid
+        # on a mere retry, earlier probes stay valid
+        if follower.state is State.REPLICATE or not empty:
             follower.stale_upto = self._shared.last_append
         follower.state = State.PROBE
         follower.probe_sequence, follower.probe_empty = 0, empty
@@ -527,7 +525,7 @@ class Replication:
 
     # -- pausing
     def _pause(self, peer: str, why: Pause) -> None:
-        """Pause a follower by telling SyncObj that it is disconnected, which also ends a burst."""
+        """Pause sending to a follower, by telling PySyncObj that the follower is disconnected."""
         self.followers[peer].paused = why
         self._shared.syncobj.disconnected(peer)
 
@@ -547,7 +545,7 @@ class Replication:
         self._sender.start(peer)
 
     def snapshot_done(self, peer: str, index: int, *, counts: bool) -> None:
-        """Resume appends, if the peer's log up to `index` covers the snapshot being sent."""
+        """Resume appends if the follower has reached the index of the snapshot being sent."""
         follower, out = self.followers[peer], self._sender.sending(peer)
         if out is not None and index >= out.snapshot.index:
             self._sender.stop(peer)
@@ -556,14 +554,14 @@ class Replication:
             self._probe_from(peer, follower, out.snapshot.index + 1)
 
     def on_writable(self, peer: str) -> None:
-        """Resume a follower that was paused because its link was full."""
+        """Resume sending to a follower whose send queue was full."""
         follower = self.followers.get(peer)
         if follower is not None and follower.paused is Pause.LINK:
             self._resume(peer, follower)
 
     # -- commit
     def report_majority(self) -> bool:
-        """Tell SyncObj the highest index durable on a majority; return True if it can commit.
+        """Tell PySyncObj the highest index stored on a majority; return True if it is uncommitted.
 
         The majority does not have to include the leader's own disk (Raft thesis 10.2.1).
         """
@@ -581,7 +579,7 @@ class Replication:
         return commits
 
     def send_commit(self, least: int) -> None:
-        """Send the commit index to each follower whose last sent commit index is below `least`."""
+        """Send the commit index to each follower that was last sent one below `least`."""
         shared, commit = self._shared, self._shared.syncobj.commit
         for peer, follower in self.followers.items():
             if follower.commit_sent < least and not self._shared.disk_stalled:
@@ -609,28 +607,28 @@ class Replication:
 
 
 # -- Commit notices: the next append carries the commit index, or else a delayed message
-# A separate message for each commit would wake the followers just when the client's next write
-# needs the processor.
+# The leader does not announce each commit at once, because that would wake the followers just when
+# the client's next write needs the CPU.
 
 
 _NEVER = float("inf")
 
 
 class CommitNotices:
-    """Sends the commit index to followers if no append has carried it for `tell_commit_ms`."""
+    """Sends the commit index to followers in a separate message if no append carries it soon."""
 
     def __init__(self, shared: Shared, replication: Replication) -> None:
         self._shared = shared
         self._replication = replication
         self.newest = shared.journal.commit
-        """The newest commit index for which a notice was scheduled."""
+        """The newest commit index that is scheduled to be sent to the followers."""
         self.check_at = _NEVER
-        """Time at which the engine must call `send`."""
+        """Time of the next check for followers that have not been sent the commit index."""
         self._notify_at = _NEVER  # deadline for sending the newest commit index
-        self._due = 0  # the commit index that every follower must have been sent at `check_at`
+        self._due = 0  # the commit index that all followers must have been sent by the next check
 
     def schedule(self) -> None:
-        """Schedule a notice, because the leader's commit index has advanced."""
+        """Schedule sending the commit index to the followers, because it has advanced."""
         self.newest = self._shared.syncobj.commit
         pause_s = self._shared.timing.tell_commit_ms / 1000
         self._notify_at = self._shared.runtime.now() + pause_s
@@ -641,7 +639,8 @@ class CommitNotices:
     def send(self, now: float) -> None:
         """Send the commit index to the followers that lack it.
 
-        While commits continue, it goes only to followers that lack the previous check's index.
+        Under steady writes, appends carry the index, so only followers that fall behind get a
+        message.
         """
         commit = self._shared.syncobj.commit
         if now >= self._notify_at:

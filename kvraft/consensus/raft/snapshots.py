@@ -45,10 +45,10 @@ class SnapshotSender:
         self._repair = repair
         self._to: dict[str, Outgoing] = {}
         self._waiting: dict[str, int] = {}
-        """Maps each follower that waits for a new snapshot to the snapshot's minimum index."""
+        """The followers that wait for a new snapshot, each with the log index it must cover."""
 
     def start(self, peer: str, least: int = 0) -> None:
-        """Send the newest snapshot; take a new snapshot first if it is damaged or below `least`."""
+        """Send the newest snapshot to a peer. If it is damaged or too old, take a new one first."""
         self.stop(peer)
         current = self._shared.disk.current
         if current is None or current.index < least or current is self._repair.snapshot:
@@ -83,7 +83,7 @@ class SnapshotSender:
             self.stop(peer)
 
     def pump(self, peer: str) -> None:
-        """Send chunks until the window is full."""
+        """Send snapshot chunks until the limit on unacknowledged chunks is reached."""
         out = self._to.get(peer)
         if out is None:
             return
@@ -98,7 +98,7 @@ class SnapshotSender:
                 self.start(peer, out.snapshot.index)
                 return
             if not self._send(peer, out, data) or total == 0:
-                return  # `on_writable` or the timeout resumes sending
+                return  # sending resumes when the send queue has room, or after a timeout
             out.sent += len(data)
 
     def _send(self, peer: str, out: Outgoing, data: bytes) -> bool:
@@ -111,7 +111,7 @@ class SnapshotSender:
         return self._links.send(peer, chunk, bulk=True)
 
     def on_ack(self, peer: str, message: SnapshotAck) -> bool:
-        """Send the next chunks; return True if the follower has installed the snapshot."""
+        """Handle a snapshot ack and send more chunks; return True if the install is complete."""
         out = self._to.get(peer)
         if out is None or message.index != out.snapshot.index:
             return False
@@ -140,10 +140,10 @@ class SnapshotSender:
 
 
 # -- Follower: receiving
-# A received snapshot is written to disk, made the current snapshot, and loaded beside the live
-# state, which it then replaces. SyncObj is informed only after that. SyncObj's own transfer is not
-# used: it advances the commit index with every chunk, leaves gaps after a reconnect, and ignores a
-# failed load.
+# A follower writes a received snapshot to disk, and then loads it while the old state stays in use.
+# PySyncObj is informed only after the new state has replaced the old. PySyncObj's own snapshot
+# transfer is not used, because it advances the commit index with every chunk, leaves gaps after a
+# reconnect, and ignores a failed load.
 
 
 class _Stage(Enum):
@@ -189,14 +189,14 @@ class SnapshotReceiver:
         self._handshake = handshake
         self.incoming: _Incoming | None = None
         self.disk_busy = False
-        """Whether a local snapshot is being committed. Two commits must not overlap, because the
-        older snapshot could end up as the current snapshot.
+        """Whether a local snapshot is being finalized on disk. Two snapshots must not be finalized
+        at once, because the older one could end up as the current snapshot.
         """
         self._waiting: list[Callable[[], None]] = []
 
     @property
     def index(self) -> int:
-        """Last index of the received snapshot that is being committed or loaded, or 0."""
+        """Log index of the fully received snapshot that is being installed, or 0 if none."""
         incoming = self.incoming
         if incoming is None or incoming.stage is _Stage.RECEIVING:
             return 0
@@ -221,7 +221,7 @@ class SnapshotReceiver:
         incoming = self.incoming
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
-            return  # the snapshot is complete, and is acknowledged once it is installed
+            return  # all chunks have arrived; the ack follows after the install
         if message.offset == 0 and (incoming is None or not incoming.includes(message)):
             incoming = self._begin(peer, message)
         if incoming is None or not incoming.includes(message):
@@ -247,8 +247,8 @@ class SnapshotReceiver:
         if incoming is None or incoming.stage is _Stage.COMMITTING:
             return False
         if self._is_known(incoming.index, incoming.snapshot_term):
-            # The log has caught up with the snapshot, which is no longer needed. It must not
-            # replace a newer snapshot that may already be on disk.
+            # This node's log has caught up, so discard the received snapshot. Installing it could
+            # replace a newer snapshot on disk.
             if incoming.stage is _Stage.RECEIVING:
                 incoming.sink.abort()
             self._finish(incoming)
@@ -288,7 +288,7 @@ class SnapshotReceiver:
         return self.incoming
 
     def _acknowledge(self, incoming: _Incoming) -> None:
-        """Acknowledge a chunk only while the disk keeps up, which throttles the sender."""
+        """Acknowledge received chunks, unless disk writes lag. That delay throttles the leader."""
         flow = self._shared.flow
         room = flow.snapshot_window * flow.snapshot_chunk_bytes
         if incoming.owes_ack and incoming.sink.backlog_bytes() <= room:
@@ -299,7 +299,6 @@ class SnapshotReceiver:
             self._links.send(incoming.peer, ack)
 
     def _durable(self, incoming: _Incoming) -> None:
-        """Start loading the received snapshot, which is now the current snapshot on disk."""
         current = self._shared.disk.current
         assert current is not None
         if self._is_known(incoming.index, incoming.snapshot_term):
@@ -313,7 +312,7 @@ class SnapshotReceiver:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
             shared.fatal(f"this leader lacks snapshot {index}, which another leader sent")
-        # A log that lacks the snapshot's last entry has no committed entries after the snapshot.
+        # The log lacks the snapshot's last entry, so it has no later committed entries to keep.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):
             shared.fatal(f"SyncObj did not adopt snapshot {index}")
@@ -323,14 +322,13 @@ class SnapshotReceiver:
         self._finish(incoming)
 
     def when_done(self, told: Callable[[], None]) -> None:
-        """Call `told` as soon as no snapshot is being committed or installed on this node."""
+        """Run the callback as soon as no snapshot is being finalized or installed on this node."""
         if self.index or self.disk_busy:
             self._waiting.append(told)
         else:
             told()
 
     def notify_waiting(self) -> None:
-        """Run the callbacks that wait for a snapshot installation or commit to finish."""
         waiting, self._waiting = self._waiting, []
         for told in waiting:
             self.when_done(told)
@@ -341,7 +339,7 @@ class SnapshotReceiver:
         self._installed(incoming.peer, incoming.term, incoming.index)
 
     def _installed(self, peer: str, term: int, index: int) -> None:
-        """Confirm the installation to the leader, once the log's record of it is durable."""
+        """Tell the leader that the snapshot is installed, after the log's next fsync."""
         shared = self._shared
         if not self._membership.permissions.may_vote:
             self._links.send_durable(peer, Progress(shared.term, term, 0, True, index))
@@ -358,7 +356,7 @@ class SnapshotReceiver:
 
 @dataclass(slots=True)
 class OwnSnapshot:
-    """The sink for a local snapshot; discards it if the leader is sending a newer snapshot."""
+    """Writes a snapshot of this node's state, and discards it if a newer one has arrived."""
 
     shared: Shared
     receiver: SnapshotReceiver
@@ -378,11 +376,11 @@ class OwnSnapshot:
 
     def commit(self, done: Callable[[], None]) -> None:
         current, receiver = self.shared.disk.current, self.receiver
-        # A snapshot with the same index is replaced, because it may have undetected damage.
+        # An existing snapshot with the same index is replaced, as it may have undetected damage.
         is_older = current is not None and current.index > self.index
         if is_older or receiver.index >= self.index or receiver.disk_busy:
             self.sink.abort()
-            self.receiver.when_done(done)  # an earlier retry would be discarded too
+            self.receiver.when_done(done)  # report later, as an immediate retry would fail too
             return
         self.receiver.disk_busy = True
         self.sink.commit(lambda: self._committed(done))

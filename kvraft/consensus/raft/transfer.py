@@ -25,7 +25,7 @@ class Transfer:
         self._links = links
         self._leadership = leadership
         self.current: _Transfer | None = None
-        """The transfer in progress; it lasts until a new leader is heard or the deadline passes."""
+        """The transfer in progress. It finishes when a new leader appears, or on a timeout."""
 
     def start(self, to: str | None, done: TransferDone) -> None:
         shared, leader = self._shared, self._leadership.current
@@ -59,7 +59,7 @@ class Transfer:
         self._shared.runtime.wake()
 
     def _in_contact(self, leader: LeaderState, peer: str, now: float) -> bool:
-        """Return whether a peer responded recently; an unresponsive target would stall writes."""
+        """Return whether a peer responded recently, as a dead target would stall writes."""
         age = leader.contact.age(peer, now)
         limit = self._shared.timing.transfer_contact_ms / 1000
         return self._links[peer].outbound and age is not None and age <= limit
@@ -86,7 +86,7 @@ class Transfer:
                 leader.proposals.release()
         elif not transfer.told and leader is not None and leader.proposals.in_log:
             last = shared.journal.last_index
-            # None if the target was removed
+            # The follower is None if the transfer's target was removed from the cluster.
             follower = leader.replication.followers.get(transfer.to)
             # Let pending proposals finish first, unless they wait for this node's hanging disk.
             half = shared.timing.election_max_ms / 2000

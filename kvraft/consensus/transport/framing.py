@@ -29,10 +29,10 @@ from kvraft.net.listener import open_sockets
 from kvraft.problems import Problem
 
 # -- The handshake: HELLO from the dialler, one answer from the acceptor
-# Prelude: magic, version u16, kind u8, body length u16, crc32 u32 of everything else. The prelude
-# never changes, and a refusal is plain text unless the HELLO sets `reads_codes`, so every version
-# can read why it was refused. Later versions append fields to the HELLO body, and older versions
-# skip those fields. `version` changes only when appending fields is not enough.
+# A handshake starts with a fixed header: magic, version u16, kind u8, body length u16, crc32 u32.
+# The header never changes, and older peers get refusals as plain text, so every release can read
+# why it was refused. New releases append fields to the body, and older releases skip those fields.
+# The version number changes only when appending fields is not enough.
 
 
 HELLO_VERSION = 1
@@ -41,27 +41,27 @@ TLS_RECORDS = (b"\x15", b"\x16")
 """First bytes of a TLS alert and of a TLS handshake."""
 SAME_ON_ALL = "set --peer-tls-* on all nodes or on none"
 _PRELUDE = struct.Struct(">4sHBHI")
-_CHECKED = struct.Struct(">4sHBH")  # the prelude without its checksum
+_CHECKED = struct.Struct(">4sHBH")  # the handshake header without its checksum
 _HELLO, _ACK, _REFUSED = 1, 2, 3
-_FIXED = struct.Struct(">QQQQHHH?QBH")  # IDs, versions, membership, name and endpoint lengths
-_ADDED = struct.Struct(">IQQQBB")  # since 0.2: MiB of memory, committed entry, two counts
-_START = struct.Struct(">QQI")  # the start of a term: index, term, digest
-_MEMBER = struct.Struct(">QB")  # disk ID, length of the name that follows
-_TAG = struct.Struct(">BB")  # since 0.3, optional fields at the end: tag, length
+_FIXED = struct.Struct(">QQQQHHH?QBH")  # the fixed-size fields at the start of a handshake body
+_ADDED = struct.Struct(">IQQQBB")  # fields added in 0.2: memory limit, commit position, counts
+_START = struct.Struct(">QQI")  # a term's first log index, the term, and a checksum
+_MEMBER = struct.Struct(">QB")  # a member's disk ID and the length of its name, which follows
+_TAG = struct.Struct(">BB")  # tag and length of an optional field, added in release 0.3
 _CLUSTER_NAME, _NEXT_DISK_ID, _FLAGS_OF_NODE, _ADDRESS, _MEANT_FOR = 1, 2, 3, 4, 5
 _CONFIGURED, _LEARNER, _READS_CODES = 1, 2, 4
 MAX_BODY_BYTES = 2_048
 OLD_BODY_BYTES = 1_024
-"""HELLO size limit before version 0.3; such nodes cannot be in a cluster that changed members."""
+"""Handshake size limit of releases before 0.3. It applies until a cluster's members change."""
 MAX_ADDRESS_BYTES = 255
 MAX_NAME_BYTES = 64
 MAX_ENDPOINT_BYTES = 400
-"""Enough for any host name and port, while leaving room in a HELLO for the other fields."""
+"""Maximum length of the client address in a handshake; enough for any host name and port."""
 MAX_REASON_BYTES = 512
 
 
 class UnknownHelloVersionError(ProtocolError):
-    """The peer's HELLO has a format version that this node cannot read."""
+    """The peer's handshake has a format version that this node cannot read."""
 
 
 def encode_hello(hello: Hello) -> bytes:
@@ -70,12 +70,12 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def encode_ack(hello: Hello) -> bytes:
-    """Encode the response that accepts a HELLO; raise ValueError if a field is out of range."""
+    """Encode the response that accepts a handshake; raise ValueError if a field is out of range."""
     return _framed(_ACK, _hello_body(hello))
 
 
 def encode_refused(refusal: Problem, *, with_code: bool) -> bytes:
-    """Encode the refusal of a HELLO, truncated to the length that the dialler accepts."""
+    """Encode the response that refuses a handshake, truncated to the size that the peer accepts."""
     if with_code:
         body = refusal.encode()[:MAX_BODY_BYTES]
     else:
@@ -96,7 +96,7 @@ class HelloReader:
         Raises ProtocolError if the bytes are not exactly one handshake message, and
         UnknownHelloVersionError if the message has an unsupported version.
         """
-        self._held += data  # the size of the buffer is checked below
+        self._held += data
         if self._held[:1] in TLS_RECORDS:
             raise ProtocolError(f"it uses TLS, and this node does not; {SAME_ON_ALL}")
         if not _MAGIC.startswith(self._held[: len(_MAGIC)]):
@@ -170,7 +170,6 @@ def _added(hello: Hello, room: int) -> bytes:
 
 
 def _tagged(hello: Hello) -> bytes:
-    """Encode the optional HELLO fields; empty fields are omitted."""
     flags = _CONFIGURED * hello.is_configured | _LEARNER * hello.is_learner
     flags |= _READS_CODES * hello.reads_codes
     fields = {
@@ -218,13 +217,13 @@ def _hello(body: bytes) -> Hello:
     added = body[endpoint_at + endpoint_size :]
     hello = _with_added(first, added) if added else first
     texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
-    if not "".join(texts).isprintable():  # these texts are written to the log
+    if not "".join(texts).isprintable():  # these strings appear in log output
         raise ProtocolError("the HELLO contains unprintable text")
     return hello
 
 
 def _with_added(hello: Hello, data: bytes) -> Hello:
-    """Add the fields that version 0.1 does not send, and skip the fields of later versions."""
+    """Decode the handshake fields added after release 0.1, and skip unknown newer fields."""
     members: dict[str, int] = {}
     try:
         mebibytes, *committed, count, starts = _ADDED.unpack_from(data)
@@ -257,7 +256,6 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
 
 
 def _read_tagged(data: bytes, at: int) -> dict[int, bytes]:
-    """Read the tagged fields from offset `at`; the caller ignores tags of later versions."""
     fields = {}
     while at < len(data):
         tag, size = _TAG.unpack_from(data, at)
@@ -276,13 +274,13 @@ def _text(data: bytes) -> str:
 
 
 # -- The byte stream of one direction, without I/O
-# A message is split into pieces of at most `Flow.piece_bytes`. Control messages stay in order, and
-# so do bulk messages. A control message overtakes bulk messages at the next piece boundary, so that
-# a heartbeat never waits for a large append.
+# A message is split into pieces of at most `Flow.piece_bytes`. Control messages (such as
+# heartbeats) and bulk messages (such as appends) have separate queues. A control message can be
+# sent between two pieces of a bulk message, so that a heartbeat never waits for a large append.
 #
-# Piece: counter u64, (length << 8 | flags) u32, crc32 u32, payload. The counter starts at 0 on each
-# connection, so bytes that a proxy dropped or repeated are detected at the next header. The CRC
-# covers the payload and is seeded with the length word, which it therefore covers too.
+# A piece consists of: counter u64, (length << 8 | flags) u32, crc32 u32, payload. The counter
+# starts at 0 on each connection, so that dropped or repeated bytes are detected at the next header.
+# The CRC covers the payload, the length and the flags.
 
 
 _HEADER = struct.Struct(">QII")
@@ -290,7 +288,7 @@ HEADER_BYTES = _HEADER.size
 _BULK = 1
 _LAST = 2
 _FLAGS = _BULK | _LAST
-_MAX_PIECE_BYTES = (1 << 24) - 1  # the largest length that the length word can hold
+_MAX_PIECE_BYTES = (1 << 24) - 1  # the largest length that a piece's header can express
 
 
 def _checked(flow: Flow) -> Flow:
@@ -309,8 +307,8 @@ class _SendLane:
         self.flags = flags
         self.limit = limit
         self.queue: deque[bytes] = deque()
-        self.sent = 0  # bytes of queue[0] that have been sent
-        self.buffered = 0  # queued bytes including headers, which also bounds tiny messages
+        self.sent = 0  # bytes of the first queued message that have been sent
+        self.buffered = 0  # queued bytes, with headers so that tiny messages also fill the queue
 
 
 class LinkSender:
@@ -328,7 +326,7 @@ class LinkSender:
         return bool(self._control.queue or self._bulk.queue)
 
     def push(self, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message; return False if the queue is full. A bad size raises ValueError."""
+        """Queue a message, or return False if full. Raises ValueError if empty or too large."""
         size = len(message)
         if not 0 < size <= self._flow.message_bytes:
             raise ValueError(
@@ -336,7 +334,7 @@ class LinkSender:
             )
         lane = self._bulk if bulk else self._control
         cost = size + HEADER_BYTES
-        if lane.queue and lane.buffered + cost > lane.limit:  # an empty lane accepts any message
+        if lane.queue and lane.buffered + cost > lane.limit:  # an empty queue accepts any size
             if bulk:
                 self._refused_cost = cost
             return False
@@ -345,7 +343,7 @@ class LinkSender:
         return True
 
     def take_writable(self) -> bool:
-        """Return True once, as soon as the last rejected bulk message would fit into the queue."""
+        """Return True, only once, when the queue has room for the bulk message it last rejected."""
         lane, cost = self._bulk, self._refused_cost
         if not cost or (lane.queue and lane.buffered + cost > lane.limit):
             return False
@@ -353,14 +351,14 @@ class LinkSender:
         return True
 
     def next_bytes(self, limit: int) -> bytes:
-        """Return about `limit` bytes of encoded pieces, with control messages first."""
+        """Dequeue about `limit` bytes to write to the socket, taking control messages first."""
         parts: list[bytes | memoryview] = []
         room = limit
         if self._control.queue:
             room = self._emit(self._control, parts, room)
         if self._bulk.queue:
             self._emit(self._bulk, parts, room)
-        return b"".join(parts)  # the only copy made while sending
+        return b"".join(parts)  # the only place where outgoing data is copied
 
     def _emit(self, lane: _SendLane, parts: list[bytes | memoryview], room: int) -> int:
         queue, counter, piece_bytes = lane.queue, self._counter, self._flow.piece_bytes
@@ -369,7 +367,7 @@ class LinkSender:
         while room > 0 and queue:
             message = queue[0]
             length = len(message)
-            if length <= piece_bytes:  # the hot path: small messages
+            if length <= piece_bytes:  # fast path: the message fits into one piece
                 queue.popleft()
                 word = length << 8 | whole
                 parts.append(pack(counter, word, crc32(message, word)))
@@ -400,7 +398,7 @@ class LinkSender:
 
 
 class LinkReceiver:
-    """Verifies pieces and reassembles messages; holds one partial message per queue at most."""
+    """Verifies the checksums of received message pieces, and reassembles the messages."""
 
     def __init__(self, flow: Flow) -> None:
         self._flow = _checked(flow)
@@ -409,7 +407,7 @@ class LinkReceiver:
         self._held: list[bytes] = []
         self._held_bytes = 0
         self._need = HEADER_BYTES
-        self._parts: tuple[list[bytes], list[bytes]] = ([], [])  # by lane: control, bulk
+        self._parts: tuple[list[bytes], list[bytes]] = ([], [])  # partial control and bulk message
         self._sizes = [0, 0]
         self._broken = ""
 
@@ -460,7 +458,8 @@ class LinkReceiver:
                 raise ProtocolError(f"piece {counter} has a wrong checksum")
             self.pieces += 1
             offset = stop
-            if word & 0xFF == _LAST and not self._sizes[0]:  # the hot path: one control piece
+            # fast path: a one-piece control message
+            if word & 0xFF == _LAST and not self._sizes[0]:
                 messages.append(payload)
             else:
                 self._join(payload, word & 0xFF, messages)
@@ -513,11 +512,11 @@ class EventLimiter:
         self._event = event
         self._now = now
         self._repeat_s = repeat_ms / 1_000
-        # subject -> (time of the last line, number of lines suppressed since)
+        # For each subject: the time of its last log line, and the number of lines suppressed since.
         self._said: dict[str, tuple[float, int]] = {}
 
     def say(self, subject: str, text: str, *, warning: bool = False) -> None:
-        """Log `text`. `subject` must come from a bounded set, never from an unknown sender."""
+        """Log a rate-limited line. Subjects are kept forever, so must not be untrusted input."""
         now = self._now()
         last, left_out = self._said.get(subject, (-self._repeat_s, 0))
         if now - last < self._repeat_s:
@@ -536,13 +535,13 @@ class Outbox:
         self._is_corked = False
 
     def add(self, flush: Callable[[], None]) -> None:
-        """Call `flush` at the end of `corked`, or else in the next loop iteration."""
+        """Schedule a socket write for when the current work is done, or the next loop iteration."""
         if not (self._is_corked or self._flushes):
             asyncio.get_running_loop().call_soon(self._flush)
         self._flushes.append(flush)
 
     def corked(self, work: Callable[[T], None], argument: T) -> None:
-        """Call `work`, then write the messages that it queued, which saves a loop iteration."""
+        """Call `work`, then immediately write the messages that it queued to their sockets."""
         self._is_corked = True
         try:
             work(argument)
@@ -581,7 +580,7 @@ class Plane:
     events: EventLimiter
     outbox: Outbox
     boot_seen: Callable[[str, int], None]
-    """Called with the name and the boot ID of a peer after each handshake."""
+    """Called after each handshake with the peer's name and its boot ID, which reveals restarts."""
     tls: "TlsContexts | None"
     tls_optional: bool
     """Whether peers may also connect without TLS, while a cluster turns TLS on or off."""
@@ -598,13 +597,13 @@ class Plane:
 
 EVERY_ADDRESS = ("0.0.0.0", "::")  # noqa: S104 - refused where it makes no sense
 """Wildcard hosts, on which a node can listen but which peers cannot dial."""
-_KEEPALIVES = 3  # unanswered keepalives that end an idle connection
+_KEEPALIVES = 3  # number of unanswered TCP keepalives after which a connection closes
 _UNNAMED = {"TCP_RTO_MIN_US": 45} if sys.platform == "linux" else {}
 """Socket options for which Python's `socket` module has no constant."""
 _SEGMENT_BYTES = 1_220
-"""Maximum TCP segment size, set by the listener for both directions. Every path carries it, as IPv6
-guarantees packets of 1,280 bytes. On a path that silently drops larger packets (a tunnel, a switch
-without jumbo frames), the first large value would otherwise block the connection.
+"""Maximum TCP segment size, which the listener sets for both directions. IPv6 guarantees that
+packets of 1,280 bytes get through. Some networks, such as tunnels, silently drop larger packets,
+and the first large value would then block the connection.
 """
 
 
@@ -652,11 +651,11 @@ class PeerListenError(Exception):
 
 _NOT_YET_VALID = 9  # X509_V_ERR_CERT_NOT_YET_VALID
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-"""OpenSSL's errors, before and since 3.2, for a first record that is not TLS."""
+"""The OpenSSL errors (before and since 3.2) that mean that the peer does not use TLS."""
 
 
 def cause(error: OSError) -> str:
-    """Describe a connection error without the address, which asyncio's own messages repeat."""
+    """Describe a connection error, omitting the address that asyncio includes in its messages."""
     if isinstance(error, ssl.SSLError) and error.reason in _NOT_TLS:
         return f"it does not use TLS, and this node does; {SAME_ON_ALL}"
     # asyncio raises this bare error when the peer closes during a TLS handshake.
@@ -682,7 +681,7 @@ def tune(transport: asyncio.BaseTransport, timing: Timing, flow: Flow) -> None:
         (tcp, "TCP_KEEPCNT", _KEEPALIVES),
         (tcp, "TCP_USER_TIMEOUT", timing.unacknowledged_ms),
         (tcp, "TCP_RTO_MIN_US", timing.resend_ms * 1_000),
-        # A heartbeat cannot overtake data in the kernel's buffer, so limit that to two pieces.
+        # Keep the kernel's send buffer small, because heartbeats must wait behind its contents.
         (tcp, "TCP_NOTSENT_LOWAT", 2 * flow.piece_bytes),
     )
     for level, name, value in options:

@@ -25,7 +25,7 @@ class ListenerRebinder:
         misses_peers: Callable[[], bool],
         events: EventLimiter,
     ) -> None:
-        """Start tracking `at`; the name is resolved only while `misses_peers` returns True."""
+        """Start watching the listener's host name. It is resolved only while peers are missing."""
         self._at = at
         self._listener = listener
         self._misses_peers = misses_peers
@@ -49,7 +49,7 @@ class ListenerRebinder:
                     self._events.say("own name", text)
 
     async def _move(self) -> None:
-        """Listen on the name's new addresses; close the old sockets once a new socket is open."""
+        """Listen on the host name's new addresses, and only then close the old sockets."""
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         present = {str(info[4][0]) for info in infos}
         for host in sorted(present - self._listener.hosts):

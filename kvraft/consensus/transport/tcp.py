@@ -43,7 +43,7 @@ from kvraft.problems import Code, Problem
 
 
 class InboundConnection(asyncio.Protocol):
-    """An inbound connection: checks the peer's HELLO, responds, and then receives messages."""
+    """An inbound peer connection, which checks the peer's handshake and then receives messages."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class InboundConnection(asyncio.Protocol):
 
     @property
     def made(self) -> bool:
-        """Whether the connection was ever established; only then will `ended` complete."""
+        """Whether the connection was ever established. If not, do not wait for it to close."""
         return self._transport is not None
 
     @property
@@ -86,7 +86,6 @@ class InboundConnection(asyncio.Protocol):
         tune(transport, self._plane.timing, self._plane.flow)
 
     def data_received(self, data: bytes) -> None:
-        """Handle the HELLO or, after the handshake, messages."""
         if self._dead:
             return
         try:
@@ -100,7 +99,8 @@ class InboundConnection(asyncio.Protocol):
             self._plane.malformed(self.peer, error)
             self.abort()
         except OSError as error:
-            # This OSError comes from the node itself; asyncio would mistake it for a network error.
+            # This is a local failure, such as a disk error. asyncio would take it for a network
+            # error.
             self._loop.call_exception_handler(
                 {"message": f"handling a message from {self.peer} failed", "exception": error}
             )
@@ -114,7 +114,7 @@ class InboundConnection(asyncio.Protocol):
             self._lost(self)
 
     def abort(self) -> None:
-        """Close immediately and stop delivering; the loss is reported in a later loop iteration."""
+        """Close the connection immediately. Consensus is notified in a later loop iteration."""
         self._dead = True
         # Aborting an already closed transport makes asyncio report the loss twice.
         if self._transport is not None and not self.ended.done():
@@ -146,7 +146,7 @@ class InboundConnection(asyncio.Protocol):
         self._accepted(self)
 
     def _check(self, hello: Hello) -> Problem | None:
-        if hello.meant_for:  # a misdirected dial must not replace the peer's real connection
+        if hello.meant_for:  # refuse a connection that was meant for another node
             mine = self._plane.consensus.hello().name
             if mine not in (hello.meant_for, hello.name):
                 return Code.WRONG_NODE.of(node=hello.name, peer=mine)
@@ -185,13 +185,13 @@ class InboundConnection(asyncio.Protocol):
 class DialFailure:
     reason: str
     refused: bool = False
-    """Whether either side refused the HELLO, so that an immediate retry would not help."""
+    """Whether either side refused the handshake, so that an immediate retry would not help."""
     by_peer: Problem | None = None
-    """The peer's reason, if the peer refused the HELLO."""
+    """The reason that the peer gave, if the peer refused the handshake."""
 
 
 class OutboundConnection(asyncio.Protocol):
-    """An outbound connection: sends HELLO and then messages. Any failure completes `lost`."""
+    """An outbound peer connection, which performs the handshake and then sends messages."""
 
     def __init__(self, plane: Plane, peer: str, address: Address) -> None:
         loop = asyncio.get_running_loop()
@@ -217,14 +217,15 @@ class OutboundConnection(asyncio.Protocol):
             transport.abort()
             return
         tune(transport, self._plane.timing, self._plane.flow)
-        # A heartbeat cannot overtake data in the transport's buffer, so buffer one write at most.
-        # The limit is 1, because asyncio's TLS pauses at `size >= high`, and with 0 never resumes.
+        # Buffer at most one write in asyncio, because heartbeats must wait behind buffered data.
+        # The limit is 1 rather than 0, because asyncio's TLS never resumes writing with a limit of
+        # 0.
         transport.set_write_buffer_limits(high=1, low=0)
         meant_for = "" if self._peer == ANY_MEMBER else self._peer
         transport.write(encode_hello(replace(self._plane.consensus.hello(), meant_for=meant_for)))
 
     def data_received(self, data: bytes) -> None:
-        """Handle the response to HELLO; the peer must send nothing else on this connection."""
+        """Handle the handshake response, the only data that a peer sends on this connection."""
         if self._dead:
             return
         try:
@@ -249,7 +250,7 @@ class OutboundConnection(asyncio.Protocol):
     # -- the node's side
     @property
     def made(self) -> bool:
-        """Whether the connection was ever established; only then will `lost` complete."""
+        """Whether the connection was ever established. If not, do not wait for it to close."""
         return self._transport is not None
 
     @property
@@ -258,7 +259,6 @@ class OutboundConnection(asyncio.Protocol):
         return self._up and not self._dead
 
     def send(self, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message, to be written when the outbox is flushed."""
         if not self._up or self._dead:
             return False
         if not self._sender.push(message, bulk=bulk):
@@ -272,7 +272,7 @@ class OutboundConnection(asyncio.Protocol):
         return True
 
     def abort(self, reason: str) -> None:
-        """Close immediately; `on_outbound_down` follows in a later loop iteration."""
+        """Close the connection immediately. Consensus is notified in a later loop iteration."""
         self._fail(DialFailure(reason))
         self._dead = True
         # Aborting an already closed transport makes asyncio report the loss twice.
@@ -280,7 +280,7 @@ class OutboundConnection(asyncio.Protocol):
             self._transport.abort()
 
     def drop(self) -> None:
-        """Close and notify consensus immediately; must not be called from within consensus."""
+        """Close the connection and notify consensus at once. Consensus must not call this."""
         self.abort("dropped")
         if self._up:
             self._up = False
@@ -406,7 +406,7 @@ class Lookup:
     async def _ask(self) -> None:
         infos = await asyncio.get_running_loop().getaddrinfo(*self._at, type=socket.SOCK_STREAM)
         found = dict.fromkeys(Address(*info[4][:2]) for info in infos)
-        # DNS servers shuffle addresses. A new address comes first, as the peer may have moved.
+        # Keep the previous order, which DNS shuffles, but try new addresses first.
         rank = {address: place for place, address in enumerate(self._known)}
         self._known = sorted(found, key=lambda address: rank.get(address, -1))
 
@@ -418,11 +418,11 @@ class Acceptor:
     """Accepts connections, limits pending handshakes, and keeps each peer's newest connection."""
 
     def __init__(self, plane: Plane, at: Address, sockets: list[socket.socket]) -> None:
-        """`sockets` are the listening sockets for the address `at`."""
         self._plane = plane
-        # Connections that have not sent a HELLO yet, in order of arrival.
+        # Connections that have not sent their handshake yet, in order of arrival.
         self._strangers: dict[asyncio.Task[None], InboundConnection] = {}
-        self._unclaimed: set[socket.socket] = set()  # accepted sockets whose task has not started
+        # accepted sockets that no handshake task owns yet
+        self._unclaimed: set[socket.socket] = set()
         self._inbound: dict[str, InboundConnection] = {}
         self._closing = False
         self._loop = asyncio.get_running_loop()
@@ -469,7 +469,7 @@ class Acceptor:
 
     def _admit(self, sock: socket.socket) -> None:
         if len(self._strangers) >= self._plane.flow.handshakes:
-            # Close the oldest connection: a real peer sends its HELLO within a round trip.
+            # Close the oldest pending connection, as a real peer sends its handshake at once.
             oldest = next(iter(self._strangers))
             oldest.cancel()
             del self._strangers[oldest]
@@ -490,7 +490,7 @@ class Acceptor:
         task.add_done_callback(settle)
 
     async def _greet(self, sock: socket.socket, connection: InboundConnection) -> None:
-        """Run the TLS and HELLO handshakes of a new connection, within the handshake timeout."""
+        """Run the TLS handshake and kvraft's own handshake on a new connection, with a timeout."""
         contexts = self._plane.tls
         try:
             async with asyncio.timeout(self._plane.timing.handshake_ms / 1_000):
@@ -543,12 +543,12 @@ class Dialer:
         """The addresses at which to dial this peer without TLS, while TLS is optional."""
         self.connection: OutboundConnection | None = None
         self.failure: Problem | None = None
-        """Why the last dial failed; None if the peer refused it, which consensus reports itself."""
+        """Why the last connection attempt failed; None if it succeeded or the peer refused it."""
         self.failing_since = 0.0
         self._task = asyncio.create_task(self._run(), name=f"dial {peer}")
 
     def dial_now(self) -> None:
-        """Skip the current retry delay, or the delay after the current connection closes."""
+        """Skip the current delay before reconnecting, or the next delay if still connected."""
         self._urgent.set()
 
     def move(self, address: Address) -> None:
@@ -556,7 +556,7 @@ class Dialer:
         self._next_address = address
 
     def abort(self) -> None:
-        """Stop dialling and close immediately; the loss is reported in a later loop iteration."""
+        """Stop dialling and close the connection. Consensus is notified in a later iteration."""
         self._task.cancel()
         self._lookup.close()
         if self.connection is not None:
@@ -588,7 +588,7 @@ class Dialer:
             if failure is None:
                 self.failure = None
                 up_at = now()
-                # shielded, because `close` also awaits `lost`
+                # Shield the future from cancellation, because `close` waits for it too.
                 await asyncio.shield(connection.lost)
                 lived_ms = (now() - up_at) * 1_000
                 # Redial immediately after a long-lived connection, but not if connections flap.
@@ -659,16 +659,16 @@ class Dialer:
 
 
 # -- The transport
-# Node A dials node B, and only A's messages travel on that connection; B sends only the response to
-# HELLO. So a one-way partition is one blocked connection, and "up" means that B itself has
-# responded, not a proxy in front of B.
+# When node A dials node B, only A's messages travel on that connection, and B sends only the
+# handshake response. A one-way partition therefore blocks exactly one connection. A connection is
+# up only after B itself has responded, so a proxy in front of a dead B does not count.
 #
 # All methods and callbacks run on the event loop's thread. An exception from a consensus callback
-# reaches the loop's exception handler, which `kvraft.node.server` makes fatal.
+# reaches the loop's exception handler, which stops the node.
 
 
 class PeerTransport:
-    """All peer connections of a node: the network part of `Runtime`."""
+    """Manages all peer connections of a node, and gives consensus access to the network."""
 
     def __init__(
         self,
@@ -680,10 +680,7 @@ class PeerTransport:
         tls: TlsContexts | None = None,
         tls_optional: bool = False,
     ) -> None:
-        """Prepare; nothing is opened yet.
-
-        `tls_optional`: talk to peers without TLS too.
-        """
+        """Open no sockets yet. With `tls_optional`, peers without TLS are accepted too."""
         self._listen_on = listen_on
         self._addresses: dict[str, Address] = {}
         self._event = event
@@ -693,7 +690,7 @@ class PeerTransport:
         self._tls_optional = tls_optional
         self._outbox = Outbox()
         self.corked = self._outbox.corked
-        """Runs a function and then writes its messages; must not be called from consensus."""
+        """Runs a function, then sends the messages it queued. Consensus must not call this."""
         self._plane: Plane | None = None
         self._acceptor: Acceptor | None = None
         self._dialers: dict[str, Dialer] = {}
@@ -721,7 +718,7 @@ class PeerTransport:
         self._dialers = {name: Dialer(plane, name, at) for name, at in self._addresses.items()}
 
     async def close(self) -> None:
-        """Stop, allowing `close_ms` for queued messages to be sent. No callbacks follow."""
+        """Close all connections, allowing `close_ms` to send queued messages. No callbacks run."""
         acceptor, self._acceptor = self._acceptor, None
         dialers, self._dialers = self._dialers, {}
         if acceptor is not None:
@@ -732,13 +729,13 @@ class PeerTransport:
         return self._plane.counters if self._plane else dict.fromkeys(COUNTERS, 0)
 
     def failures(self) -> list[Problem]:
-        """Return a warning for each peer that has been unreachable for `rejoin_report_ms`."""
+        """Return a warning for each peer that has been unreachable for several seconds."""
         before = asyncio.get_running_loop().time() - self._timing.rejoin_report_ms / 1_000
         dialers = self._dialers.values()
         return [each.failure for each in dialers if each.failure and each.failing_since <= before]
 
     def send(self, peer: str, message: bytes, *, bulk: bool) -> bool:
-        """Queue a message; return False if the outbound connection is down or, for bulk, full.
+        """Queue a message; return False if the outbound connection is down or its queue is full.
 
         Raises ValueError if the message is empty or larger than `Flow.message_bytes`.
         """
@@ -792,10 +789,10 @@ class PeerTransport:
             inbound.abort()
 
     def _boot_seen(self, peer: str, boot_id: int) -> None:
-        """Close the dead connections of the peer's previous process, identified by its boot ID.
+        """Close the leftover connections of a peer that has restarted, as its new boot ID shows.
 
-        Boot IDs have no order. If a proxy delayed the HELLO of a dead process, that process looks
-        newer, but its connection soon closes and the live process is dialled again.
+        Boot IDs are random, so a delayed handshake of a dead process also looks like a restart.
+        That is harmless, because its connection soon closes and the live process is dialled again.
         """
         outbound = self._dialers[peer].connection if peer in self._dialers else None
         if outbound and outbound.up and outbound.ack and outbound.ack.boot_id != boot_id:
