@@ -78,18 +78,18 @@ class Code(Enum):
     )
     """A node dials a member's address and reaches a node with a different name."""
     WRONG_ADDRESS = (
-        "another {node} answers at the address that {peer} has for it",
+        "{peer} is already connected to a different node named {node}",
         "correct the address of {peer} in --peers of {node}, or that of {node} in --peers of "
         "{peer}",
     )
     """A process with a different disk claims the name of a member that is running."""
     CLUSTER_NAME_MISMATCH = (
-        "{node} belongs to the cluster {cluster}, but this node to {peer_cluster}",
+        "{node} belongs to the cluster {cluster}, but this node belongs to {peer_cluster}",
         f"all nodes of a cluster need the same --cluster; {COPY_ADVICE}",
     )
     """Two nodes have different cluster names (`--cluster`)."""
     CLUSTER_ID_MISMATCH = (
-        "{node} belongs to cluster {cluster_id}, this node to {peer_cluster_id}",
+        "{node} belongs to cluster {cluster_id}, but this node belongs to {peer_cluster_id}",
         "delete nothing: back up both clusters, and restore the correct backup on all nodes",
     )
     """Two nodes have data from clusters that were bootstrapped separately."""
@@ -99,7 +99,7 @@ class Code(Enum):
     )
     """A node with a member's name connects, but belongs to a different cluster."""
     BACKUP_MISMATCH = (
-        "{node} was restored from another backup ({backup}) than this node ({peer_backup})",
+        "{node} was restored from backup {backup}, but this node from backup {peer_backup}",
         "restore all nodes from the same backup",
     )
     """Two nodes of a cluster that is being restored were started from different backups."""
@@ -127,7 +127,7 @@ class Code(Enum):
     # -- Bootstrapping and joining
     DIRECTORY_EMPTY = "{node} is waiting, because its data directory is empty{detail}", _BOOTSTRAP
     """A node with `--rejoin` has an empty data directory, and has found no member with data."""
-    MEMBERS_AWAIT_DATA = "{members} has rejoin = true, and waits for data", _BOOTSTRAP
+    MEMBERS_AWAIT_DATA = "rejoin = true on {members} prevents an automatic bootstrap", _BOOTSTRAP
     """A new cluster does not bootstrap automatically, because some members have `rejoin = true`."""
     MEMBER_ABSENT = (
         "{peer} is not reachable",
@@ -165,18 +165,18 @@ class Code(Enum):
     JOINING = "{node} is {detail}, and does not vote yet; leader: {leader}; not connected: {absent}"
     """A node with a new disk waits for the leader to register that disk, and cannot vote yet."""
     DATA_IN_MINORITY = (
-        "only {members} has data, which is not a majority",
+        "the members that have data ({members}) are not a majority",
         f"mount the volumes of the other members, or {_RESTORE}",
     )
     """All members are connected, but too few of them have data to elect a leader."""
     CANNOT_VOTE = (
-        "{absent} cannot vote until {members} have a leader: it was unreachable during the "
-        "bootstrap, or while a copy of a member's directory was in use",
+        "{absent} cannot vote until {members} have a leader to register its disk; it was "
+        "unreachable during the bootstrap, or while a copy of a member's directory was in use",
         f"if too many of {{members}} are lost permanently, {_RESTORE}",
     )
     """The cluster has no leader, and a voter cannot vote because its disk is not registered."""
     CLUSTER_NAME_PENDING = (
-        "the cluster name {cluster} is not in effect yet: {members} has no --cluster"
+        "the cluster name {cluster} is not in effect yet: --cluster is not set on {members}"
     )
     """The cluster name has not taken effect, because some members lack the `--cluster` setting."""
 
@@ -202,7 +202,7 @@ class Code(Enum):
     ONE_WAY_CONNECTION = (
         "{node} gets no connection from some members: its address {detail} {peers} is wrong, or "
         "the network drops their packets",
-        "see their logs, `kvraft member list`, and --peer-advertise of {node}",
+        "check the logs of those members, `kvraft member list`, and --peer-advertise of {node}",
     )
     """A node can connect to a peer, but that peer does not connect back."""
     PEER_PORT_LOOPBACK = (
@@ -230,7 +230,7 @@ class Code(Enum):
     """The leader throttles writes so that a lagging follower can catch up."""
 
     # -- Disk, memory and limits
-    FILE_DAMAGED = "{node} is replacing a damaged file: {detail}", "do not restart it now"
+    FILE_DAMAGED = "{node} is replacing a damaged file: {detail}", "do not restart the node now"
     """A running node has found a damaged file, and is rewriting it from memory."""
     DATA_SET_ASIDE = (
         "damaged data was set aside in {path}",

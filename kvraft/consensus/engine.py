@@ -121,7 +121,7 @@ class RaftEngine:
         index, term = (current.index, current.term) if current is not None else (FIRST_INDEX, 0)
         committed = self._membership.committed_history.recorded
         if not shared.syncobj.load(index, term, committed):
-            shared.fatal(f"SyncObj did not adopt snapshot {index}")
+            shared.fatal(f"PySyncObj failed to load the snapshot at log index {index}")
         if current is not None:
             loading = shared.application.begin_load(current)
             while not loading.step():
@@ -613,7 +613,7 @@ class RaftEngine:
         if stalled and not self._shared.disk_stalled:
             self._shared.counters["disk_stalls"] += 1
             self._shared.runtime.event(
-                f"the disk has hung for {limit:.1f} s: this node will not lead"
+                f"a log write has hung for {limit:.1f} s: this node cannot be leader meanwhile"
             )
         self._shared.disk_stalled = stalled
 
@@ -628,7 +628,7 @@ class RaftEngine:
         elif kind not in ("response_vote", "next_node_idx", "apply_command"):
             # The three types above are dropped, because kvraft itself responds to vote requests and
             # appends, and fails the pending commands when this node loses leadership.
-            self._shared.fatal(f"SyncObj sent a message of the unknown type {kind}")
+            self._shared.fatal(f"PySyncObj sent a message of the unknown type {kind}")
         return True
 
     def _apply(self, payload: bytes) -> None:
@@ -692,6 +692,6 @@ def _align(journal: Journal, disk: NodeDisk, flow: Flow, switches: Switches) -> 
         journal.trim(current.index, flow.log_tail_bytes)
     elif journal.first_index != FIRST_INDEX:
         raise JournalError(
-            f"the log begins at entry {journal.first_index} and there is no snapshot",
-            "restore the directory, or start with --rejoin",
+            f"the log begins at entry {journal.first_index}, but the snapshot before it is missing",
+            "restore the complete data directory, or start the node with --rejoin",
         )

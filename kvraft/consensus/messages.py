@@ -294,7 +294,7 @@ def decode(data: bytes) -> Message:
     cls, body = fixed
     if len(data) != _HEAD.size + body.size:
         raise ProtocolError(
-            f"{cls.__name__} of {len(data)} bytes, must be {_HEAD.size + body.size}"
+            f"{cls.__name__} message has {len(data)} bytes, but must be {_HEAD.size + body.size}"
         )
     return cls(term, *body.unpack_from(data, _HEAD.size))
 
@@ -333,34 +333,36 @@ def _decode_append(data: bytes, term: int) -> Append:
     try:
         sequence, previous, previous_term, commit, count = _APPEND.unpack_from(data, _HEAD.size)
         if count > (len(data) - at) // _ENTRY.size:
-            raise ProtocolError(f"append of {len(data)} bytes claims {count} entries")
+            raise ProtocolError(f"append message of {len(data)} bytes cannot hold {count} entries")
         view, entries = memoryview(data), []
         newest = previous_term
         for index in range(previous + 1, previous + 1 + count):
             entry_term, kind, size = _ENTRY.unpack_from(data, at)
             at += _ENTRY.size
             if at + size > len(data) or kind > _NO_OP or (kind == _NO_OP and size):
-                raise ProtocolError(f"append with a malformed entry at byte {at}")
+                raise ProtocolError(f"append message has a malformed entry at byte {at}")
             if not newest <= entry_term <= term:
-                raise ProtocolError(f"append of term {term} with an entry of term {entry_term}")
+                raise ProtocolError(
+                    f"entry term {entry_term} is out of order in append term {term}"
+                )
             newest = entry_term
             command = journal.NO_OP if kind else journal.wrap(view[at : at + size])
             entries.append(Entry(command, index, entry_term))
             at += size
     except struct_error:
-        raise ProtocolError(f"append of {len(data)} bytes is cut short") from None
+        raise ProtocolError(f"append message of {len(data)} bytes is truncated") from None
     if at != len(data):
-        raise ProtocolError(f"append with {len(data) - at} bytes after its entries")
+        raise ProtocolError(f"append message has {len(data) - at} extra bytes after its entries")
     return Append(term, sequence, previous, previous_term, commit, tuple(entries))
 
 
 def _decode_chunk(data: bytes, term: int) -> SnapshotChunk:
     at = _HEAD.size + _CHUNK.size
     if len(data) < at:
-        raise ProtocolError(f"snapshot chunk of {len(data)} bytes is cut short")
+        raise ProtocolError(f"snapshot chunk of {len(data)} bytes is truncated")
     index, snapshot_term, offset, total, commit = _CHUNK.unpack_from(data, _HEAD.size)
     if snapshot_term > term or offset + len(data) - at > total:
-        raise ProtocolError(f"snapshot chunk at {offset} runs past its end {total}")
+        raise ProtocolError(f"chunk at byte {offset} exceeds the snapshot of {total} bytes")
     return SnapshotChunk(term, index, snapshot_term, offset, total, commit, data[at:])
 
 

@@ -92,7 +92,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
     with new.client() as kv:
         warnings = {each.code: each.fields for each in kv.status()[0].warnings}
     assert warnings["NOT_ADDED"] == {"node": "n4", "address": new.peer}
-    with new.client() as kv, pytest.raises(KvraftError, match="joins a cluster that is already"):
+    with new.client() as kv, pytest.raises(KvraftError, match="joining a cluster that is already"):
         kv.begin_cluster()
 
     with machines["n2"].client() as kv:

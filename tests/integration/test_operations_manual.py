@@ -425,7 +425,7 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     until(lambda: site.addresses["10.0.0.4:4380"] in site.done(LIST), LIMIT_S)
     site.stop("3")
     site.done("kvraft put without n3")
-    until(lambda: "the settings differ from the log, in which n1 is at" in site.log("2"), LIMIT_S)
+    until(lambda: "the cluster's member list, in which n1 is at" in site.log("2"), LIMIT_S)
 
 
 def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):

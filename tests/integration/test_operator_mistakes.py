@@ -219,7 +219,7 @@ def test_changed_names_in_peers_change_nothing_and_the_node_says_so(machines, na
             machines.add(name, name)
     machines["n1"].stop()
     machines["n1"].start(machines.of(names))
-    machines["n1"].says("WARNING", "the settings differ from the log, in which n4 is not a member")
+    machines["n1"].says("WARNING", "from the cluster's member list, in which n4 is not a member")
     machines["n4"].start(machines.of(names))
     machines["n4"].says(
         "refuses us", "n4 is not a member of this cluster, whose members are n1, n2, n3"

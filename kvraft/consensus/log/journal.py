@@ -180,7 +180,7 @@ class Replay:
             self.sequences = [0]
         if self.entries and entry.log_index != self.entries[-1].log_index + 1:
             raise RecordError(
-                f"log record {sequence} adds entry {entry.log_index} "
+                f"the log is out of sequence: record {sequence} adds entry {entry.log_index} "
                 f"after entry {self.entries[-1].log_index}"
             )
         self.entries.append(entry)
@@ -210,7 +210,7 @@ def _members(data: bytes) -> Members:
         disks[data[at : at + size].decode()] = disk_id
         at += size
     if at != len(data):
-        raise RecordError(f"the member table record has {len(data) - at} trailing bytes")
+        raise RecordError(f"the log record of disk IDs has {len(data) - at} trailing bytes")
     return Members(cluster_id, index, disks)
 
 
@@ -357,7 +357,7 @@ class Journal:
         entry = Entry(command, index, term)
         if index != self.entries[-1].log_index + 1:
             raise JournalError(
-                f"cannot append entry {index} after entry {self.entries[-1].log_index}"
+                f"entry {index} cannot follow entry {self.entries[-1].log_index} in the log"
             )
         self._sequences.append(self._append(ADD, pack_add(entry)))
         self.entries.append(entry)
@@ -366,7 +366,7 @@ class Journal:
     def clear(self) -> None:
         """Refuse to clear the log, unless PySyncObj is loading a snapshot that replaces it."""
         if not self._adopting:
-            raise JournalError("SyncObj tried to clear the log")
+            raise JournalError("PySyncObj unexpectedly tried to clear the log")
 
     def deleteEntriesFrom(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
         """Truncate the log from list position `at`, where it conflicts with the leader's log."""
@@ -380,7 +380,7 @@ class Journal:
 
     def deleteEntriesTo(self, at: int) -> None:  # noqa: N802 (SyncObj's name)
         """Raise JournalError, because SyncObj's own log compaction is disabled."""
-        raise JournalError(f"SyncObj tried to compact the log at position {at}")
+        raise JournalError(f"PySyncObj unexpectedly tried to compact the log at position {at}")
 
     def __getitem__(self, key: int | slice) -> Entry | list[Entry]:
         """Return an entry, or a size-limited prefix of a slice.
@@ -507,7 +507,7 @@ class Journal:
             raise JournalError(
                 f"the log begins at entry {self.first_index}, but the snapshot ends at {index}: "
                 "the entries between are missing",
-                "restore the directory, or start with --rejoin",
+                "restore the complete data directory, or start the node with --rejoin",
             )
         if term > self.vote.term:
             # A crash kept the snapshot but lost the log record of its term. Restoring the term

@@ -105,7 +105,7 @@ class NoPoller:
     def subscribe(self, descr: object, callback: object, mask: object) -> NoReturn:
         """Raise an error: SyncObj has no sockets here, and its notification pipe is disabled."""
         raise UntestedLibraryError(
-            f"SyncObj unexpectedly polls the descriptor {descr}: {callback}, {mask}"
+            f"PySyncObj unexpectedly polls file descriptor {descr} for {callback}, mask {mask}"
         )
 
     def unsubscribe(self, descr: object) -> None:
@@ -122,8 +122,8 @@ def check_version(source: Path | None = None, version: str = VERSION) -> None:
     digest = hashlib.sha256(path.read_bytes()).hexdigest()
     if version != TESTED_VERSION or digest != TESTED_SHA256:
         raise UntestedLibraryError(
-            f"pysyncobj {version} (sha256 of syncobj.py {digest[:12]}) is installed; kvraft is "
-            f"tested with {TESTED_VERSION} ({TESTED_SHA256[:12]}) only: "
+            f"pysyncobj {version} (sha256 of syncobj.py {digest[:12]}) is installed, but kvraft is "
+            f"tested with {TESTED_VERSION} ({TESTED_SHA256[:12]}) only; run "
             f"pip install --force-reinstall pysyncobj=={TESTED_VERSION}"
         )
 
@@ -191,13 +191,13 @@ class SyncObjNode:
         finally:
             library.createJournal, library.createPoller = original
         if asked != [None, "auto"]:
-            raise UntestedLibraryError(f"SyncObj did not use kvraft's journal and poller: {asked}")
+            raise UntestedLibraryError(f"PySyncObj did not use kvraft's log and poller: {asked}")
         if machine.raftCommitIndex != self._journal.commit:
-            raise UntestedLibraryError("SyncObj did not start with the journal's commit index")
+            raise UntestedLibraryError("PySyncObj did not start with the log's commit index")
         if machine.raftCurrentTerm != self._journal.vote.term:
-            raise UntestedLibraryError("SyncObj did not start in the journal's term")
+            raise UntestedLibraryError("PySyncObj did not start in the term stored in the log")
         if machine._methodToID.get("entry_v0") != 0:  # noqa: SLF001 (its decorators use it too)
-            raise UntestedLibraryError("SyncObj assigned an unexpected replicated method ID")
+            raise UntestedLibraryError("PySyncObj gave its replicated method an unexpected ID")
         return machine
 
     # -- state

@@ -161,7 +161,7 @@ class Handshake:
         if hello is None:
             return True
         if not history.can_compare(hello):
-            why = "a new HELLO is needed to compare histories before accepting its snapshot"
+            why = "a new handshake is needed to compare logs before accepting the peer's snapshot"
             self._shared.runtime.reset(peer, why)
             return False
         self._replacing.add(hello.boot_id)

@@ -205,7 +205,7 @@ class Membership:
         """Repeat the handshake with a peer that was still rejoining at its last handshake."""
         hello = self._links[peer].hello
         if hello is not None and hello.rejoining and self._links[peer].outbound:
-            self._shared.runtime.reset(peer, "its HELLO predates its rejoin")
+            self._shared.runtime.reset(peer, "it was still rejoining at its last handshake")
 
     def suspect(self, disk_id: int) -> None:
         """Exclude this disk from quorums until its log is verified to be complete."""
@@ -301,11 +301,11 @@ class Membership:
     def bootstrap(self, without: Collection[str]) -> str | None:
         identity, strangers = self.local.identity, sorted(set(without) - set(self._shared.peers))
         if strangers:
-            return f"{', '.join(strangers)}: not among the other members"
+            return f"--without must name other members of this cluster, got {', '.join(strangers)}"
         if identity.cluster_id or not (self.facts.is_uninitialized or identity.rejoining):
             return f"{self._shared.name} belongs to a cluster that is already bootstrapped"
         if not self._shared.configuration.voters or self.configurations.is_recorded:
-            return f"{self._shared.name} joins a cluster that is already bootstrapped"
+            return f"{self._shared.name} is joining a cluster that is already bootstrapped"
         initial = self.bootstrap_check.members(self.hello(), without)
         if initial is None:
             obstacles = self.bootstrap_check.obstacles(self.hello(), without)

@@ -216,6 +216,8 @@ class PeerSet:
     def _warn_of_differences(self) -> None:
         found = self._book.differences()
         if found and found != self._told:
-            text = f"the settings differ from the log, in which {'; '.join(found)}"
+            text = (
+                f"the settings differ from the cluster's member list, in which {'; '.join(found)}"
+            )
             self._shared.runtime.event(text, warning=True)
         self._told = found

@@ -254,7 +254,7 @@ class Elections:
         """Start an election if one is due; return True if the leader is now considered lost."""
         if self._suspected_until is not None and now >= self._suspected_until:
             if self.leader is None or not self._links[self.leader].outbound:
-                return self.leader_unreachable("does not answer a new connection")
+                return self.leader_unreachable("did not accept a new connection in time")
             self._suspected_until = None  # still connected: wait for the election timeout
         if now < self._deadline:
             if self._shared.syncobj.is_candidate:

@@ -43,7 +43,7 @@ class Proposals:
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         limit = self._shared.flow.append_bytes - OVERHEAD
         if len(payload) > limit:
-            raise ValueError(f"entry of {len(payload)} bytes; at most {limit} (append_bytes)")
+            raise ValueError(f"entry of {len(payload)} bytes exceeds {limit} (append_bytes)")
         if self.holding:
             self._held.append((payload, done))
             return
@@ -63,7 +63,7 @@ class Proposals:
         command, done = self._queued.popleft() if self._queued else (b"", None)
         if done is None or command is not entry.command:
             self._shared.fatal(
-                f"SyncObj appended entry {entry.log_index}, which matches no pending proposal"
+                f"PySyncObj appended entry {entry.log_index}, which matches no pending proposal"
             )
         self._appended[entry.log_index] = done
 
@@ -163,7 +163,7 @@ class AppendReceiver:
         commit = max(self._commit, min(message.commit, end))  # the log will match up to `end`
         self._shared.syncobj.append(peer, message.term, (previous, term), entries[skip:], commit)
         if journal.last_index != end:
-            self._shared.fatal("SyncObj refused a normalised append")
+            self._shared.fatal("PySyncObj rejected entries that kvraft had already validated")
 
     def _conflict(self, peer: str, message: Append, previous: int, ours: int) -> None:
         """Reject an append whose previous entry conflicts with our log.

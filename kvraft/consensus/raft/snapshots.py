@@ -311,11 +311,11 @@ class SnapshotReceiver:
     def _adopt(self, incoming: _Incoming, loading: Loading) -> None:
         shared, index = self._shared, incoming.index
         if shared.syncobj.is_leader:
-            shared.fatal(f"this leader lacks snapshot {index}, which another leader sent")
+            shared.fatal(f"this node became leader while still installing snapshot {index}")
         # The log lacks the snapshot's last entry, so it has no later committed entries to keep.
         shared.journal.reset(index, incoming.snapshot_term)
         if not shared.syncobj.load(index, incoming.snapshot_term):
-            shared.fatal(f"SyncObj did not adopt snapshot {index}")
+            shared.fatal(f"PySyncObj failed to load the snapshot at log index {index}")
         shared.application.adopt(loading, index)
         shared.counters["snapshots_installed"] += 1
         shared.runtime.event(f"installed snapshot {index} from {incoming.peer}")

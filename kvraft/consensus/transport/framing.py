@@ -98,20 +98,20 @@ class HelloReader:
         """
         self._held += data
         if self._held[:1] in TLS_RECORDS:
-            raise ProtocolError(f"it uses TLS, and this node does not; {SAME_ON_ALL}")
+            raise ProtocolError(f"the peer uses TLS, and this node does not; {SAME_ON_ALL}")
         if not _MAGIC.startswith(self._held[: len(_MAGIC)]):
-            raise ProtocolError("not a kvraft peer (wrong magic)")
+            raise ProtocolError("the sender is not a kvraft peer (wrong magic bytes)")
         if len(self._held) < _PRELUDE.size:
             return None
         _, version, kind, length, checksum = _PRELUDE.unpack_from(self._held)
         if kind not in self._kinds:
-            raise ProtocolError(f"handshake message of kind {kind}; expected one of {self._kinds}")
+            raise ProtocolError(f"the handshake has message kind {kind}; expected {self._kinds}")
         if length > MAX_BODY_BYTES:
             raise ProtocolError(f"the handshake has {length} bytes; the limit is {MAX_BODY_BYTES}")
         if version != HELLO_VERSION and kind != _REFUSED:
             raise UnknownHelloVersionError(
-                f"HELLO version {version} is not supported, only {HELLO_VERSION}: run adjacent "
-                "releases of kvraft on all nodes"
+                f"handshake version {version} is not supported (expected {HELLO_VERSION}): the "
+                "nodes must not be more than one release of kvraft apart"
             )
         body = self._held[_PRELUDE.size :]
         if len(body) < length:
@@ -146,7 +146,7 @@ def _hello_body(hello: Hello) -> bytes:
             len(endpoint),
         )
     except struct.error as error:
-        raise ValueError(f"{hello} does not fit a handshake: {error}") from None
+        raise ValueError(f"a field of the handshake {hello} is out of range: {error}") from None
     begin = fixed + name + endpoint
     limit = MAX_BODY_BYTES if hello.is_configured else OLD_BODY_BYTES
     body = begin + _added(hello, room=limit - len(begin))
@@ -185,21 +185,21 @@ def _tagged(hello: Hello) -> bytes:
 def _bounded(what: str, text: str, limit: int) -> bytes:
     data = text.encode()
     if len(data) > limit:
-        raise ValueError(f"{what} {text!r} has {len(data)} bytes; at most {limit}")
+        raise ValueError(f"{what} {text!r} has {len(data)} bytes; the limit is {limit}")
     return data
 
 
 def _hello(body: bytes) -> Hello:
     if len(body) < _FIXED.size:
-        raise ProtocolError(f"the HELLO has {len(body)} bytes; the minimum is {_FIXED.size}")
+        raise ProtocolError(f"the handshake has {len(body)} bytes; the minimum is {_FIXED.size}")
     *ids, rejoining, members_index, name_size, endpoint_size = _FIXED.unpack_from(body)
     cluster_id, origin, disk_id, boot_id, low, high, command = ids
     endpoint_at = _FIXED.size + name_size
     if len(body) < endpoint_at + endpoint_size:
-        raise ProtocolError("the HELLO is shorter than its length fields say")
+        raise ProtocolError("the handshake is shorter than its length fields say")
     name = _text(body[_FIXED.size : endpoint_at])
     if not name or name_size > MAX_NAME_BYTES:
-        raise ProtocolError(f"a node name of {name_size} bytes; must be 1 to {MAX_NAME_BYTES}")
+        raise ProtocolError(f"a node name must have 1 to {MAX_NAME_BYTES} bytes, got {name_size}")
     endpoint = _text(body[endpoint_at : endpoint_at + endpoint_size])
     first = Hello(
         cluster_id,
@@ -218,7 +218,7 @@ def _hello(body: bytes) -> Hello:
     hello = _with_added(first, added) if added else first
     texts = (name, endpoint, hello.cluster_name, hello.address, hello.meant_for, *hello.members)
     if not "".join(texts).isprintable():  # these strings appear in log output
-        raise ProtocolError("the HELLO contains unprintable text")
+        raise ProtocolError("the handshake contains unprintable text")
     return hello
 
 
@@ -232,12 +232,12 @@ def _with_added(hello: Hello, data: bytes) -> Hello:
             disk_id, size = _MEMBER.unpack_from(data, at)
             at += _MEMBER.size + size
             if at > len(data):
-                raise ProtocolError("the HELLO is shorter than its length fields say")
+                raise ProtocolError("the handshake is shorter than its length fields say")
             members[_text(data[at - size : at])] = disk_id
         found = [_START.unpack_from(data, at + number * _START.size) for number in range(starts)]
         fields = _read_tagged(data, at + starts * _START.size)
     except struct.error:
-        raise ProtocolError("the HELLO is shorter than its length fields say") from None
+        raise ProtocolError("the handshake is shorter than its length fields say") from None
     flags = int.from_bytes(fields.get(_FLAGS_OF_NODE, b""))
     return replace(
         hello,
@@ -261,7 +261,7 @@ def _read_tagged(data: bytes, at: int) -> dict[int, bytes]:
         tag, size = _TAG.unpack_from(data, at)
         at += _TAG.size + size
         if at > len(data):
-            raise ProtocolError("the HELLO is shorter than its length fields say")
+            raise ProtocolError("the handshake is shorter than its length fields say")
         fields[tag] = data[at - size : at]
     return fields
 
@@ -294,7 +294,7 @@ _MAX_PIECE_BYTES = (1 << 24) - 1  # the largest length that a piece's header can
 def _checked(flow: Flow) -> Flow:
     limit = min(_MAX_PIECE_BYTES, flow.message_bytes)
     if not 0 < flow.piece_bytes <= limit:
-        raise ValueError(f"piece_bytes is {flow.piece_bytes}; must be 1 to {limit}")
+        raise ValueError(f"piece_bytes is {flow.piece_bytes}, but must be 1 to {limit}")
     return flow
 
 
@@ -330,7 +330,7 @@ class LinkSender:
         size = len(message)
         if not 0 < size <= self._flow.message_bytes:
             raise ValueError(
-                f"a message of {size} bytes; message_bytes allows 1 to {self._flow.message_bytes}"
+                f"a message must have 1 to {self._flow.message_bytes} bytes, got {size}"
             )
         lane = self._bulk if bulk else self._control
         cost = size + HEADER_BYTES
@@ -445,9 +445,11 @@ class LinkReceiver:
             counter, word, checksum = unpack_from(data, offset)
             length = word >> 8
             if counter != self.pieces:
-                raise ProtocolError(f"received piece {counter}, expected piece {self.pieces}")
+                raise ProtocolError(
+                    f"received message piece {counter}, expected piece {self.pieces}"
+                )
             if not 0 < length <= piece_bytes:
-                raise ProtocolError(f"a piece of {length} bytes; must be 1 to {piece_bytes}")
+                raise ProtocolError(f"message piece size must be 1 to {piece_bytes}, got {length}")
             start = offset + HEADER_BYTES
             stop = start + length
             if stop > end:
@@ -455,7 +457,7 @@ class LinkReceiver:
                 return offset
             payload = data[start:stop]
             if crc32(payload, word) != checksum:
-                raise ProtocolError(f"piece {counter} has a wrong checksum")
+                raise ProtocolError(f"message piece {counter} has a wrong checksum")
             self.pieces += 1
             offset = stop
             # fast path: a one-piece control message
@@ -473,7 +475,7 @@ class LinkReceiver:
         size = self._sizes[lane] + len(payload)
         limit = self._flow.message_bytes
         if size > limit:
-            raise ProtocolError(f"a message is longer than {limit} bytes")
+            raise ProtocolError(f"a received message is longer than {limit} bytes")
         parts = self._parts[lane]
         parts.append(payload)
         self._sizes[lane] = size
@@ -589,7 +591,7 @@ class Plane:
     def malformed(self, peer: str, error: Exception) -> None:
         """Count and log a protocol violation by a peer."""
         self.counters["malformed_frames"] += 1
-        self.events.say("malformed", f"closed a connection of {peer}: {error}")
+        self.events.say("malformed", f"closed a connection with {peer}: {error}")
 
 
 # -- Addresses and socket options of the peer plane
@@ -657,12 +659,12 @@ _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 def cause(error: OSError) -> str:
     """Describe a connection error, omitting the address that asyncio includes in its messages."""
     if isinstance(error, ssl.SSLError) and error.reason in _NOT_TLS:
-        return f"it does not use TLS, and this node does; {SAME_ON_ALL}"
+        return f"the peer does not use TLS, and this node does; {SAME_ON_ALL}"
     # asyncio raises this bare error when the peer closes during a TLS handshake.
     if type(error) is ConnectionResetError and not error.args:
-        return f"it ended the TLS handshake, and may not use TLS; {SAME_ON_ALL}"
+        return f"the peer closed the TLS handshake, and may not use TLS; {SAME_ON_ALL}"
     if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _NOT_YET_VALID:
-        return "its certificate is not valid yet: compare the clocks of both machines"
+        return "the peer's certificate is not valid yet: compare the clocks of both machines"
     if isinstance(error, ssl.SSLError) or not error.errno:
         return str(error) or type(error).__name__  # a failed handshake may have no text
     return os.strerror(error.errno) if error.errno > 0 else str(error.strerror)

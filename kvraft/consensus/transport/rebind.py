@@ -43,9 +43,7 @@ class ListenerRebinder:
                 try:
                     await self._move()
                 except OSError as error:
-                    text = (
-                        f"cannot look up {self._at.host}, where this node listens: {cause(error)}"
-                    )
+                    text = f"cannot resolve this node's host name {self._at.host}: {cause(error)}"
                     self._events.say("own name", text)
 
     async def _move(self) -> None:

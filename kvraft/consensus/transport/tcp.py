@@ -236,7 +236,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost.set_result(None)
-        self._fail(DialFailure(str(exc) if exc else "closed by the other side"))
+        self._fail(DialFailure(str(exc) if exc else "the peer closed the connection"))
         self.drop()
 
     def pause_writing(self) -> None:
@@ -264,7 +264,7 @@ class OutboundConnection(asyncio.Protocol):
         if not self._sender.push(message, bulk=bulk):
             if not bulk:
                 self._plane.counters["control_overflows"] += 1
-                self.abort("the control buffer is full: the peer is not reading")
+                self.abort("the send queue is full, because the peer is not reading")
             return False
         self._plane.counters["messages_sent"] += 1
         if not (self._is_in_outbox or self._paused):
@@ -505,7 +505,7 @@ class Acceptor:
         except OSError as error:
             self._plane.counters["handshakes_failed"] += 1
             self._plane.events.say(
-                "handshake", f"an inbound connection failed before its HELLO: {cause(error)}"
+                "handshake", f"an inbound connection failed during its handshake: {cause(error)}"
             )
 
     def _accepted(self, connection: InboundConnection) -> None:
@@ -602,11 +602,11 @@ class Dialer:
         """Connect and run the handshake; return None on success, or else the failure."""
         self._plane.counters["dials"] += 1
         limit_ms = self._plane.timing.handshake_ms
-        awaited = "address"
+        awaited = "DNS response"
         try:
             async with asyncio.timeout(limit_ms / 1_000):
                 addresses = await self._lookup.addresses()
-                awaited = "HELLO-ACK"
+                awaited = "handshake response"
                 await self._connect(connection, addresses)
                 return await asyncio.shield(connection.handshake)
         except TimeoutError:
@@ -776,7 +776,7 @@ class PeerTransport:
         """Close both connections with a peer now; the callbacks follow asynchronously."""
         if self._plane is None or peer not in self._dialers:
             return
-        text = f"closing the connections of {peer}: {reason}"
+        text = f"closing the connections with {peer}: {reason}"
         self._plane.events.say(f"reset {peer}", text, warning=warning)
         outbound = self._dialers[peer].connection
         if outbound is not None:

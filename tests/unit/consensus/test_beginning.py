@@ -48,7 +48,7 @@ def test_a_restored_cluster_gets_its_own_advice_for_a_missing_member(cluster):
 def test_a_missing_member_can_be_given_up_once(cluster):
     cluster.restart("A", "B")
     cluster.run(1.0)
-    assert begin(cluster, "A", "X") == "X: not among the other members"
+    assert begin(cluster, "A", "X") == "--without must name other members of this cluster, got X"
     assert "C is not reachable" in begin(cluster, "A")
     assert begin(cluster, "A", "C") is None
     cluster.until(lambda: ledger(cluster, "A").state.cluster_id)  # B has heard that it may vote too
@@ -113,7 +113,7 @@ def test_two_lost_disks_of_three_are_not_for_rejoin(cluster):
     cluster.restart(*cluster.names)
     cluster.run(6.0)
     assert cluster.leader() is None
-    assert "only A has data, which is not a majority" in problems(cluster, "B")
+    assert "the members that have data (A) are not a majority" in problems(cluster, "B")
 
 
 def test_a_member_with_an_old_address_of_another_is_named_before_it_matters(cluster):

@@ -80,7 +80,7 @@ def test_a_name_twice_is_refused():
 
 def test_an_entry_larger_than_an_append_is_refused(world):
     world.write("A", "x" * Flow().append_bytes)
-    assert "at most" in stopped(world, "A")
+    assert "bytes exceeds" in stopped(world, "A")
 
 
 # -- bytes from peers cost their connection

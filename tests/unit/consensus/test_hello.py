@@ -102,7 +102,7 @@ def test_an_unknown_version_is_recognised_and_a_refusal_of_any_version_is_read(m
     monkeypatch.setattr(codec, "HELLO_VERSION", 9)
     hello, refused = encode_hello(HELLO), encode_refused(as_text("too old"), with_code=False)
     monkeypatch.undo()
-    with pytest.raises(UnknownHelloVersionError, match=r"version 9 is not supported, only 1"):
+    with pytest.raises(UnknownHelloVersionError, match=r"version 9 is not supported \(expected 1"):
         HelloReader(answer=False).feed(hello)
     assert HelloReader(answer=True).feed(refused) == as_text("too old")
 
@@ -128,17 +128,17 @@ def body(name=b"n1", name_size=None, endpoint_size=0):
         (b"GET / HTTP/1.1\r\n", "wrong magic"),
         (b"X", "wrong magic"),
         (b"KVRX", "wrong magic"),
-        (b"\x16\x03\x01", "it uses TLS, and this node does not"),
+        (b"\x16\x03\x01", "the peer uses TLS, and this node does not"),
         (encode_ack(HELLO), "kind 2"),
         (encode_refused(as_text("no"), with_code=True), "kind 3"),
         (encode_hello(HELLO) + b"x", "bytes after"),
         (encode_hello(HELLO)[:-1] + b"\x00", "wrong checksum"),
         (codec._framed(1, bytes(2_049)), "handshake has 2049 bytes; the limit is 2048"),
-        (codec._framed(1, b""), "HELLO has 0 bytes; the minimum is 50"),
+        (codec._framed(1, b""), "handshake has 0 bytes; the minimum is 50"),
         (codec._framed(1, body(name_size=3)), "shorter than its length fields say"),
         (codec._framed(1, body(endpoint_size=1)), "shorter than its length fields say"),
-        (codec._framed(1, body(name=b"")), "node name of 0 bytes"),
-        (codec._framed(1, body(name=b"x" * 65)), "node name of 65 bytes; must be 1 to 64"),
+        (codec._framed(1, body(name=b"")), "node name must have 1 to 64 bytes, got 0"),
+        (codec._framed(1, body(name=b"x" * 65)), "node name must have 1 to 64 bytes, got 65"),
         (codec._framed(1, body(name=b"\xff\xfe")), "not UTF-8"),
         (codec._framed(1, body(name=b"n\x1b1")), "unprintable"),
     ],
@@ -171,11 +171,11 @@ def test_random_bytes_are_refused_at_once():
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        ({"name": "x" * 65}, "node name .* has 65 bytes; at most 64"),
-        ({"endpoint": "x" * 401}, "endpoint .* has 401 bytes; at most 400"),
-        ({"cluster_name": "x" * 65}, "cluster name .* has 65 bytes; at most 64"),
-        ({"boot_id": 2**64}, "does not fit"),
-        ({"protocol_max": -1}, "does not fit"),
+        ({"name": "x" * 65}, "node name .* has 65 bytes; the limit is 64"),
+        ({"endpoint": "x" * 401}, "endpoint .* has 401 bytes; the limit is 400"),
+        ({"cluster_name": "x" * 65}, "cluster name .* has 65 bytes; the limit is 64"),
+        ({"boot_id": 2**64}, "is out of range"),
+        ({"protocol_max": -1}, "is out of range"),
     ],
 )
 def test_encoding_refuses_what_does_not_fit(change, why):

@@ -112,7 +112,7 @@ def test_durable_index_follows_the_disk_through_cuts():
 
 
 def test_a_gap_is_refused():
-    with pytest.raises(JournalError, match="entry 9 after entry 3"):
+    with pytest.raises(JournalError, match="entry 9 cannot follow entry 3"):
         filled(2).add(command("x"), 9, 1)
 
 

@@ -134,7 +134,7 @@ def test_room_is_accounted_for_to_the_last_byte():
 
 @pytest.mark.parametrize("size", [0, 101])
 def test_the_sender_refuses_messages_that_the_receiver_would_refuse(size):
-    with pytest.raises(ValueError, match=f"message of {size} bytes.*1 to 100"):
+    with pytest.raises(ValueError, match=f"must have 1 to 100 bytes, got {size}"):
         LinkSender(SMALL).push(b"x" * size, bulk=True)
 
 
@@ -150,14 +150,14 @@ def test_impossible_piece_size_is_refused(piece_bytes):
         (piece(1, b"x"), "piece 1, expected piece 0"),
         (piece(0, b"x") + piece(0, b"x"), "piece 0, expected piece 1"),
         (piece(0, b"x") + piece(2, b"x"), "piece 2, expected piece 1"),
-        (piece(0, b""), "piece of 0 bytes"),
-        (piece(0, b"x" * 17)[:HEADER_BYTES], "piece of 17 bytes"),
+        (piece(0, b""), "piece size must be 1 to 16, got 0"),
+        (piece(0, b"x" * 17)[:HEADER_BYTES], "piece size must be 1 to 16, got 17"),
         (piece(0, b"x", flags=4 | LAST), "unknown piece flags 0x6"),
         (piece(0, b"x", flags=0x80 | LAST), "unknown piece flags"),
         (piece(0, b"x")[:-1] + b"y", "wrong checksum"),
         (b"".join(piece(i, b"x" * 16, flags=0) for i in range(7)), "longer than 100 bytes"),
         (b"".join(piece(i, b"x" * 16, flags=BULK) for i in range(7)), "longer than 100 bytes"),
-        (bytes(HEADER_BYTES), "piece of 0 bytes"),
+        (bytes(HEADER_BYTES), "piece size must be 1 to 16, got 0"),
     ],
 )
 def test_a_protocol_violation_is_named_and_ends_the_link(stream, why):

@@ -70,7 +70,7 @@ def black_hole(port):
 async def test_a_slow_answer_of_the_name_server_is_still_used(monkeypatch):
     async with by_name(monkeypatch, delay_s=0.5) as (a, _, names):
         await a.saw.until(lambda: a.saw.count("out up", "b"))
-        assert "no address within 200 ms" in a.saw.lines[0]
+        assert "no DNS response within 200 ms" in a.saw.lines[0]
         assert names.open_most == 1
 
 
@@ -152,7 +152,7 @@ async def test_a_name_that_leads_to_another_machine_is_told_and_not_followed(mon
     a, b, names = listening_by_name(monkeypatch)
     async with running(b):
         names.hosts = []
-        await b.saw.until(lambda: any("cannot look up b.example" in each for each in b.saw.lines))
+        await b.saw.until(lambda: any("host name b.example:" in each for each in b.saw.lines))
         names.hosts = ["192.0.2.1"]
         told = "b.example now resolves to 192.0.2.1, but this node cannot listen for peers on"
         await b.saw.until(lambda: any(told in each for each in b.saw.lines))

@@ -247,7 +247,7 @@ async def test_a_proxy_for_a_dead_node_is_not_connected():
             assert a.saw.count("out up") == 0
             assert not a.transport.send("b", b"x", bulk=False)
             assert a.counters["dials"] >= a.counters["dial_failures"] >= 3
-            assert "no HELLO-ACK within 100 ms" in a.saw.lines[0]
+            assert "no handshake response within 100 ms" in a.saw.lines[0]
             assert len(a.saw.lines) == 1, "the same trouble is not told again and again"
     finally:
         await relay.close()
@@ -360,7 +360,7 @@ async def test_reset_closes_both_directions_and_reports_later():
         await a.saw.until(lambda: a.saw.count("out up", "b") == a.saw.count("in up", "b") == 2)
         await b.saw.until(lambda: b.saw.count("out up", "a") == b.saw.count("in up", "a") == 2)
         assert a.saw.count("out down", "b") == a.saw.count("in down", "b") == 1
-        assert "closing the connections of b: probe unanswered" in a.saw.lines
+        assert "closing the connections with b: probe unanswered" in a.saw.lines
 
 
 async def test_nothing_is_delivered_after_a_reset_from_within_a_message():
@@ -382,7 +382,7 @@ async def test_a_message_that_consensus_finds_malformed_closes_the_connection():
         a.transport.send("b", b"?", bulk=False)
         await b.saw.until(lambda: b.saw.count("in down", "a") == 1)
         assert b.counters["malformed_frames"] == 1
-        assert b.saw.lines[-1] == "closed a connection of a: unknown message type 77"
+        assert b.saw.lines[-1] == "closed a connection with a: unknown message type 77"
         assert b.saw.count("out down") == 0
 
 

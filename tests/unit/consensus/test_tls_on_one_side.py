@@ -28,12 +28,18 @@ async def test_both_logs_name_the_side_without_tls(contexts):
     secured, plain = make("a", addresses, **contexts), make("b", addresses)
     async with running(plain, secured):
         for node, words in (
-            (secured, "an inbound connection failed .*: it does not use TLS, and this node does;"),
-            (secured, "cannot reach b at .*: it ended the TLS handshake, and may not use TLS;"),
+            (
+                secured,
+                "an inbound connection failed .*: the peer does not use TLS, and this node does;",
+            ),
+            (
+                secured,
+                "cannot reach b at .*: the peer closed the TLS handshake, and may not use TLS;",
+            ),
             (
                 plain,
                 (
-                    "closed a connection of an unknown host at .*: it uses TLS, "
+                    "closed a connection with an unknown host at .*: the peer uses TLS, "
                     "and this node does not;"
                 ),
             ),

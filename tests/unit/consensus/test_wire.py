@@ -112,15 +112,15 @@ def test_damage_is_a_protocol_error_or_another_message(message, data):
         (b"\xff\x01" + bytes(8), "unknown message type 255"),
         (b"\x0a\x01" + b"\xff" * 8, "implausibly high"),
         (b"\x0a\x01" + bytes(9), "must be 10"),
-        (messages.encode(Append(5, 1, 1, 1, 1, ()))[:-1] + b"\xff", "claims"),
+        (messages.encode(Append(5, 1, 1, 1, 1, ()))[:-1] + b"\xff", "cannot hold"),
         (
             messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"x"), 2, 4),))) + b"!",
             "after its entries",
         ),
-        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))), "entry of term 6"),
-        (messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))), "entry of term 2"),
-        (messages.encode(SnapshotChunk(5, 1, 1, 10, 12, 0, b"abc")), "runs past its end"),
-        (messages.encode(SnapshotChunk(5, 1, 9, 0, 12, 0, b"abc")), "runs past its end"),
+        (messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))), "entry term 6 is"),
+        (messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))), "entry term 2 is"),
+        (messages.encode(SnapshotChunk(5, 1, 1, 10, 12, 0, b"abc")), "exceeds the snapshot"),
+        (messages.encode(SnapshotChunk(5, 1, 9, 0, 12, 0, b"abc")), "exceeds the snapshot"),
     ],
 )
 def test_errors_name_the_malformed_part(data, text):
