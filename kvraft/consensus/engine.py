@@ -94,8 +94,7 @@ class RaftEngine:
             name, initial, timing, flow, switches, runtime, disk, application, journal, syncobj
         )
         self._leadership = Leadership()
-        self._state_index = 0
-        """Index of the log entry that is being applied, or that was applied last."""
+        self._state_index = 0  # index of the log entry that is being applied, or was applied last
         self._written_to = 0  # sequence number of the last record handed to the disk writer
         self._writing = False
         """Whether a log write is in progress; a follower applies no entries during that write."""
