@@ -44,7 +44,8 @@ class Backups:
             raise CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=limit)
         options = ReadOptions(is_serializable(request.consistency))
         cut_off_ms = await self._cut_off_ms() if options.serializable else None
-        await calls.gateway.view(context, lambda _: None, options)  # a follower may be lagging
+        # A lagging follower must catch up before it takes the snapshot.
+        await calls.gateway.view(context, lambda _: None, options)
         left = context.remaining(node.now())
         allowed = calls.limits.backup_ms / 1000 if left is None else left
         await granted(partial(node.take_snapshot, node.now() + allowed))
@@ -53,7 +54,7 @@ class Backups:
             async for response in backup.parts():
                 async with asyncio.timeout(calls.limits.backup_stall_ms / 1000):
                     await send(response)
-            if cut_off_ms is None:  # a node without a quorum may have sent stale data
+            if cut_off_ms is None:  # a backup taken without a quorum may be stale, so skip it
                 self.last_sent_s = time.time()
         except TimeoutError:
             text = f"the client has read nothing for {calls.limits.backup_stall_ms} ms"
@@ -80,7 +81,7 @@ class _Backup:
         self._reading: asyncio.Future[bytes] | None = None
 
     async def parts(self) -> AsyncIterator[cluster_pb2.SnapshotResponse]:
-        """Yield the file in chunks. The first response also has its index, revision and size."""
+        """Yield the snapshot file in chunks. The first chunk comes with the file's metadata."""
         reader, offset = self._reader, 0
         response = cluster_pb2.SnapshotResponse(
             index=reader.index,
@@ -112,7 +113,7 @@ class _Backup:
             self._reading.add_done_callback(self._close_behind)
 
     def _close_behind(self, reading: "asyncio.Future[bytes]") -> None:
-        reading.exception()  # mark the exception as retrieved
+        reading.exception()  # stops asyncio from logging an unretrieved exception
         self._reader.close()
 
 

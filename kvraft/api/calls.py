@@ -23,14 +23,15 @@ R = TypeVar("R", bound=Result)
 
 # -- Calls: the work for the node, and the function that writes the response
 #
-# Unary handlers, which await the result, and pipelines, which use callbacks, share these calls.
+# A call describes the work for one request. Unary handlers and pipeline streams use the same call
+# objects: a unary handler awaits the result, and a pipeline gets the result through a callback.
 
 
 Into = TypeVar("Into")
 
 
 class CommandCall(NamedTuple, Generic[Into]):
-    """A call that submits a command. `write` raises CallError if the command was not applied."""
+    """A call that submits a command to the Raft log, with a function that writes the response."""
 
     command: Command
     write: Callable[[Into, Answer | Denied], None]
@@ -57,7 +58,7 @@ class ReadCall(NamedTuple, Generic[Into]):
 class SlicedRead(NamedTuple, Generic[Into]):
     """A call that reads at a past revision, spread over several event loop iterations.
 
-    Each call of `write` adds the next part to the response, and returns whether the response is
+    The `write` function adds the next part to the response, and returns whether the response is
     complete.
     """
 
@@ -90,7 +91,7 @@ def future_of(start: Callable[[Callable[[T], None]], object]) -> "asyncio.Future
 
 
 async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
-    """Call `start` with a callback and await the value; raise CallError if it is a `Denied`."""
+    """Call `start` with a callback and await the result; raise CallError if the request fails."""
     outcome = await future_of(start)
     if isinstance(outcome, Denied):
         raise denied_error(outcome)
@@ -98,7 +99,7 @@ async def granted(start: Callable[[Callable[[T | Denied], None]], object]) -> T:
 
 
 class Calls:
-    """The gateway, the limits and the helper methods that all request handlers use."""
+    """The dependencies that all request handlers share: access to the node, and its limits."""
 
     def __init__(self, gateway: Gateway, requests: RequestLimits, limits: ServiceLimits) -> None:
         self.gateway = gateway
@@ -172,7 +173,7 @@ class OpenStreams:
 def answering(
     begin: Callable[[Any, Given], UnaryCall[Into]], response_type: type[Into]
 ) -> Callable[[Any, Given, RequestContext], Awaitable[Into]]:
-    """Make a unary handler from a service method that turns a request into a `UnaryCall`."""
+    """Decorate a service method: the handler runs the read or write that the method describes."""
 
     async def handle(service: Any, request: Given, context: RequestContext) -> Into:
         calls: Calls = service.calls

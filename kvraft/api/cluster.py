@@ -66,7 +66,7 @@ HOLDERS_SHOWN = 16
 def fill_contention(
     response: cluster_pb2.ContentionResponse, seen: Contention, machine: StateMachine, limit: int
 ) -> None:
-    """Write the `limit` most contended keys and locks, from this node's statistics."""
+    """Write the `limit` most contended keys and locks of this node into the response."""
     for key, row in heapq.nlargest(limit, seen.keys, key=lambda item: item[1].weight):
         response.keys.add(key=key, attempts=row.attempts, conflicts=row.weight, error=row.error)
     overheld = seen.overheld(machine.cluster_time_ms)
@@ -125,14 +125,14 @@ ROLES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
-    """Host figures for status and metrics: free disk space and certificate expiry."""
+    """Information about the host for status and metrics: free disk space and certificate expiry."""
 
     free_disk_bytes: Callable[[], int | None] = lambda: None
     certificate_ends: Callable[[], Mapping[str, datetime]] = dict
     """Returns the expiry time of the client and peer certificates."""
 
     def certificate_end_s(self) -> int | None:
-        """Return the Unix time at which the first certificate expires."""
+        """Return the earliest expiry time of the node's TLS certificates, as Unix time."""
         return min((int(end.timestamp()) for end in self.certificate_ends().values()), default=None)
 
 
@@ -141,7 +141,6 @@ class ClusterService:
         self.calls, self._gateway = calls, calls.gateway
         self._host_status = host_status
         self._node = node
-        """Used only for status and administration. Data is accessed through the gateway."""
 
     def _with_header(self, response: Response) -> Response:
         self._gateway.fill_header(response.header, self._node.machine.revision)
@@ -198,7 +197,7 @@ class ClusterService:
     async def Members(
         self, request: cluster_pb2.MembersRequest, context: RequestContext
     ) -> cluster_pb2.MembersResponse:
-        """Return this node's member list, after a read barrier if `linearizable` is set."""
+        """Return the member list. Unless `linearizable` is set, the list may be stale."""
         if request.linearizable:
             return await self._gateway.view(context, self._members)
         return self._members(self._node.machine)
@@ -286,7 +285,7 @@ class ClusterService:
         answer = await self.calls.submit(context, SetLimits(limits))
         response = cluster_pb2.SetLimitsResponse()
         result = self.calls.result_of(response.header, answer, LimitsResult)
-        # A forwarded result omits limits that newer versions added; take them from the request.
+        # A result forwarded by the leader lacks the newer limits, so copy them from the request.
         newer = {name: value for name, value in request.limits.items() if name in LIMITS_SINCE}
         response.limits.extend(self._shown(replace(result.limits, **newer)))
         return response
@@ -294,7 +293,7 @@ class ClusterService:
     async def HoldUpgrade(
         self, request: cluster_pb2.HoldUpgradeRequest, context: RequestContext
     ) -> cluster_pb2.HoldUpgradeResponse:
-        """Prevent or allow the cluster's switch to a newer version."""
+        """Put the cluster's upgrade to a newer version on hold, or resume the upgrade."""
         deadline = context.deadline(self.calls.limits)
         await granted(partial(self._node.hold_upgrade, deadline, hold=request.hold))
         return self._with_header(cluster_pb2.HoldUpgradeResponse())
@@ -348,7 +347,7 @@ class ClusterService:
         self, request: cluster_pb2.GuardPrefixRequest, context: RequestContext
     ) -> cluster_pb2.GuardPrefixResponse:
         """Require the fencing token of a lock's exclusive holder for writes under a prefix."""
-        if not request.HasField("guard"):  # an empty message would remove the guard on all keys
+        if not request.HasField("guard"):  # an empty guard would unguard the empty prefix
             raise invalid("guard: must be set, got none")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)
@@ -384,5 +383,4 @@ class ClusterService:
 
 
 def hex_id(disk_id: int) -> str:
-    """Format a disk ID as 16 hexadecimal digits."""
     return f"{disk_id:016x}"

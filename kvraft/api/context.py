@@ -8,7 +8,7 @@ from kvraft.core.commands import Outcome, Reason
 
 
 class RequestContext(NamedTuple):
-    """Frontends create the context of each request with `Gateway.context`."""
+    """The caller and the deadline of one request. Frontends create it with `Gateway.context`."""
 
     caller: str
     """The client's network address, in the format of the frontend."""

@@ -1,7 +1,7 @@
-"""API errors: each has a status code, and an ErrorInfo with the reason and the outcome.
+"""API errors. Each has a gRPC status code, a reason, and an outcome (NOT_APPLIED or UNKNOWN).
 
-A command that the state machine rejects has the outcome NOT_APPLIED. For a command without a
-result, such as after a timeout, the replica determines the outcome.
+A command that the state machine rejects has the outcome NOT_APPLIED. If a command has no result,
+for example after a timeout, the outcome depends on whether the command may have been proposed.
 """
 
 from collections.abc import Mapping
@@ -83,8 +83,8 @@ RETRY_AFTER_MS: Final[Mapping[Reason, int]] = {
     Reason.MEMBER_SILENT: 100,
     Reason.NO_SPACE: 1_000,
 }
-"""Default retry delays. An overloaded queue drains quickly, and a leader with a full disk transfers
-leadership within seconds.
+"""Default retry delay for each error reason. The delays are short because an overloaded queue
+drains quickly, and a leader with a full disk transfers leadership within seconds.
 """
 
 _RAISE_LIMIT: Final = "or raise the limit with `kvraft limits`"
@@ -119,7 +119,6 @@ class CallError(Exception):
         actual: int | None = None,
         more: Mapping[str, str] | None = None,
     ) -> None:
-        """`more` holds additional metadata for the ErrorInfo."""
         super().__init__(fact)
         self.reason = reason
         self.outcome = outcome
@@ -132,12 +131,12 @@ class CallError(Exception):
 
     @property
     def message(self) -> str:
-        """The text that frontends send. A long fact is truncated, so that the advice remains."""
+        """The text for the client. A long description is truncated so that the advice fits."""
         advice = f"; {self.advice}" if self.advice else ""
         return self.fact[: MESSAGE_CHARACTERS - len(advice)] + advice
 
     def at(self, path: str) -> "CallError":
-        """Return the same error with the path of the offending request field in front."""
+        """Return a copy of the error whose message starts with the path of the invalid field."""
         fact, limit, actual = f"{path}: {self.fact}", self.limit, self.actual
         return CallError(
             self.reason, self.outcome, fact, advice=self.advice, limit=limit, actual=actual
@@ -176,7 +175,6 @@ def refused_error(refused: Refused, *, replayed: bool = False) -> CallError:
 
 
 def invalid(message: str) -> CallError:
-    """Return the error for a malformed request."""
     return CallError(Reason.INVALID, Outcome.NOT_APPLIED, message)
 
 
@@ -187,10 +185,10 @@ def require(refused: Refused | None) -> None:
 
 
 def details_of(error: CallError, endpoints: Mapping[str, str]) -> tuple[Reason, dict[str, str]]:
-    """Return the reason and the metadata of an error, for any frontend."""
+    """Return the reason and the metadata that every frontend sends with an error."""
     reason = error.reason
     if reason is Reason.DEADLINE and error.outcome is Outcome.UNKNOWN:
-        # The command was proposed before the deadline. The status code stays DEADLINE_EXCEEDED.
+        # The command timed out but may still be applied. The gRPC status stays DEADLINE_EXCEEDED.
         reason = Reason.UNKNOWN_RESULT
     metadata = {"outcome": error.outcome.value, **error.more}
     if error.leader is not None:

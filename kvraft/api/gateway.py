@@ -25,7 +25,7 @@ from kvraft.v1 import kv_pb2
 
 T = TypeVar("T")
 GetState = Callable[[], StateMachine]
-"""Returns the state machine, valid for this loop iteration; raises CallError if the read failed."""
+"""A function that returns the state machine for an immediate read, or raises the read's error."""
 
 
 class Gateway:
@@ -37,7 +37,7 @@ class Gateway:
         self.now = node.now
         self.endpoints = node.endpoints
         self._confirmed_at = -inf
-        """Start time of the last successful read barrier; all earlier commits are applied."""
+        """Start time of the last successful read barrier. The local state is at least that new."""
 
     def context(self, caller: str, cluster: str | None, timeout: float | None) -> RequestContext:
         """Create the context of a new request; raise CallError if it names another cluster.
@@ -61,9 +61,10 @@ class Gateway:
         done: Callable[[GetState], None],
         reads: int = 1,
     ) -> None:
-        """Call `done` once the state satisfies `options`; `reads` reads share this callback.
+        """Call `done` as soon as the local state is fresh enough for the requested consistency.
 
-        Serializable reads and reads at a past revision need no quorum.
+        `reads` is the number of client reads that share the callback. Serializable reads and reads
+        at a past revision need no quorum.
         """
         deadline = context.deadline(self._limits)
         if self._is_local(options):
@@ -85,7 +86,7 @@ class Gateway:
         view: Callable[[StateMachine], T],
         options: ReadOptions = LINEARIZABLE,
     ) -> T:
-        """Await `read`, and return `view(state)`, evaluated as soon as the read is allowed."""
+        """Wait until the state is fresh enough for the read, then return `view(state)`."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
 
         def ready(get_state: GetState) -> None:
@@ -108,7 +109,7 @@ class Gateway:
         progress_ms: int,
         notify: Callable[[], None],
     ) -> Watcher:
-        """Open a watch from revision `start`, or from now if None. The caller must close it."""
+        """Open a watch at revision `start` (None means now). The caller must close the watch."""
         opened: list[Watcher] = []
 
         def open_watch(_state: object = None) -> None:
@@ -134,7 +135,9 @@ class Gateway:
     def acquire(
         self, context: RequestContext, command: Acquire, notify: Callable[[], None]
     ) -> Waiter:
-        """Request locks. The returned waiter calls `notify` on changes, and must be closed."""
+        """Submit a lock request, and return a handle that tracks it. The caller must close the
+        handle. `notify` is called whenever the state of the request changes.
+        """
         waiter = self._node.locks.acquire(command, context.deadline(self._limits), notify)
         if isinstance(waiter, Denied):
             raise denied_error(waiter)
@@ -154,12 +157,12 @@ class Gateway:
 
     @property
     def apply_limits(self) -> ApplyLimits:
-        """The cluster's replicated limits."""
+        """The limits that are stored in the state machine, and so are equal on all nodes."""
         return self._node.machine.limits
 
     @property
     def overload(self) -> Denied | None:
-        """The error for all new commands while the node is overloaded; otherwise None."""
+        """The error with which an overloaded node rejects new commands; None if not overloaded."""
         return self._node.overloaded
 
     def fill_header(self, header: kv_pb2.ResponseHeader, revision: int) -> None:
@@ -172,7 +175,7 @@ class Gateway:
     def fill_read_header(
         self, header: kv_pb2.ResponseHeader, machine: StateMachine, options: ReadOptions
     ) -> None:
-        """Fill the response header. A serializable read also reports the age of the state."""
+        """Fill the response header. For a serializable read, include the data's staleness."""
         self.fill_header(header, machine.revision)
         if options.serializable and options.revision is None and self._confirmed_at > -inf:
             header.age_ms = ceil(self._age_ms())
@@ -227,7 +230,7 @@ class Gateway:
         return machine
 
     def _require_member(self) -> None:
-        """Reject reads until the node has joined a cluster, as its state is still empty."""
+        """Reject reads until the node has joined a cluster, because its state is still empty."""
         if not self._node.machine.cluster_id:
             text = f"{self._node.name} has not joined its cluster yet"
             raise CallError(Reason.NO_QUORUM, Outcome.NOT_APPLIED, text)

@@ -10,7 +10,9 @@ from kvraft.replica.interface import Node
 from kvraft.replica.outcomes import Denied
 
 READ_S = 1.0
-"""Timeout of the health check's read barrier, and its interval while health is watched."""
+"""Timeout of the read barrier that checks the node's health. While a client watches the node's
+health, the barrier is also repeated at this interval.
+"""
 
 
 class Health:
@@ -29,7 +31,7 @@ class Health:
         self._timer: asyncio.TimerHandle | None = None
 
     async def watch(self, report: Callable[[], Awaitable[None]], *, probe: bool) -> None:
-        """Call `report` now and on each change of health. With `probe`, check health first."""
+        """Call `report` now and whenever health changes. If `probe` is set, run a check first."""
         limit = self._limits.watches
         if self._watches >= limit:
             text = f"too many health watches are open (limit {limit})"
@@ -41,7 +43,7 @@ class Health:
             if self._timer is None:
                 self._poll()
             while True:
-                # Take the event before reporting, so that no change during the report is missed.
+                # Fetch the asyncio event first, so that a health change during `report` is seen.
                 changed, is_last = self._changed, self.is_stopped
                 await report()
                 if is_last:
@@ -78,7 +80,7 @@ class Health:
     def refresh(self) -> None:
         """Recompute the node's health, and notify the health watches if it has changed."""
         if self._known_problem() is not None:
-            self._is_behind = True  # the node may have to catch up again
+            self._is_behind = True
         serving = not self.is_stopped and not self._is_behind
         if serving != self.is_serving:
             self.is_serving = serving
@@ -90,7 +92,7 @@ class Health:
         self._notify()
 
     def _known_problem(self) -> str | None:
-        """Return why the node cannot serve, as far as can be told without a read barrier."""
+        """Return why the node is not ready, judging only by its local state; otherwise None."""
         node = self._node
         seen = node.status().consensus
         if node.name in seen.learners:

@@ -129,7 +129,7 @@ PLAIN: Final = {
     "append": ActionKind.APPEND,
     "set_if_absent": ActionKind.SET_IF_ABSENT,
 }
-"""Update actions whose protobuf field holds the operand directly."""
+"""Update actions whose operand is a plain protobuf value rather than a nested message."""
 
 
 def _lease(
@@ -211,7 +211,9 @@ def txn_command(request: kv_pb2.TxnRequest, limits: RequestLimits) -> Txn:
 
 
 class _Reader:
-    """Converts one transaction request, and limits the operations of all its branches together."""
+    """Converts a protobuf transaction, and limits the total number of operations in its
+    branches.
+    """
 
     def __init__(self, limits: RequestLimits) -> None:
         self._limits = limits
@@ -265,7 +267,7 @@ class _Reader:
 
 
 def fill_entry(entry: kv_pb2.Entry, found: KeyValue, *, with_value: bool = True) -> None:
-    """Write a key's entry. If `with_value` is false, mark the value as omitted."""
+    """Copy a stored key into a response. If `with_value` is false, mark the value as omitted."""
     entry.key = found.key
     if with_value and not found.value_omitted:
         entry.value = found.value
@@ -279,7 +281,7 @@ def fill_entry(entry: kv_pb2.Entry, found: KeyValue, *, with_value: bool = True)
 
 
 def fill_unmet(into: kv_pb2.Unmet, unmet: Unmet) -> None:
-    """Write the clause that made a condition false, and the current entries of its keys."""
+    """Report a failed condition: the clause that was false, and the keys' current values."""
     into.clause = unmet.clause
     into.mismatched.extend(unmet.mismatched)
     for found in unmet.entries:
@@ -302,7 +304,7 @@ def fill_cas(response: kv_pb2.CompareAndSetResponse, result: CasResult) -> None:
 
 
 def fill_written(response: _Written, result: PutResult | UpdateResult, reply_bytes: int) -> None:
-    """Write the new and previous entries; omit the previous value if both exceed `reply_bytes`."""
+    """Copy a key's new and old value into a response. Omit the old value if it does not fit."""
     if result.entry is not None:
         fill_entry(response.entry, result.entry)
     if result.previous is not None:
@@ -323,7 +325,7 @@ def fill_txn(
 def _fill_operation(
     into: kv_pb2.OperationResult, result: OperationResult, reply_bytes: int
 ) -> None:
-    """Write one operation's result, even if it is empty: clients match results by position."""
+    """Add an operation's result, even if empty, because clients match results by position."""
     match result:
         case GetResult():
             into.get.SetInParent()
@@ -420,7 +422,7 @@ class KeyValueService:
     def compare_and_set(
         self, request: kv_pb2.CompareAndSetRequest
     ) -> CommandCall[kv_pb2.CompareAndSetResponse]:
-        """Write a key if it matches the expectation. A mismatch is a result, not an error."""
+        """Write a key if it is in the expected state. A mismatch is not reported as an error."""
         command = cas_command(request)
         return CommandCall(conditional(command, request, self._limits), self._write_cas)
 
@@ -437,7 +439,6 @@ class KeyValueService:
     def _writer(
         self, kind: type[Result], fill: Callable[[Any, Any], None]
     ) -> Callable[[Any, Answer | Denied], None]:
-        """Return the function that writes the response to a mutation that may have a condition."""
         kinds = (kind, Unmet)
 
         def write(response: Any, answer: Answer | Denied) -> None:

@@ -36,7 +36,7 @@ Begin = Callable[[lease_pb2.KeepAliveRequest], CommandCall[lease_pb2.KeepAliveRe
 
 
 class KeepAliveStream:
-    """Serves one KeepAlive stream, with at most `keepalives_in_flight` unanswered requests."""
+    """Serves one stream of lease keepalives, and limits the number of unanswered requests."""
 
     def __init__(
         self, calls: Calls, begin: Begin, context: RequestContext, send: Send[Any]
@@ -45,7 +45,7 @@ class KeepAliveStream:
         self._begin = begin
         self._context, self._send = context, send
         self._slots = asyncio.Semaphore(calls.limits.keepalives_in_flight)
-        # The semaphore bounds this queue, apart from at most three end-of-stream markers.
+        # This queue needs no size limit, because the semaphore limits the pending keepalives.
         self._asked: asyncio.Queue[_Asked | CallError | None] = asyncio.Queue()
         self._reader: asyncio.Task[None] | None = None
 
@@ -62,7 +62,7 @@ class KeepAliveStream:
                 self._slots.release()
             await reader  # propagates any exception of the reader task
         finally:
-            reader.cancel()  # also marks a finished task's exception as retrieved
+            reader.cancel()  # if the task has failed, this stops asyncio from logging it
 
     def stop(self, reason: CallError) -> None:
         """Stop reading requests. Answer the pending ones, then fail the stream with `reason`."""
@@ -83,7 +83,7 @@ class KeepAliveStream:
             self._asked.put_nowait(None)
 
     def _ask(self, request: lease_pb2.KeepAliveRequest) -> _Asked:
-        """Submit one keepalive with its own deadline, because the stream may have none."""
+        """Submit one keepalive with its own deadline, because the stream may have no deadline."""
         calls, stream = self._calls, self._context
         work, left = self._begin(request), stream.remaining(calls.gateway.now())
         if left is not None and left > calls.limits.deadline_ms / 1000:

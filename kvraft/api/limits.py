@@ -10,28 +10,30 @@ class ServiceLimits:
     deadline_ms: int = 5_000
     """Deadline for a request that has no deadline of its own."""
     deadline_max_ms: int = 30_000
-    """Maximum deadline of a request. A longer deadline is shortened, as it would only hold
-    memory.
+    """Maximum deadline of a request. The node shortens longer deadlines, because a waiting request
+    occupies memory.
     """
     answer_early_ms: int = 50
-    """A node reports a timeout this long before the client's deadline, so that the error
-    arrives.
+    """A node reports a timeout this long before the client's deadline, so that the client receives
+    the error before it gives up.
     """
     answer_early_part: float = 0.1
-    """Maximum fraction of a request's deadline that `answer_early_ms` may take."""
+    """A node reports a timeout early by at most this fraction of the request's timeout."""
     wire_rounding_part: float = 0.01
     """Fraction subtracted from a client's timeout, because gRPC rounds timeouts up (measured: to 10
     ms above 1 s, and to 100 ms above 10 s).
     """
     message_bytes: int = 4 << 20
-    """Maximum size of a gRPC message. It exceeds `request_bytes`, so that an oversized request gets
-    kvraft's own error.
+    """Maximum size of a gRPC message. It is larger than `request_bytes`, so that an oversized
+    request is rejected by kvraft with a clear error, and not by gRPC.
     """
     reply_bytes: int = 3 << 19
-    """Maximum size of the values or lease keys in a response. A response indicates any omission."""
+    """Maximum size of the values, or of a lease's keys, in one response. The response reports
+    whether data was left out.
+    """
     txn_reply_bytes: int = 7 << 19
-    """Maximum size of a transaction's response. A larger response omits all values, so that it fits
-    into a gRPC message.
+    """Maximum size of a transaction's response. If a response would be larger, the node leaves out
+    all values, so that the response fits into a gRPC message.
     """
     lease_page: int = 1_000
     """Maximum number of leases in one page of `LeaseService.List`."""
@@ -42,25 +44,25 @@ class ServiceLimits:
     MB).
     """
     contended: int = 1_000
-    """Maximum number of keys, and of locks, in a contention report. A node tracks no more."""
+    """Maximum number of keys, and of locks, that a contention report can list."""
     contended_shown: int = 20
     """Default number of keys, and of locks, in a contention report."""
     keepalives_in_flight: int = 1_024
-    """Maximum number of unanswered keepalives on a stream. At the limit, the node stops reading."""
+    """A node stops reading from a keepalive stream while this many keepalives are unanswered."""
     pipeline_batch: int = 1_024
-    """Maximum number of calls in one pipeline message. Starting that many takes about 10 ms."""
+    """Maximum number of calls in one pipeline message. A node starts 1,024 calls in about 10 ms."""
     pipeline_slice_ms: float = 5.0
     """Maximum time spent starting pipelined calls before the node yields to the event loop. A
     message with 1,024 large transactions would block the loop for seconds.
     """
     pipeline_calls: int = 4_096
     """Maximum number of unanswered calls on a pipeline stream. At the limit, the node stops reading
-    the stream; the last message read may exceed the limit.
+    the stream. Messages are read whole, so the count can exceed the limit by one message.
     """
     pipeline_bytes: int = 16 << 20
     """Maximum total size of the unanswered requests on a pipeline stream."""
     pipeline_reply_bytes: int = 256 << 10
-    """Size at which a node stops adding replies to a pipeline message. One reply can be 3.5 MiB."""
+    """A node stops adding replies to a pipeline message once the message has reached this size."""
     pipeline_stall_ms: int = 10_000
     """A node closes a pipeline stream whose client has read no reply for this long."""
     watches: int = 1_000
@@ -78,7 +80,7 @@ class ServiceLimits:
     backup_chunk_bytes: int = 256 << 10
     """Size of the chunks in which a backup is sent."""
     backups: int = 2
-    """Maximum number of concurrent backups on a node. Backups compete with the log for the disk."""
+    """Maximum number of concurrent backups on a node. Backups slow down writes to the Raft log."""
     backup_ms: int = 600_000
     """Time allowed for taking the snapshot of a backup, if the request has no deadline."""
     backup_stall_ms: int = 60_000
@@ -99,8 +101,8 @@ class ServiceLimits:
     """
     accepts: int = 16
     """Number of calls of each unary gRPC method that a node can accept per event loop iteration.
-    With 64 callers, values of 8 to 64 gave about 18 commands per log entry, and 1 gave two or
-    three.
+    Accepting several calls at once improves batching: with 64 clients, a log entry held about 18
+    commands with values of 8 to 64, but only two or three commands with a value of 1.
     """
     keepalive_ms: int = 10_000
     """A node pings a gRPC connection after it has been idle for this long."""

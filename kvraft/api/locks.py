@@ -84,7 +84,7 @@ def release_command(request: lock_pb2.ReleaseRequest) -> Release:
 def fill_acquisition(
     response: lock_pb2.AcquireResponse, result: AcquireResult, attach_ms: int
 ) -> None:
-    """Write the state of a lock request. `attach_ms` is the cluster's limit of that name."""
+    """Copy the state of a lock request (queued, granted or finished) into a response."""
     match result.standing:
         case LockRequestState.QUEUED:
             queued = response.queued
@@ -103,7 +103,7 @@ def fill_acquisition(
 
 
 def fill_lock(into: lock_pb2.LockDescription, lock: LockDescription, now_ms: int) -> None:
-    """Write a lock with its holders and waiters. `now_ms` is the cluster time."""
+    """Copy a lock's holders and waiters into a response. `now_ms` is the current cluster time."""
     into.name, into.capacity = lock.name, lock.capacity
     into.holder_count, into.waiter_count = lock.holder_count, lock.waiter_count
     for places, described in ((into.holders, lock.holders), (into.waiters, lock.waiters)):
@@ -130,7 +130,7 @@ class LockService:
         return AcquireCall(acquire_command(request, self._limits), self._write_state)
 
     def confirm(self, request: lock_pb2.ConfirmRequest) -> CommandCall[lock_pb2.ConfirmResponse]:
-        """Record that the client has received the grant of its lock request."""
+        """Record that the client knows that its lock request was granted."""
         return CommandCall(Confirm(request.key), self._write_confirm)
 
     def release(self, request: lock_pb2.ReleaseRequest) -> CommandCall[lock_pb2.ReleaseResponse]:
@@ -193,7 +193,9 @@ class LockService:
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
         is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
-            waiter.finish()  # before sending: the client may get the response even if sending fails
+            # Record this before sending, because the client may get the response even if sending
+            # fails.
+            waiter.finish()
         return is_last
 
     def _write_confirm(self, response: lock_pb2.ConfirmResponse, answer: Answer | Denied) -> None:
@@ -212,7 +214,7 @@ class LockService:
     async def Acquire(
         self, request: lock_pb2.AcquireRequest, context: RequestContext, send: Send[Any]
     ) -> None:
-        """Stream the state of a lock request until the request is granted or ends."""
+        """Stream the state of a lock request until it is granted, times out or is cancelled."""
         work, news = self.acquire(request), asyncio.Event()
         waiter = self._gateway.acquire(context, work.command, news.set)
         try:

@@ -52,7 +52,7 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
 async def reconfigure(
     calls: Calls, change: Callable[[Configure], Configure | Refused], context: RequestContext
 ) -> None:
-    """Apply `change` to the current configuration and submit the result, or raise CallError."""
+    """Propose the membership that `change` derives from the current one, or raise CallError."""
     gateway = calls.gateway
     last_at = min(
         gateway.now() + RETRY_FOR_S, context.deadline(calls.limits) - 2 * RETRY_INTERVAL_S

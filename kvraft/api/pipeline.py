@@ -1,10 +1,10 @@
 """KVService.Pipeline: many calls on one gRPC stream, without a task or a message per call.
 
 Calls start in the order of arrival, except that the reads of a message start together, after its
-other calls. Replies that become ready in the same event loop iteration are sent in one message. A
-reply is built only when it can be sent, so a client that stops reading fills its window of
-unanswered calls and is then disconnected. An Acquire call gets replies until its lock request is
-granted or ends, but counts towards the window only until its first reply.
+other calls. Replies that are ready in the same event loop iteration share one message. The number
+of unanswered calls per stream is limited, and a client that stops reading replies is disconnected.
+A lock request (Acquire) gets a reply for each change of its state, but counts as unanswered only
+until its first reply.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ from kvraft.v1 import kv_pb2
 
 Begin = Callable[[Any], UnaryCall[Any] | AcquireCall[Any]]
 NEW_WORK = frozenset(each.call for each in TRAITS.values() if not each.passes) - {""}
-"""Calls that an overloaded node rejects by name, without building the command. If a rejection cost
-half as much as a write, rejections would leave no time for writes.
+"""The types of calls that an overloaded node rejects without parsing them. Rejections must be much
+cheaper than writes, or the node would have no time left for writes.
 """
 _Reads = dict[tuple[ReadOptions, RequestContext], "list[_Call]"]
 """Reads grouped by options and deadline. Each group shares one read barrier."""
@@ -67,9 +67,9 @@ class Pipelines(OpenStreams):
             kind: next(getattr(each, kind) for each in services if hasattr(each, kind))
             for kind in PIPELINE_KINDS
         }
-        """For each field of `PipelineCall.request`, the service method with the same name."""
+        """The handler for each type of pipelined call, by the call's protobuf field name."""
         self.slicing = asyncio.Lock()
-        """Allows only one stream per loop iteration to continue a long message."""
+        """Makes streams with large messages take turns, one stream per event loop iteration."""
 
     async def serve(
         self,
@@ -82,7 +82,7 @@ class Pipelines(OpenStreams):
 
 @dataclass(slots=True, eq=False)
 class _Call:
-    """A pipelined call that has not had its last reply."""
+    """A pipelined call whose final reply has not been sent yet."""
 
     call_id: int
     size: int
@@ -92,7 +92,7 @@ class _Call:
     work: UnaryCall[Any] | AcquireCall[Any] | None = None
     outcome: Answer | Denied | GetState | CallError | None = None
     partial: kv_pb2.PipelineReply | None = None
-    """The reply so far, if it is written over several loop iterations."""
+    """The incomplete reply of a long read that spans several event loop iterations."""
     waiter: Waiter | None = None
     """Tracks the lock request of an Acquire call."""
 
@@ -100,7 +100,7 @@ class _Call:
         """Record the call's outcome, and queue the call for a reply."""
         self.outcome = outcome
         stream = self._stream
-        if not stream.finished:  # otherwise the event is already set
+        if not stream.finished:  # the stream only needs to be woken for the first finished call
             stream.news.set()
         stream.finished.append(self)
 
@@ -123,15 +123,14 @@ class PipelineStream:
         self._followed: dict[int, Waiter] = {}
         """The Acquire calls, which can get several replies, by call ID."""
         self.finished: deque[_Call] = deque()
-        """Calls that have an outcome but no reply yet."""
+        """Finished calls whose reply has not been sent yet."""
         self._refused: list[int] = []
         """IDs of the calls that were rejected because of overload, before they started."""
         self._refusal: Denied | None = None
-        """The overload error for the calls in `_refused`."""
         self._refusal_message = b""
         """The overload error as an encoded reply, shared by all rejected calls."""
         self.news = asyncio.Event()
-        """Set when a reply is ready or the reader task has finished."""
+        """Set when a reply is ready to be sent, or when the stream has stopped reading requests."""
         self._room = asyncio.Event()
         self._reader: asyncio.Task[None] | None = None
         self._end: CallError | None = None
@@ -140,14 +139,14 @@ class PipelineStream:
         """The task that is blocked sending a reply, or None."""
         self._waits_since = 0.0
         self._stall_timer: asyncio.TimerHandle | None = None
-        """Detects a blocked send. The timer is reused, as a timer per reply costs too much."""
+        """Detects a client that stops reading. All replies share one timer, to save CPU time."""
         self._is_stalled = False
 
     async def run(self, requests: AsyncIterator[kv_pb2.PipelineRequest]) -> None:
         """Serve until the client closes the stream and all calls are answered.
 
-        A CallError also closes the stream. It is raised after all started calls have been answered,
-        so its outcome NOT_APPLIED is true for the remaining calls.
+        A CallError also closes the stream, but only after all started calls have been answered. The
+        client can therefore treat every call without a reply as not applied.
         """
         self._reader = reader = asyncio.create_task(self._read(requests))
         # The callback also runs if the task is cancelled before it starts.
@@ -162,7 +161,7 @@ class PipelineStream:
                         await asyncio.sleep(0)
                     continue
                 if reader.done() and not reader.cancelled():
-                    reader.result()  # raises after a bug in the reader, without awaiting open calls
+                    reader.result()  # re-raise at once if the reader task has crashed
                 self.news.clear()
                 await self.news.wait()
             if self._end is not None:
@@ -209,7 +208,7 @@ class PipelineStream:
             self._end = self._end or error
 
     async def _begin_all(self, message: kv_pb2.PipelineRequest) -> None:
-        """Start the calls of one message in order, yielding to the event loop if that is slow."""
+        """Start the calls of one message in order, yielding to the event loop every few ms."""
         limits, clock = self._limits, self._gateway.now
         refused, overload = self._refused, self._gateway.overload
         piped = self._traffic.piped
@@ -245,7 +244,7 @@ class PipelineStream:
                     call.finish(error)
                 waiter = call.waiter
                 if call.outcome is not None or (waiter is not None and waiter.ended is not None):
-                    # The call finished at once, so the node may have become overloaded.
+                    # The call may have been rejected, so check for overload again.
                     overload = self._gateway.overload
         finally:
             self._begin_reads(reads)
@@ -272,7 +271,6 @@ class PipelineStream:
             reads.setdefault((work.options, context), []).append(call)
 
     def _begin_reads(self, reads: _Reads) -> None:
-        """Start each group of reads with one shared read barrier."""
         for (options, context), group in reads.items():
             try:
                 self._gateway.read(context, options, partial(_finish, group), len(group))
@@ -280,7 +278,7 @@ class PipelineStream:
                 _finish(group, error)
 
     def _replies(self) -> kv_pb2.PipelineResponse:
-        """Build one message with as many replies to finished calls as fit."""
+        """Build the next message from the replies to finished calls, up to the size limit."""
         response = kv_pb2.PipelineResponse()
         left, now = self._limits.pipeline_reply_bytes, self._gateway.now()
         while self.finished and left > 0:
@@ -336,7 +334,6 @@ class PipelineStream:
         self._refusal, self._refusal_message = refusal, one.SerializeToString()
 
     def _write_refused(self, response: kv_pb2.PipelineResponse, left: int) -> None:
-        """Write the replies to calls that were rejected for overload, up to `left` bytes."""
         refused, message = self._refused, self._refusal_message
         count = min(len(refused), 1 + left // len(message))
         begin = len(response.replies)
@@ -346,7 +343,7 @@ class PipelineStream:
         del refused[:count]
 
     def _fill(self, reply: kv_pb2.PipelineReply, call: _Call) -> bool:
-        """Write a call's result; return False if the rest follows in a later loop iteration."""
+        """Write a call's result into its reply. Return False if a long read is not complete."""
         work, outcome = call.work, call.outcome
         if isinstance(outcome, CallError) or work is None:
             assert isinstance(outcome, CallError), "a call without work has an error"
@@ -361,7 +358,7 @@ class PipelineStream:
             work.write(into, outcome)
             return True
         assert callable(outcome), "a read gets access to the state"
-        # The read barrier passed in an earlier loop iteration; the state can only be newer now.
+        # Reading later than the read barrier is still linearizable, as the state only gets newer.
         return work.write(into, outcome()) is not False
 
     async def _write(self, response: kv_pb2.PipelineResponse) -> None:
@@ -381,7 +378,7 @@ class PipelineStream:
             self._writer = None
 
     def _check_stall(self) -> None:
-        """Cancel the blocked send if the client has read nothing for `pipeline_stall_ms`."""
+        """Cancel a blocked send if the client has not read any reply within the stall timeout."""
         self._stall_timer = None
         if self._writer is None:
             return

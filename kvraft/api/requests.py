@@ -15,9 +15,9 @@ from kvraft.v1 import kv_pb2
 
 # -- Requests that protobuf cannot decode
 #
-# An undecodable request is rejected with an ErrorInfo, like any other malformed request. gRPC
-# itself would return UNKNOWN and log an exception, and the client could not tell that nothing was
-# applied. Protobuf also fails to decode conditions that are nested over 100 levels deep.
+# kvraft rejects an undecodable request itself, like any other malformed request. Otherwise gRPC
+# would log an exception and return UNKNOWN, and the client could not tell that nothing was applied.
+# A request is also undecodable if its conditions are nested more than 100 levels deep.
 
 
 class Unreadable:
@@ -67,7 +67,6 @@ def none_set(where: str, fields: Iterable[Any]) -> CallError:
 
 
 def least(field: str, number: int, lowest: int) -> int:
-    """Return `number`; raise CallError if it is below `lowest`."""
     require(below(lowest, field, number))
     return number
 
@@ -91,7 +90,7 @@ OPERATORS: Final = {each.value: each for each in Operator}
 
 
 def condition_of(given: kv_pb2.Condition, limits: RequestLimits) -> Condition:
-    """Convert a condition; raise CallError if it is malformed or too large."""
+    """Convert a protobuf condition; raise CallError if it is malformed or too large."""
     return ConditionReader(limits).read(given, "condition")
 
 
@@ -104,7 +103,6 @@ class ConditionReader:
         self._field = ""
 
     def read(self, given: kv_pb2.Condition, field: str) -> Condition:
-        """Convert a condition. `field` names the request field in error messages."""
         self._field = field
         return self._read(given)
 
@@ -148,7 +146,7 @@ def _operand(given: kv_pb2.Literal, place: str) -> Operand:
 
 
 class Identified(Protocol):
-    """The fields that the requests of all mutations have."""
+    """The protobuf fields that all write requests share, such as the request ID."""
 
     @property
     def identity(self) -> kv_pb2.Identity: ...
@@ -168,7 +166,7 @@ class Conditional(Identified, Protocol):
 
 
 def identity_of(given: kv_pb2.Identity) -> RequestId:
-    """Convert a request ID; raise CallError if the message is empty."""
+    """Convert a protobuf request ID to its internal form; raise CallError if it is empty."""
     match given.WhichOneof("kind"):
         case "session":
             session = given.session
@@ -185,7 +183,7 @@ def identified(
     limits: RequestLimits,
     condition: Condition | None = None,
 ) -> Mutation | Request:
-    """Wrap a mutation with the request's fencing tokens and request ID, if there are any."""
+    """Attach the request's fencing tokens and request ID, if any, to a write command."""
     if request.must_understand:
         require_understood(request.must_understand)
     identity = identity_of(request.identity) if request.HasField("identity") else None
@@ -201,7 +199,7 @@ def identified(
 def conditional(
     mutation: Mutation, request: Conditional, limits: RequestLimits
 ) -> Mutation | Request:
-    """Wrap a mutation with the request's condition, fencing tokens and request ID, if any."""
+    """Attach the request's condition, fencing tokens and request ID to a write command."""
     condition = None
     if request.HasField("condition"):
         condition = condition_of(request.condition, limits)
@@ -209,8 +207,8 @@ def conditional(
 
 
 UNDERSTOOD = frozenset({"detach"})
-"""Features that a client lists in `must_understand`. An older server then rejects the request,
-instead of silently ignoring the protobuf fields that it does not know.
+"""The optional features that this server supports. A client lists the features that a request needs
+in `must_understand`, so that an older server rejects the request instead of ignoring fields.
 """
 
 

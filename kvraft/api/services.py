@@ -52,11 +52,11 @@ class Method:
         self.streams_requests: bool = descriptor.client_streaming
         self.streams_responses: bool = descriptor.server_streaming
         response = GetMessageClass(descriptor.output_type)
-        is_encoded = response is watch_pb2.WatchResponse  # watches send encoded bytes
+        is_encoded = response is watch_pb2.WatchResponse  # watch responses are already encoded
         self.encode: Callable[[Any], bytes] = bytes if is_encoded else response.SerializeToString
 
     def decode(self, data: bytes) -> Any:
-        """Decode a request, or return an `Unreadable` for the handler to reject."""
+        """Decode a request. If that fails, return a placeholder that the handler will reject."""
         try:
             return self.request.FromString(data)
         except DecodeError:
@@ -98,7 +98,7 @@ class Services:
         self.gateway, self.traffic = Gateway(node, limits), Traffic(node)
         self.health = Health(node, limits)
         self.unary_calls = 0
-        """Number of unary calls in progress whose request has arrived."""
+        """Number of unary calls that are being handled."""
         calls = Calls(self.gateway, requests or RequestLimits(), limits)
         keys, sessions = KeyValueService(calls), SessionService(calls)
         self._leases, locks = LeaseService(calls), LockService(calls)
@@ -117,7 +117,7 @@ class Services:
         """All methods, by their gRPC path."""
 
     def _method(self, descriptor: MethodDescriptor, handler: Handler) -> Method:
-        """Wrap a handler with request validation and, if unary, with metrics and a call limit."""
+        """Wrap a handler to reject undecodable requests, and to count and limit unary calls."""
 
         async def unary(request: Any, context: RequestContext) -> Any:
             self.unary_calls += 1
@@ -143,7 +143,7 @@ class Services:
         return CallError(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, limit=self.limits.calls)
 
     def figures(self) -> Figures:
-        """Return the node's current figures. The cost does not depend on the store's size."""
+        """Return the node's statistics for metrics. The cost does not grow with the store."""
         node, machine = self._node, self._node.machine
         return Figures(
             status=node.status(),

@@ -46,7 +46,7 @@ class SessionService:
     def resolve(
         self, request: session_pb2.ResolveRequest
     ) -> CommandCall[session_pb2.ResolveResponse]:
-        """Return a mutation's final outcome. If it was not applied, it can no longer be."""
+        """Return whether a write was applied. If it was not, ensure that it never will be."""
         if not request.HasField("identity"):
             raise invalid("identity: must be set, got none")
         return CommandCall(Resolve(identity_of(request.identity)), self._write_resolve)
@@ -79,7 +79,7 @@ class SessionService:
 def fill_reply(  # noqa: C901, PLR0912 - one case for each result
     response: session_pb2.ResolveResponse, result: Result, reply_bytes: int
 ) -> None:
-    """Write a mutation's stored result, in the same form as the original response."""
+    """Copy the stored result of an earlier write into the response to an outcome query."""
     match result:
         case PutResult():
             fill_written(response.put, result, reply_bytes)

@@ -23,16 +23,16 @@ logger = logging.getLogger("kvraft")
 
 # -- Statistics by method, shared by all frontends
 #
-# Each method has its own request type, which also identifies the method inside a pipeline.
+# Each API method has its own request type, so the type identifies the method of a pipelined call.
 
 
 OK: Final = "OK"
 UNANSWERED: Final = "UNANSWERED"
-"""Outcome label for a request that the client cancelled, or that hit an internal error."""
+"""Metric label for a request that the client cancelled, or that hit an internal error."""
 REASONS: Final = (OK, UNANSWERED, *(reason.value for reason in Reason))
 """All values of the `reason` label in the request counters."""
 UNREAD: Final = "unread"
-"""Method label for requests that were rejected before they were decoded."""
+"""Value of the `method` metric label for requests that were rejected before being decoded."""
 PIPELINE_KINDS: Final[Mapping[str, type]] = {
     field.name: getattr(kv_pb2.PipelineCall(), field.name).__class__
     for field in kv_pb2.PipelineCall.DESCRIPTOR.oneofs_by_name["request"].fields
@@ -62,14 +62,14 @@ class Method:
     def __init__(self, name: str) -> None:
         self.name = name
         self.ends = dict.fromkeys(REASONS, 0)
-        """Number of finished requests, by reason."""
+        """Number of finished requests, by result (OK or an error reason)."""
         self.seconds = Histogram(BOUNDS_S)
         self.untimed = 0
         """Number of pipelined requests since the last latency sample."""
 
 
 def end_of(error: CallError) -> str:
-    """Return the `reason` label of a failed request. Any unknown outcome is UNKNOWN_RESULT."""
+    """Return the metric label for a failed request: UNKNOWN_RESULT if it may have been applied."""
     unknown = error.outcome is Outcome.UNKNOWN
     return Reason.UNKNOWN_RESULT.value if unknown else error.reason.value
 
@@ -78,23 +78,22 @@ def end_of(error: CallError) -> str:
 
 
 SLOW_S: Final = 0.1
-"""Latency from which a request counts as slow: about ten times that of a typical write."""
+"""A request counts as slow if it takes this long, about ten times as long as a typical write."""
 KEPT: Final = 128
 """Number of recent slow requests that the node keeps."""
 PAUSE_S: Final = 0.1
-"""Minimum interval between recorded slow requests. Under overload, every request is slow."""
+"""The node records at most one slow request per interval, because under overload all are slow."""
 LINE_PAUSE_S: Final = 1.0
 """Minimum interval between log lines about slow requests."""
 
 
 class SlowRequest(NamedTuple):
     at: datetime
-    """Time of the response."""
     seconds: float
     method: str
     parts: Mapping[str, float]
-    """Seconds spent in each phase (`PARTS`). The sum can be less than the total, if the event loop
-    was busy or the client read slowly.
+    """Seconds spent in each phase: queue, fsync, replication and apply. The sum can be less than
+    the request's latency, if the event loop was busy or the client read slowly.
     """
 
 
@@ -108,7 +107,7 @@ class SlowLog:
         self._unlogged = 0
 
     def add(self, method: str, began: float, now: float, log_index: int | None) -> None:
-        """Record a slow request. `log_index` is None for a read, and 0 if it is unknown."""
+        """Record a slow request. `log_index` is the write's log index (0 if unknown), or None."""
         if now < self._next:
             self._unlogged += 1
             return
@@ -139,7 +138,7 @@ class SlowLog:
 
 
 PIPELINE_SAMPLE: Final = 16
-"""The latency of one in this many pipelined requests is sampled, and weighted accordingly."""
+"""Only one in this many pipelined requests is timed. Each sample is counted this many times."""
 
 
 class Timed:
@@ -195,7 +194,7 @@ class Traffic:
         self._unread = Method(UNREAD)
         self._by_request = {request: Method(name) for request, name in METHODS.items()}
         self.piped = {kind: self._by_request[of] for kind, of in PIPELINE_KINDS.items()}
-        """Method statistics by field name in `PipelineCall`."""
+        """The statistics of each type of pipelined call, by the call's protobuf field name."""
         self.piped[""] = self._unread
 
     @property

@@ -61,7 +61,7 @@ def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
 
 
 def encoded(change: Change, *, previous: bool) -> bytes:
-    """Return an encoded response with one event. The bytes are cached for all watches."""
+    """Encode one event as a watch response. The result is cached, and shared by all watches."""
     if (cached := change.encoded[previous]) is not None:
         return cached
     key, record, before, cause = change.event
@@ -83,7 +83,7 @@ class WatchService:
     def __init__(self, calls: Calls) -> None:
         self.calls, self._gateway = calls, calls.gateway
         self._history = asyncio.Lock()
-        """Allows only one watch per event loop iteration to read the history."""
+        """Makes the watches that read past events take turns, one per event loop iteration."""
 
     async def Watch(
         self, request: watch_pb2.WatchRequest, context: RequestContext, send: Send[bytes]

@@ -9,8 +9,8 @@ from kvraft.api.services import Services
 
 Metadata = Sequence[tuple[str, str | bytes]]
 CLUSTER_KEY: Final = "kvraft-cluster"
-"""Metadata key for the cluster name that the client expects. Older nodes ignore the key, so a node
-confirms the name in the initial metadata of each stream.
+"""The gRPC metadata key for the cluster name that the client expects. Older nodes ignore the key,
+so a node that has checked the name echoes it in the initial metadata of each stream.
 """
 DETAILS_KEY: Final = "grpc-status-details-bin"
 
@@ -18,10 +18,10 @@ DETAILS_KEY: Final = "grpc-status-details-bin"
 def context_of(
     services: Services, caller: str, metadata: Iterable[Sequence[object]], timeout: float | None
 ) -> RequestContext:
-    """Create a call's context. If the node rejects the call, count it and raise CallError."""
+    """Create a call's request context; raise CallError if the call names another cluster."""
     cluster = None
     for key, value in metadata:
-        if key == CLUSTER_KEY and value != cluster:  # two different names match no cluster
+        if key == CLUSTER_KEY and value != cluster:  # join conflicting names, so the check fails
             cluster = str(value) if cluster is None else f"{cluster}, {value}"
     try:
         return services.gateway.context(caller, cluster, timeout)

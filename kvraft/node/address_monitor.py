@@ -27,7 +27,7 @@ class _HostAddress(NamedTuple):
 
     @property
     def is_here(self) -> bool:
-        """Whether this machine has the address."""
+        """Whether this IP address is assigned to one of the machine's network interfaces."""
         with socket.socket(self.family) as probe:
             try:
                 probe.bind((self.where[0], 0, *self.where[2:]))
@@ -46,7 +46,7 @@ class AddressMonitor:
         self._trouble: tuple[Problem, ...] = ()
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a warning for each listen address that the machine has lost."""
+        """Yield a warning for each listen address that is no longer assigned to the machine."""
         yield from self._trouble
 
     async def run(self, pause_s: float = POLL_S) -> None:

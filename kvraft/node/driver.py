@@ -32,16 +32,16 @@ logger = logging.getLogger("kvraft")
 SLOW_FSYNC_MS = 200.0
 """An fsync that takes at least this long is logged, because it delays all writes."""
 GOES_ON = "KVRAFT_GOES_ON"
-"""Environment variable that marks a node which has restarted itself and already has data."""
+"""Environment variable that a node sets when it restarts itself, so that it ignores --restore."""
 SETTLED_S = 60.0
 """Delay after startup before the memory used for loading (about 30 MiB) is returned to the OS."""
 FREEZE_GROWTH = 1.25
 FREEZE_KEYS = 10_000
-"""`gc.freeze` is repeated when the key count has grown by `FREEZE_GROWTH` and `FREEZE_KEYS`."""
+"""The node calls `gc.freeze` again when the key count has grown by 25 % plus this many keys."""
 
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A clock that keeps running while the machine is suspended, unlike `time.monotonic` on Linux.
-Otherwise a resumed node would underestimate the age of its state (`max_age_ms`).
+Otherwise a resumed node would underestimate the staleness of its data.
 """
 
 
@@ -58,7 +58,7 @@ def log_event(text: str, *, warning: bool = False) -> None:
 
 
 class Driver:
-    """Implements the consensus `Runtime` and the replica's `Environment` on an asyncio loop."""
+    """Provides the clock, the timers and the network to the Raft engine and the replica."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Driver:
         leave: Callable[[], None],
         memory_limit: int,
     ) -> None:
-        """`build_replica` gets the driver as its environment. `leave` shuts the node down."""
+        """`build_replica` creates the replica for this driver. `leave` shuts the node down."""
         self.now = partial(time.clock_gettime, _CLOCK)
         self.random = random.random
         self.event = log_event
@@ -134,7 +134,6 @@ class Driver:
         self._housekeeping.make_room()
 
     def counters(self) -> Mapping[str, int]:
-        """Return the disk, connection, memory and event loop counters."""
         memory, machine = self.replica.admission.memory, self.replica.machine
         limit = self._housekeeping.memory_limit
         return {
@@ -188,11 +187,11 @@ class Driver:
             self._snapshot_index, self._snapshot_at = index, int(time.time())
 
     def _freeze_state(self) -> None:
-        """Exclude the state from full garbage collections, which are slow and free nothing there.
+        """Exclude the stored data from full garbage collections, which would scan it in vain.
 
-        With 1,000,000 keys, freezing cut a collection from 33 ms to 6 ms. Frozen objects that later
-        become cyclic garbage are never freed, so the freeze is repeated only when the state has
-        grown.
+        With 1,000,000 keys, `gc.freeze` cut a collection from 33 ms to 6 ms. Frozen objects that
+        later become cyclic garbage are never freed, so the freeze is repeated only when the store
+        has grown.
         """
         machine = self.replica.machine
         grown = machine.key_count > self._frozen_keys * FREEZE_GROWTH + FREEZE_KEYS

@@ -18,9 +18,9 @@ from kvraft.formats.printable import printable
 
 
 MINUTE = 60
-"""Length of the window for the load figures, in seconds. One sample is taken per second."""
+"""Number of seconds over which event loop load is measured. One sample is taken per second."""
 SCHEDULER = "/proc/thread-self/schedstat"
-"""Kernel file with the nanoseconds that this thread has run and has waited for a CPU."""
+"""The kernel file that reports how long this thread has run and waited for a CPU, in ns."""
 
 
 def busy_seconds() -> float:
@@ -44,13 +44,13 @@ class LoopLoad:
         self._called_at: float | None = None
 
     def called(self, now: float, pause: float) -> None:
-        """Record a timer callback that was due `pause` seconds after the previous callback."""
+        """Measure how late a periodic timer has fired. `pause` is the timer's interval."""
         if self._called_at is not None:
             self._stall = max(self._stall, now - self._called_at - pause)
         self._called_at = now
 
     def sample(self, now: float) -> None:
-        """Take a sample; called once per second."""
+        """Record the event loop's busy time and longest stall. Called once per second."""
         self._samples.append((now, self._busy()))
         self._stalls.append(self._stall)
         self._stall = 0.0
@@ -97,7 +97,9 @@ def _is_about_this_node(record: logging.LogRecord) -> bool:
 
 
 def ends_the_node(error: BaseException | None) -> bool:
-    """Return whether an exception is fatal: raised through a `VITAL` package, and no OSError."""
+    """Return whether an exception must stop the node. That is the case if its traceback passes
+    through the consensus, storage or state machine code, unless it is an OSError.
+    """
     if not isinstance(error, Exception) or isinstance(error, OSError):
         return False
     names = (
@@ -122,8 +124,9 @@ class LogHandler(logging.StreamHandler[TextIO]):
         number = stream.fileno()
         if not Path(f"/dev/fd/{number}").is_file():
             # A write to a nearly full terminal or pipe blocks even if `select` reports it writable.
-            # Reopen it as non-blocking, which leaves the descriptor of other processes unchanged.
-            with suppress(OSError):  # fails for a socket or another user's terminal
+            # Reopen the stream as non-blocking, so that other processes that share it are not
+            # affected.
+            with suppress(OSError):  # a socket or another user's terminal cannot be reopened
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)
 
@@ -145,6 +148,6 @@ class LogHandler(logging.StreamHandler[TextIO]):
         return text
 
     def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802 - logging's name
-        """Ignore a partial write: the rest stays buffered and precedes the next line."""
+        """Ignore a partial write: the unwritten rest is buffered and sent with the next line."""
         if not isinstance(sys.exception(), BlockingIOError):
             super().handleError(record)

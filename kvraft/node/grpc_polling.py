@@ -5,11 +5,11 @@ from importlib.metadata import version
 from typing import Final
 
 _EVENT_ENGINE_MINORS: Final = range(80, 86)
-"""Minor versions of gRPC 1.x in which EventEngine is the default (grpc/grpc#41432) and can be
-disabled. Later, untested versions may have removed that option (grpc/grpc#42150).
+"""The gRPC 1.x versions that use the slower EventEngine poller by default (grpc/grpc#41432) and can
+disable it. Later, untested versions may have removed that option (grpc/grpc#42150).
 """
 _FAST_MINORS: Final = range(84, 86)
-"""Versions that can disable EventEngine and also support concurrent accepts (`Acceptors`)."""
+"""The fastest gRPC 1.x versions: they can disable EventEngine and accept calls concurrently."""
 _WITHOUT_EVENT_ENGINE: Final = ",".join(
     f"-event_engine_{part}" for part in ("client", "listener", "for_all_other_endpoints")
 )

@@ -58,14 +58,14 @@ logger = logging.getLogger("kvraft")
 
 NAME: Final = "memory"
 TICK_S: Final = 0.02
-"""Poll interval, the same as in a real node."""
+"""Interval of the periodic timer that checks deadlines, the same as in a real node."""
 STALL_S: Final = 0.5
-"""Maximum clock step per poll, so that a program paused in a debugger keeps its leases."""
+"""The clock advances at most this much per timer tick, so leases survive a pause in a debugger."""
 DAY_MS: Final = 86_400_000
 LIMITS: Final = ReplicaLimits(queue_wait_ms=60_000, queue_burst=1 << 20)
 """Generous queue limits, so that application tests do not fail with OVERLOAD."""
 LOCK_PLACES: Final = 1_000
-"""Maximum number of holders that `take_lock` removes from a lock."""
+"""Maximum number of holders that are removed when a test forcibly releases a lock."""
 CHANGES: Final = Request | Put | Delete | DeleteRange | CompareAndSet | Update | Txn
 
 
@@ -102,7 +102,7 @@ class _Snapshot:
 
 
 class Log:
-    """Stands in for consensus with a single member: each tick commits all proposed entries."""
+    """A single-node replacement for the Raft engine. Each tick commits all proposed entries."""
 
     role = Role.LEADER
     term = 1
@@ -175,7 +175,7 @@ class InMemoryEnvironment:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._mark = (0.0, time.monotonic())
-        """The store's time and the machine's monotonic time at the last poll."""
+        """The store's clock and the machine's monotonic clock, both read at the last timer tick."""
         self._awake = self._stopped = False
         self._replica = replica
         self._work = LoopIteration(replica, log, self.now, housekeep=lambda: None)
@@ -191,7 +191,7 @@ class InMemoryEnvironment:
         self.iterate()
         machine = self._replica.machine
         while (due := machine.next_deadline_ms()) is not None and due <= machine.cluster_time_ms:
-            self.iterate()  # each entry expires only a limited number of leases
+            self.iterate()  # one log entry can expire only a limited number of leases
 
     def start(self) -> None:
         if not self._stopped:
@@ -245,7 +245,7 @@ class MemoryNode(Replica):
         self._loses_answer = False
         members = (Member(NAME, 1, NEWEST_VERSION),)
         first = Bootstrap(secrets.randbits(62) | 1, members, ApplyLimits())
-        # the final empty entry activates the upgrade
+        # The upgrade takes effect with the next log entry, so an empty entry follows it.
         for commands in ((first,), (Upgrade(NEWEST_VERSION),), ()):
             log.propose(encode_entry(Entry(None, commands)), lambda _: None)
         log.tick()
@@ -254,11 +254,10 @@ class MemoryNode(Replica):
         environment.start()
 
     def serve(self, path: str, answer: Callable[[bytes], object], **more: Any) -> InProcessCall:
-        """Return the server side of a new call to the method at `path`."""
         return InProcessCall(self.services, path, answer, **more)
 
     def submit(self, command: Command, deadline: float, done: Done) -> None:
-        """Apply a command. Reject membership changes, and simulate a lost response on request."""
+        """Apply a command, but reject membership changes. Drop the response if a test asked to."""
         if isinstance(command, Configure):
             text = "a store in memory has one node, and its members cannot be changed"
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))

@@ -1,4 +1,4 @@
-"""The order of work in one loop iteration, shared by the real driver and the simulator."""
+"""The order of work in one event loop iteration, shared by real nodes and the simulator."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -22,7 +22,7 @@ class Engine(Protocol):
 
 
 class LoopIteration:
-    """The work that a node does when it is woken or its poll timer fires."""
+    """The work that a node does when new work arrives or its periodic timer fires."""
 
     def __init__(
         self,
@@ -38,12 +38,12 @@ class LoopIteration:
         self._housekeep_at = 0.0
 
     def take(self) -> None:
-        """Run the replica before consensus, so that new proposals are sent in this iteration."""
+        """Propose queued commands, then run Raft, so that new entries are sent without delay."""
         self._requests.tick()
         self._engine.tick()
 
     def check_timers(self) -> None:
-        """Fail the requests whose deadline has passed, and run housekeeping if it is due."""
+        """Fail the requests whose deadline has passed. Check disk and memory once per second."""
         self._requests.expire()
         now = self._now()
         if now >= self._housekeep_at:

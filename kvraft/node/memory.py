@@ -17,13 +17,13 @@ LIMITS = {
     resource.RLIMIT_DATA: "VmData:",
     resource.RLIMIT_AS: "VmSize:",
 }
-"""The process's resource limits, each with the field of /proc/self/status that counts towards it.
-Linux does not enforce RLIMIT_RSS (`ulimit -m`), but operators use it to share a machine among nodes
-without cgroups. The other two limit address space, of which an idle node reserves 750 MiB.
+"""The resource limits that restrict memory, each with the /proc/self/status field that shows its
+usage. Linux does not enforce RLIMIT_RSS (`ulimit -m`), but operators use it to divide a machine
+among nodes. RLIMIT_DATA and RLIMIT_AS limit address space; an idle node reserves 750 MiB of it.
 """
 _NAMES = {"cgroup2": ("memory.max", "memory.high"), "cgroup": ("memory.limit_in_bytes",)}
-"""The files with a cgroup's memory limit, by file system type. `memory.high` counts as a limit,
-because the kernel throttles a cgroup above it almost to a halt.
+"""The files that hold a cgroup's memory limit, for cgroup v2 and v1. `memory.high` counts as a
+limit, because the kernel almost halts the processes of a cgroup that exceeds it.
 """
 
 LAST_SHARE = 32
@@ -32,9 +32,9 @@ POLL_S = 0.02
 """Interval between memory checks during loading. Usage grows by a few MiB in that time."""
 
 MMAP_BYTES = 512 << 10
-"""Allocations of this size or more use mmap, and return to the OS when freed. By default glibc
-raises the threshold dynamically, and 1 MiB log entries then wasted 20 MiB per 180 MiB in use. The
-threshold must exceed asyncio's 256 KiB read buffer, or each message costs three system calls.
+"""Allocations of at least this size use mmap, so freeing them returns memory to the OS. With
+glibc's default dynamic threshold, large log entries wasted about 10 % of the memory. The value must
+exceed asyncio's 256 KiB read buffer, or each network read costs three more system calls.
 """
 TRIM_BYTES = 4 << 20
 """The allocator shrinks the heap only when this much memory is free at its end."""
@@ -99,7 +99,6 @@ class MemoryWatchdog:
     """
 
     def __init__(self, end: Callable[[str], None]) -> None:
-        """`end` is called with the error message, and must not return."""
         self._end = end
         self._over = threading.Event()
 
@@ -128,7 +127,7 @@ def too_large(allowed: int) -> str:
 def _field(file: Path, name: str) -> int:
     lines = file.read_text().splitlines()
     found = next((line.split() for line in lines if line.startswith(name)), [])
-    return int(found[1]) << 10  # the file gives kB
+    return int(found[1]) << 10  # /proc reports sizes in KiB
 
 
 def _of_groups(process: Path, root: Path) -> Iterator[int]:
@@ -148,11 +147,11 @@ def _of_groups(process: Path, root: Path) -> Iterator[int]:
 
 
 def _upwards(folder: Path, top: str, path: str, names: tuple[str, ...]) -> Iterator[int]:
-    """Yield the memory limits of a cgroup and its ancestors up to `top`, mounted at `folder`."""
+    """Yield the memory limits of a cgroup and of its ancestors in the mounted hierarchy."""
     group = PurePosixPath(path)
     # In a container, the reported cgroup path may lie outside the mounted hierarchy.
     inside = group.relative_to(top) if group.is_relative_to(top) else PurePosixPath()
     for each in (inside, *inside.parents):
         for name in names:
-            with suppress(OSError, ValueError):  # the root cgroup has no file; "max" is no limit
+            with suppress(OSError, ValueError):  # the file may be missing, or contain "max"
                 yield int((folder / each / name).read_text())

@@ -79,8 +79,8 @@ CUT_OFF_MS = 4_000
 OPEN_FILES = 1 << 16
 """The limit on open files that the node requests. Each client connection uses one file."""
 OWN_FILES = 128
-"""File descriptors reserved for the node itself: half for incoming peer handshakes
-(`Flow.handshakes`), and the rest for the log, snapshots, peer connections and gRPC.
+"""File descriptors that client connections may not use. Half are reserved for incoming peer
+handshakes, and the rest for the Raft log, snapshots, peer connections and gRPC.
 """
 REMOVED_STATUS = 4
 """Exit status of a node that was removed from its cluster. Supervisors should not restart it."""
@@ -158,7 +158,7 @@ class Server:
         service = GrpcServer(services, str(listen), self._client_tls)
         self._engine.start()
         self._on_loaded()
-        gc.collect()  # free startup garbage before the driver freezes the remaining objects
+        gc.collect()  # collect startup garbage now, because `gc.freeze` would keep it forever
         self._handle_signals(loop)
         peers = await self._connect_peers()
         if serves_only_here(config):
@@ -179,7 +179,7 @@ class Server:
         await self._shut_down(service, http)
 
     async def _connect_peers(self) -> str:
-        """Start the peer listener and dial the peers; return a description for the log."""
+        """Start listening for peers and dial them. Return text for the startup log message."""
         config, identity = self._config, self._disk.directory.identity
         if config.is_single and not (identity.cluster_id or identity.origin or identity.rejoining):
             logger.warning("creating a new, empty store in %s", config.data_dir.absolute())
@@ -193,7 +193,7 @@ class Server:
         return f"peers on {address}, {ALONE}" if is_alone else f"peers on {address}"
 
     def _handle_signals(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Shut down gracefully on signals. During loading, a signal exits the process at once."""
+        """Install the graceful shutdown handlers. Before this call, a signal exits at once."""
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             if signal.getsignal(number) is not signal.SIG_IGN:  # `nohup` ignores SIGHUP
                 loop.add_signal_handler(number, self._stop.set)
@@ -349,7 +349,7 @@ class Server:
         closing = threading.Thread(target=self._writer.close, daemon=True)
         closing.start()
         await self._until(lambda: not closing.is_alive(), CLOSE_WAIT_S)
-        if closing.is_alive():  # the write was never acknowledged to a client
+        if closing.is_alive():  # exiting is safe, because the pending write was not acknowledged
             self._driver.fatal(f"the disk did not finish a write within {CLOSE_WAIT_S:.0f} s")
         self._disk.close()
         logger.info("stopped")
@@ -363,7 +363,7 @@ class Server:
         loop = asyncio.get_running_loop()
         end = loop.time() + limit_s
         while not condition() and loop.time() < end:  # noqa: ASYNC110
-            await asyncio.sleep(DRAIN_POLL_S)  # the components offer no event to await
+            await asyncio.sleep(DRAIN_POLL_S)  # poll, because there is no event to wait for
 
 
 def peer_transport(config: ServerConfig, tls: Certificates | None, timing: Timing) -> PeerTransport:
@@ -410,12 +410,12 @@ def require_free(address: Address, use: str = "clients") -> int:
 
 
 def is_loopback_by_name(host: str, address: str) -> bool:
-    """Return whether a host name resolves to loopback, like Debian's default of 127.0.1.1."""
+    """Return whether a host name resolves to a loopback address, as it does on a default Debian."""
     return host not in ("localhost", address) and ip_address(address).is_loopback
 
 
 def serves_only_here(config: ServerConfig) -> bool:
-    """Return whether the client listener is loopback-only although the peers are remote."""
+    """Return whether the node accepts only local clients although its peers are on other hosts."""
     if config.advertise != str(config.listen):
         return False
     others = [*config.peers.values(), *filter(None, [config.join])]
@@ -446,13 +446,12 @@ def owner_advice(error: Exception, data_dir: Path) -> str:
     )
     with suppress(OSError):
         owner = data_dir.stat().st_uid
-        if owner not in (0, user):  # probably the service account, which chown would lock out
+        if owner not in (0, user):  # chown would lock out the owner, probably a service account
             return f"{advice}; or run the node as user {owner}, who owns it now"
     return advice
 
 
 def _are_related(one: Path, other: Path) -> bool:
-    """Return whether either path contains the other."""
     one, other = one.absolute(), other.absolute()
     return one.is_relative_to(other) or other.is_relative_to(one)
 
@@ -469,7 +468,8 @@ def allow_open_files() -> None:
 def connections_allowed(listeners: int) -> int:
     """Return the connection limit per listener that leaves enough file descriptors for the node.
 
-    A node stops if it cannot open a snapshot file. gRPC counts connections per listener.
+    The reserve matters because a node stops if it cannot open a snapshot file. The limit is divided
+    among the listeners because gRPC enforces it for each listener separately.
     """
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     files = OPEN_FILES if soft == resource.RLIM_INFINITY else min(soft, OPEN_FILES)
@@ -491,13 +491,13 @@ def _serve(
 
 
 def _is_alone(config: ServerConfig) -> bool:
-    """Return whether this node is the only member, according to its settings and data."""
+    """Return whether this node is the cluster's only member, by both its settings and its data."""
     has_grown = config.peer_listen is not None and len(metadata_of(config).addresses) > 1
     return config.is_single and not has_grown
 
 
 def _set_aside(config: ServerConfig, error: DamagedFile | JournalError) -> ServerConfig:
-    """Quarantine damaged data if the node can safely rejoin its cluster; otherwise raise."""
+    """Move damaged data aside if the node can safely rejoin its cluster; otherwise re-raise."""
     if not error.needs_rejoin or not config.rejoin or _is_alone(config):
         raise error
     tls = None if config.peer_tls is None else Certificates(config.peer_tls)

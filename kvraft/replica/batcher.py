@@ -38,24 +38,24 @@ OVERHEAD_BYTES = 64
 
 
 PACE_DECAY = 0.875
-"""Decay factor of the moving average of the drain rate. About the last eight entries count."""
+"""Decay factor for the moving average of the queue's drain rate (about eight log entries)."""
 
 
 def goes_first(command: Command, machine: StateMachine) -> bool:
-    """Return whether a keepalive may skip the queue. It must not overtake its lease's grant."""
+    """Return whether a keepalive may skip the queue, which is safe only once its lease exists."""
     return not isinstance(command, LeaseKeepAlive) or machine.has_lease(command.lease_id)
 
 
 def will_queue(command: Command, machine: StateMachine) -> bool:
-    """Return whether a command is an Acquire that will have to wait for its lock anyway.
+    """Return whether a command is a lock request that will have to wait for its lock anyway.
 
-    Such a command can be delayed, and may share a log entry with the release that it waits for.
+    The leader can delay such a request, and batch it with the command that releases the lock.
     """
     return isinstance(command, Acquire) and command.wait_ms != 0 and machine.would_wait(command)
 
 
 class Congestion:
-    """Estimates the queue's drain rate. It is updated once per log entry, not once per command."""
+    """Estimates how fast the leader's command queue drains. Updated once per log entry."""
 
     def __init__(self, limits: ReplicaLimits) -> None:
         self._limits = limits
@@ -67,18 +67,17 @@ class Congestion:
         self.at = -inf
         """Time at which the last entry was proposed."""
         self.behind = 0
-        """Number of commands in the last entry if it left the queue non-empty; otherwise 0."""
+        """Number of commands in the last proposed entry, or 0 if that entry emptied the queue."""
         self._backlog_since = inf
-        """Time since which the queue has never been emptied; infinite without a backlog."""
+        """Time at which the current backlog started; infinite if the queue has been emptied."""
         self.room = 0
         """Queue length at which new commands are rejected."""
         self._update_room()
 
     def proposed(self, now: float, batch: Sized, *, more: bool) -> None:
-        """Update the drain rate after proposing `batch`; `more` means that commands remain.
+        """Update the queue's drain rate after proposing `batch`. `more` means a backlog remains.
 
-        If the queue was empty after both this entry and the previous one, only `at` has to be
-        updated.
+        The caller may skip this method while there is no backlog, but must still update `at`.
         """
         if self.behind:  # the time is capped, so that a single stall does not distort the rate
             self._spent_s = self._spent_s * PACE_DECAY + min(now - self.at, self._wait_s)
@@ -93,7 +92,6 @@ class Congestion:
             self.cleared()
 
     def cleared(self) -> None:
-        """Record that the queue is empty."""
         self.behind = 0
         self._backlog_since = inf
         self._update_room()
@@ -113,7 +111,7 @@ class Congestion:
 
 
 RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
-"""Bounds of the retry delay in an OVERLOAD error, which is the expected wait in the queue."""
+"""An OVERLOAD error suggests the expected queue wait as the retry delay, within these bounds."""
 
 
 class _Waiting(Caller[Answer | Denied]):
@@ -159,10 +157,10 @@ class Batcher:
         wake: Callable[[], None],
         throttle: Throttle,
     ) -> None:
-        """Create an empty queue.
+        """Create an empty command queue.
 
-        `costs` returns a cost estimator for the next entry. After an entry is applied, `may_gather`
-        decides whether a queued command may keep waiting for a larger batch.
+        `costs` creates the estimator of apply time that limits the size of a batch. `may_gather`
+        returns whether a queued command may still be delayed to form a larger batch.
         """
         self._consensus = consensus
         self._limits = limits
@@ -171,27 +169,27 @@ class Batcher:
         self._wake = wake
         self._throttle = throttle
         self._first: OrderedDict[_Waiting, None] = OrderedDict()
-        """Priority commands, which are proposed before those in `_queue`."""
+        """High-priority commands, such as keepalives, which are proposed before all others."""
         self._queue: OrderedDict[_Waiting, None] = OrderedDict()
         self._congestion = Congestion(limits)
         self.overloaded: Denied | None = None
-        """The last overload error, or None. It is cleared at the next entry or poll."""
+        """The last overload error. It is reset to None at the next proposal or timer tick."""
         self.deadlines: Deadlines[_Waiting] = Deadlines()
         self._queue_bytes = 0
         self._in_flight: list[InFlightEntry] = []
         self._may_gather = True
-        """Whether every queued command may wait for a larger batch."""
+        """Whether all queued commands may be delayed to form a larger batch."""
         self._gather_until = 0.0
         self._nonce: _Waiting | None = None
         self.entries = 0
         self.commands = 0
 
     def start_term(self, nonce: int) -> None:
-        """Put a random number into the next entry, the first that this leader proposes.
+        """Add a random number to the first log entry that this leader proposes.
 
-        Nodes detect diverged logs by the checksum of that entry, so the entry must differ between
-        two histories even if its other commands and its timestamp are equal. The number travels as
-        a keepalive for a lock request that does not exist, which has no effect in any version.
+        Nodes detect diverged logs by comparing the checksum of each term's first entry, so that
+        entry must be unique. The number is encoded as a keepalive for a nonexistent lock request,
+        which every version of kvraft ignores.
         """
         encoded, command = encode_known(Attach((nonce,)))
         self._nonce = _Waiting(command, encoded, inf, lambda _: None)
@@ -207,8 +205,8 @@ class Batcher:
     ) -> None:
         """Queue a command, or reject it at once if it would wait too long.
 
-        `first` gives the command priority. If `gather_from` is set, the command may wait for a
-        larger batch until `gather_ms` after that time.
+        If `first` is set, the command skips the queue. If the time `gather_from` is given, the
+        command may be delayed briefly from that time, to form a larger batch.
         """
         ahead, congestion = len(self._first) + len(self._queue), self._congestion
         if ahead >= congestion.room or ahead * congestion.command_s > deadline - congestion.at > 0:
@@ -254,17 +252,17 @@ class Batcher:
                 self._propose(stamp_ms, batch, now)
 
     def _may_propose(self) -> bool:
-        """Return whether another entry may be proposed now.
+        """Return whether the limit on uncommitted log entries allows another proposal.
 
         One extra entry is allowed after an entry with a single command. Otherwise, under light
-        load, a lock release would wait for the whole commit of another client's request.
+        load, a lock release would have to wait until another client's request has committed.
         """
         flights, most = self._in_flight, self._limits.entries_in_flight
         return len(flights) < most or (len(flights) == most and len(flights[-1].batch) <= 1)
 
     @property
     def is_gathering(self) -> bool:
-        """Whether the queue holds a partial batch whose commands can all wait for the next poll."""
+        """Whether the queued commands are being delayed to form a larger batch."""
         count = len(self._first) + len(self._queue)
         return self._may_gather and 0 < count < self._limits.batch_commands
 
@@ -285,7 +283,7 @@ class Batcher:
         return not self._first and not self._queue and not self._in_flight
 
     def expire(self, now: float) -> None:
-        """Fail the commands whose deadline has passed: NOT_APPLIED if queued, else UNKNOWN."""
+        """Fail timed-out commands. Their outcome is UNKNOWN if they were already proposed."""
         for waiting in self.deadlines.take_due(now):
             line = self._first if waiting in self._first else self._queue
             if waiting in line:
@@ -296,11 +294,10 @@ class Batcher:
                 waiting.finish(late_proposed())
 
     def clear_overload(self) -> None:
-        """Forget the last overload error. The next rejected command sets it again."""
         self.overloaded = None
 
     def refuse_queued(self, denied: Denied) -> None:
-        """Fail all queued commands with `denied`, whose outcome must be NOT_APPLIED."""
+        """Fail all commands that have not been proposed yet. The error must say NOT_APPLIED."""
         refused = (*self._first, *self._queue)
         self._first, self._queue, self._queue_bytes = OrderedDict(), OrderedDict(), 0
         self._congestion.cleared()
@@ -350,8 +347,8 @@ class Batcher:
 
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]
-            if self._first or self._queue:  # propose them without waiting for the next poll
-                if self._may_gather:  # this entry may have freed a lock that a queued Acquire wants
+            if self._first or self._queue:  # more commands are queued, and may be ready to propose
+                if self._may_gather:  # a queued lock request is urgent if its lock is now free
                     self._may_gather = all(
                         self._may_still_gather(each.command) for each in self._queue
                     )

@@ -14,10 +14,10 @@ from kvraft.replica.traits import takes_space
 
 
 MEMORY_SHARE = 3
-"""The retained log is limited to a third of the memory limit, as a restart reads the whole log."""
+"""The log kept for a lagging follower may take a third of the memory, as a restart loads it all."""
 LOG_BYTES = 1 << 30
-"""Limit on the log retained for a lagging follower, or twice the state size if that is larger. The
-log must hold the writes that arrive during a slow snapshot transfer.
+"""The leader keeps up to this much log for a lagging follower, or twice the state size if that is
+larger. The log must hold all writes that arrive during a slow snapshot transfer.
 """
 
 
@@ -44,19 +44,19 @@ def log_room(
 
 
 WRITERS_SHARE = 3
-"""Throttled writes may use a third of a lagging follower's bandwidth; the rest reduces its lag."""
+"""Throttled writes may use a third of a lagging follower's bandwidth. The rest is for catch-up."""
 SLOWED_PERIODS = 9
-"""After this many throttled seconds, writes run freely for one second to measure the demand."""
+"""After this many seconds of throttling, the throttle pauses for a second to measure the load."""
 BURST_S = 0.1
-"""Burst allowance of the token bucket, needed because delayed responses are sent only at polls."""
+"""Burst size of the write throttle, in seconds. It compensates for the timer's coarse ticks."""
 HELD_CALLS, HELD_BYTES = 2_048, 8 << 20
-"""Limits on writes with delayed responses: half a pipeline's window, leaving room for
-keepalives.
+"""Maximum count and total size of the throttled writes that are waiting for their response. The
+values are half of a pipeline stream's limits, so that the stream still has room for keepalives.
 """
 
 
 def is_slowed(command: Command) -> bool:
-    """Return whether a command can be throttled. Delaying a lease grant would waste its TTL."""
+    """Return whether a command may be throttled. Lease grants are exempt, as their TTL runs."""
     return takes_space(command) and not isinstance(command, LeaseGrant)
 
 
@@ -71,7 +71,7 @@ class _Delayed(Caller[Answer | Denied]):
 
 
 class Throttle:
-    """Slows writes by at most half, and only if that lets a lagging follower reduce its lag."""
+    """Throttles writes so that a lagging follower can catch up, by at most half of their rate."""
 
     def __init__(
         self, consensus: Consensus, limits: ReplicaLimits, now: Callable[[], float]
@@ -80,15 +80,15 @@ class Throttle:
         self._limits = limits
         self._now = now
         self.lacking: Mapping[str, int] = {}
-        """The lag in bytes of each lagging follower. Writes must call `admit` unless it is
-        empty.
+        """The lag of each lagging follower, in bytes. While any follower lags, each write must pass
+        through the throttle.
         """
         self._adjusted_at = -inf
-        self._written = 0  # bytes written since the last adjustment
-        self._demand = 0.0  # bytes per second written in the last unthrottled period
+        self._written = 0  # bytes written since the throttle was last adjusted
+        self._demand = 0.0  # write rate in bytes per second, measured while not throttling
         self._rate: float | None = None  # allowed bytes per second; None if unthrottled
         self._slowed_periods = 0
-        self._paid_at = -inf  # time at which the token bucket has paid for all admitted writes
+        self._paid_at = -inf  # time at which the token bucket will allow the next write
         self.deadlines: Deadlines[_Delayed] = Deadlines()
         self.slowed = 0
         """Number of responses that have been delayed."""
@@ -117,14 +117,14 @@ class Throttle:
             self._release()
 
     def _rate_for(self, intake: float) -> float:
-        """Return the write rate to allow if a lagging follower receives `intake` bytes per
-        second.
+        """Return the allowed write rate, given that a lagging follower receives `intake` bytes per
+        second. The rate is unlimited if throttling would not let the follower catch up.
         """
         rate = max(self._demand / 2, intake / WRITERS_SHARE)
         return rate if rate < intake else inf
 
     def admit(self, size: int, deadline: float, done: Done) -> Done | None:
-        """Count a write and return the callback that delays its response; None if rejected."""
+        """Throttle a write: return a callback that delays its response, or None to reject it."""
         if self._rate is None:
             self._written += size
             return done
@@ -138,7 +138,8 @@ class Throttle:
             return None
         self._written += size
         paid_at = max(self._paid_at, now - BURST_S)
-        cost_s = min(size / self._rate, wait_s / 2)  # one large write must not cause rejections
+        # Cap the charge, so that one large write does not get later writes rejected.
+        cost_s = min(size / self._rate, wait_s / 2)
         self._paid_at = paid_at + cost_s
         due = min(paid_at, (now + deadline) / 2)  # respond well before the client's deadline
 

@@ -18,13 +18,13 @@ class ClusterNameProposer:
         self._submitted = False
 
     def step(self, machine: StateMachine) -> None:
-        """Propose the name that all members report, if the cluster has no name yet."""
+        """Propose a cluster name, if none is stored yet and all members are configured with it."""
         if machine.cluster_name or self._submitted:
             return
         hellos = present(self._consensus)
         names = {hello.cluster_name for hello in hellos.values()}
         if hellos.keys() != machine.members.keys() or len(names) != 1 or not all(names):
-            return  # a member without a known name could still disagree
+            return  # wait until all members are connected and report the same cluster name
         command = NameCluster(names.pop())
         if machine.version >= version_of(command):
             self._submitted = True

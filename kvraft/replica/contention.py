@@ -25,22 +25,22 @@ from kvraft.core.results import (
 
 # -- Top-k counting in bounded memory (the Space-Saving algorithm of Metwally et al.)
 #
-# When the table is full, a new item replaces the item with the lowest weight and inherits that
-# weight. Weights are therefore never too low, and `error` bounds the overestimate.
+# When the table is full, a new item replaces the item with the lowest count and inherits that
+# count. A count can therefore be too high but never too low. Each row records its maximum error.
 
 
 R = TypeVar("R", bound="KeyRow | LockRow")
 
 
 class SpaceSaving(Generic[R]):
-    """Tracks the items with the highest weights, in at most `size` rows."""
+    """Tracks the top `size` items by weight, such as the keys with the most conflicts."""
 
     def __init__(self, size: int, new: Callable[[], R]) -> None:
         self._size = size
         self._new = new
         self._rows: dict[bytes, R] = {}
         self._heap: list[tuple[int, bytes]] = []
-        """A min-heap with one element per row. An element's weight may be outdated and too low."""
+        """A min-heap of the tracked items by weight. Its weights are updated lazily."""
 
     def __len__(self) -> int:
         return len(self._rows)
@@ -52,7 +52,7 @@ class SpaceSaving(Generic[R]):
         return self._rows.get(key)
 
     def add(self, key: bytes, weight: int) -> R | None:
-        """Add `weight` to an item and return its row. An item with weight 0 evicts no row."""
+        """Increase an item's weight and return its statistics. A weight of 0 evicts no item."""
         row = self._rows.get(key)
         if row is None:
             if len(self._rows) >= self._size:
@@ -67,7 +67,7 @@ class SpaceSaving(Generic[R]):
         return row
 
     def _replaced(self, key: bytes) -> R:
-        """Replace the row with the lowest weight, after updating outdated weights in the heap."""
+        """Evict the item with the lowest weight, and return new statistics for `key`."""
         while True:
             known, lightest = self._heap[0]
             weight = self._rows[lightest].weight
@@ -93,7 +93,7 @@ TRACKED = 1_000
 BOUNDS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 20_000, 60_000)
 """Upper bounds of the histogram buckets for lock wait and hold times."""
 HOLDS_COUNTED = 10_000
-"""Maximum number of lock holders that `held_too_long` examines (about 0.5 ms)."""
+"""Maximum number of lock holders checked for an exceeded hold time (takes about 0.5 ms)."""
 
 
 class Histogram:
@@ -113,7 +113,7 @@ class Histogram:
 
 @dataclass(slots=True)
 class KeyRow:
-    """Statistics of one key. The weight counts the conditions on the key that were false."""
+    """Contention statistics of one key. `weight` is the number of failed conditions on the key."""
 
     weight: int = 0
     error: int = 0
@@ -135,15 +135,13 @@ class LockRow:
 
 
 class Contention:
-    """The contention statistics of one node."""
-
     def __init__(self, tracked: int = TRACKED) -> None:
         self.keys: SpaceSaving[KeyRow] = SpaceSaving(tracked, KeyRow)
         self.locks: SpaceSaving[LockRow] = SpaceSaving(tracked, LockRow)
         self._queued: set[int] = set()
-        """IDs of queued lock requests, so that a wait of under a millisecond still counts."""
+        """IDs of the queued lock requests. Timestamps alone would miss waits below 1 ms."""
         self._holds: dict[int, tuple[int, tuple[bytes, ...]]] = {}
-        """For each granted lock request with `max_hold_ms`: its hold deadline and its locks."""
+        """The deadline and lock names of each lock holder that has a maximum hold time."""
         self.decided = 0
         self.conflicts = 0
         self.grants = 0
@@ -186,7 +184,7 @@ class Contention:
         return len(self._queued)
 
     def held_too_long(self, now_ms: int) -> int:
-        """Count the lock holders that exceed their `max_hold_ms`, checking only the oldest."""
+        """Count the lock holders that exceed their maximum hold time, among the oldest 10,000."""
         oldest = islice(self._holds.values(), HOLDS_COUNTED)
         return sum(now_ms > until_ms for until_ms, _ in oldest)
 
@@ -239,7 +237,7 @@ class Contention:
     # -- locks
 
     def _observe_try(self, command: Acquire, result: Result) -> None:
-        """Count a failed try-lock, which never enters a queue and so causes no `LockChange`."""
+        """Count a failed try-lock. It is never queued, so the wait statistics would miss it."""
         if command.wait_ms != 0 or not isinstance(result, AcquireResult):
             return
         if result.ending is Ending.TIMED_OUT:

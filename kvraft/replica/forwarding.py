@@ -62,13 +62,13 @@ class ForwardReply:
 
 @value
 class HashReport:
-    """The sender's state hash at the `HashMarker` entry with this nonce."""
+    """A message with a node's state hash. `nonce` identifies the request that asked for it."""
 
     nonce: int
     index: int
     revision: int
     digest: str
-    """The hash in hexadecimal. Empty if the sender was too busy or installed a snapshot."""
+    """The hash in hexadecimal. Empty if overload or a snapshot install prevented hashing."""
 
 
 @value
@@ -83,7 +83,7 @@ class Report:
     memory_limit: int = 0
     """The sender's memory limit in bytes; 0 if unknown."""
     state_limit: int = 0
-    """The limit on the total size of keys and values in the sender's settings."""
+    """The sender's configured limit on the total size of keys and values."""
     reaches_majority: bool = False
     problems: tuple[Problem, ...] = ()
     """The sender's warnings, as `kvraft status` shows them."""
@@ -93,7 +93,7 @@ PeerMessage = Forward | ForwardReply | HashReport | HasRoom | Report
 
 
 def encode(message: PeerMessage, *, with_codes: bool = True) -> bytes:
-    """Encode a message. `with_codes` means that the receiver understands warning codes."""
+    """Encode a peer message. Set `with_codes` to False for peers too old for warning codes."""
     match message:
         case Forward():
             head = _FORWARD_HEAD.pack(_Kind.FORWARD, VERSION, message.request_id, message.left_ms)
@@ -123,7 +123,7 @@ def _encode_reply(request_id: int, outcome: Answer | Denied) -> bytes:
 
 def _encode_denied(request_id: int, denied: Denied) -> bytes:
     reason = f"{denied.reason}/{denied.outcome}".encode()
-    text = str(denied).encode()[:4096]  # the wire format has no field for advice
+    text = str(denied).encode()[:4096]  # the advice is sent as part of the message text
     leader = (denied.leader or "").encode()
     retry = -1 if denied.retry_after_ms is None else denied.retry_after_ms
     head = _DENIED_HEAD.pack(
@@ -196,8 +196,8 @@ def _decode_denied(data: bytes) -> ForwardReply:
 
 # -- Responses to followers
 #
-# The responses for one log entry can total hundreds of megabytes, but a peer connection buffers
-# only a few. Responses that do not fit wait here unencoded, sharing their values with the state.
+# The responses for one log entry can total hundreds of megabytes, far more than a peer connection
+# can buffer. The excess is queued here unencoded, so that the stored values are not copied.
 
 
 class _Held(NamedTuple):
@@ -223,7 +223,7 @@ class Answers:
             self._held.setdefault(peer, deque()).append(_Held(reply, until))
 
     def step(self, now: float) -> None:
-        """Send the queued responses that fit, and drop the expired ones; called at each poll."""
+        """Send queued responses while there is buffer space, and drop the expired responses."""
         for peer, held in list(self._held.items()):
             while held and (held[0].until <= now or self._takes(peer, held[0].reply)):
                 held.popleft()
@@ -231,7 +231,7 @@ class Answers:
                 del self._held[peer]
 
     def on_peer_lost(self, peer: str) -> None:
-        """Drop the responses for a disconnected peer, which reports UNKNOWN to its clients."""
+        """Drop the responses for a disconnected follower. Its clients get the outcome UNKNOWN."""
         self._held.pop(peer, None)
 
     def _takes(self, peer: str, reply: ForwardReply) -> bool:
@@ -245,7 +245,7 @@ class Answers:
 
 
 LEFT_MAX_MS = (1 << 32) - 1
-"""Longest deadline that a `Forward` message can encode (49 days)."""
+"""Longest timeout that can be encoded in a forwarded command (49 days)."""
 
 
 class _Sent(Caller[Answer | Denied]):
@@ -263,9 +263,9 @@ class Forwarder:
     """Forwards commands to the leader, and tracks them until the leader responds."""
 
     def __init__(self, consensus: Consensus, limits: ReplicaLimits, first_id: int) -> None:
-        """`first_id` must be random, so that request IDs are not reused after a restart.
+        """`first_id` must be random, so that IDs of forwarded commands differ after a restart.
 
-        The leader may respond to a command of the previous process after the new process connects.
+        Otherwise a late response to the previous process could be matched to a new command.
         """
         self._consensus = consensus
         self._limits = limits
@@ -279,7 +279,7 @@ class Forwarder:
         self.forwarded = 0
         self._leader: str | None = None
         self._silent_at = inf
-        """Time at which commands that were forwarded to former leaders fail as UNKNOWN."""
+        """Time at which this node stops waiting for responses from former leaders."""
 
     def forward(
         self, leader: str, command: Command, *, now: float, deadline: float, done: Done
@@ -293,7 +293,8 @@ class Forwarder:
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
-        # Send all commands as bulk messages, which stay in order and do not delay heartbeats.
+        # Commands use the peer connection's bulk queue, so they stay in order and delay no
+        # heartbeat.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
             text = (
                 f"the leader {leader} cannot be reached from this node, or its connection is full"
@@ -318,7 +319,7 @@ class Forwarder:
         self._give_up(peer, text)
 
     def on_following(self, leader: str | None, now: float) -> None:
-        """Limit the wait for responses from a former leader to `deposed_ms`."""
+        """Start the timeout for commands that were forwarded to the previous leader."""
         self._leader, self._silent_at = leader, now + self._limits.deposed_ms / 1000
 
     def step(self, now: float) -> None:
@@ -343,7 +344,7 @@ class Forwarder:
         return not self._sent
 
     def _is_broken(self, leader: str) -> bool:
-        """Return whether the leader's response could not arrive: it uses a separate connection."""
+        """Return whether either of the two one-way connections to the leader is still down."""
         if leader in self._broken:
             peers = self._consensus.status().peers
             self._broken -= {peer.name for peer in peers if peer.connected}

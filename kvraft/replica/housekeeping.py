@@ -1,15 +1,15 @@
-"""Checks that a node runs once per second: its free disk space, and the memory of all members."""
+"""Periodic checks of the node's free disk space and of all members' memory, once per second."""
 
 from typing import NoReturn, Protocol
 
 from kvraft.replica.replica import Replica
 
 SPARE_SHARE = 5
-"""A node that is loading a snapshot restarts when less than a fifth of its memory limit is free. A
-growing hash table can allocate that much at once, and loading continues between checks.
+"""A node that is loading a snapshot restarts when less than a fifth of its memory limit is free.
+The margin is large because resizing a hash table can allocate that much memory at once.
 """
 NOISE_SHARE = 64
-"""Changes of the memory limit below 1/64 are ignored, because address space limits fluctuate."""
+"""The measured memory limit fluctuates, so changes of less than 1/64 of it are ignored."""
 
 
 class Host(Protocol):
@@ -47,7 +47,7 @@ class Housekeeping:
         self._is_short = self._has_checked = False
 
     def check(self) -> None:
-        """Check disk space and memory, and report to the peers; called once per second."""
+        """Check disk space and memory, and send the peers a status report. Runs every second."""
         self._has_checked = True
         self._watch_disk()
         self._watch_memory()
@@ -79,10 +79,10 @@ class Housekeeping:
         self._is_short = shortage is not None
 
     def make_room(self) -> None:
-        """Restart if memory cannot hold both the current state and the snapshot being loaded.
+        """Restart the node if memory cannot hold both the current state and an incoming snapshot.
 
         The snapshot is already on disk, so the restarted process loads it without the old state.
-        Loading at startup precedes the first `check`, and never causes a restart.
+        Loading a snapshot at startup never causes a restart.
         """
         used, limit = self._host.memory_used(), self.memory_limit
         if not self._has_checked or not limit or used <= limit - limit // SPARE_SHARE:

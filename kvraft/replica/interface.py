@@ -38,7 +38,7 @@ class NodeStatus:
     state_limit_bytes: int = 0
     """The cluster's limit on the total size of keys and values."""
     heard: Mapping[str, PeerReport] = field(default_factory=dict)
-    """The latest report from each peer."""
+    """The latest status report (limits and warnings) received from each peer."""
     learners_wait_for: Mapping[str, Problem | None] = field(default_factory=dict)
     """Why each learner has not been promoted yet. Only the leader fills this field."""
 
@@ -79,7 +79,7 @@ class Node(Protocol):
 
     name: str
     machine: StateMachine
-    """The state, for reading only. Installing a snapshot replaces the object: keep no reference."""
+    """The state machine, read-only. Do not keep a reference: installing a snapshot replaces it."""
     leader: str | None
     """The name of the leader, or None if this node knows no leader."""
     watches: WatchHub
@@ -89,7 +89,7 @@ class Node(Protocol):
 
     @property
     def overloaded(self) -> Denied | None:
-        """The error for new commands while the node is known to be overloaded; otherwise None."""
+        """The error with which an overloaded node rejects new commands; None if not overloaded."""
         ...
 
     @property
@@ -121,9 +121,10 @@ class Node(Protocol):
         ...
 
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-        """Call `done(None)` once a read of `machine` in that loop iteration is linearizable.
+        """Call `done(None)` when the local state is current enough for a linearizable read.
 
-        `reads` is the number of reads that share the callback; it counts towards the readers limit.
+        `reads` is the number of client reads that share the callback, for the limit on waiting
+        reads.
         """
         ...
 
@@ -132,7 +133,7 @@ class Node(Protocol):
         ...
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
-        """Propose a hash marker, and collect the state hashes that nodes report by `deadline`."""
+        """Make all nodes hash their state at the same log index, and collect the hashes."""
         ...
 
     def transfer_leadership(self, to: str | None, deadline: float, done: BarrierDone) -> None:
@@ -140,7 +141,7 @@ class Node(Protocol):
         ...
 
     def hold_upgrade(self, deadline: float, done: BarrierDone, *, hold: bool) -> None:
-        """Prevent or allow the switch to a newer version; call `done(None)` once committed."""
+        """Pause or resume the cluster's version upgrade. Call `done(None)` once committed."""
         ...
 
     def begin(self, without: Collection[str]) -> str | None:

@@ -12,9 +12,10 @@ from kvraft.replica.upgrades import Upgrades
 
 @dataclass(frozen=True, slots=True)
 class LeaderState:
-    """Created once the leader has applied an entry of its own term, and dropped on stepping down.
+    """The components that run only on the leader. They are dropped when the leader steps down.
 
-    Until then, an earlier leader's membership change could still commit alongside a new one.
+    They are created only after the leader has applied an entry of its own term. Before that, a new
+    membership change could conflict with an uncommitted change of an earlier leader.
     """
 
     clock: ClusterClock
@@ -25,7 +26,7 @@ class LeaderState:
     reconfiguration: Reconfiguration
 
     def propose(self, batcher: Batcher, machine: StateMachine, now: float) -> None:
-        """Propose the queued commands, any maintenance commands, and an empty entry if due."""
+        """Propose pending commands, and an empty log entry if cluster time has to advance."""
         stamp_ms = self.clock.advance(now)
         if not machine.cluster_id:
             self.members.step(machine, now)

@@ -1,4 +1,4 @@
-"""Background duties of the leader: cluster time, the member table, and leadership transfer."""
+"""Background duties of the leader: cluster time, membership records, and leadership transfer."""
 
 from collections.abc import Callable, Mapping
 
@@ -21,17 +21,17 @@ from kvraft.replica.outcomes import Answer, BarrierDone, Caller, Deadlines, Deni
 
 # -- Cluster time
 #
-# Cluster time is the clock formed by the timestamps of log entries. It starts at 0, stops while
-# there is no leader, and never runs faster than the leader's clock; stalls of the leader do not
-# count. A keepalive's timestamp is therefore never earlier than the cluster time at which the
-# client sent it, and leases and locks never expire early.
+# Cluster time is the clock formed by the timestamps of log entries. It starts at 0, and stops while
+# there is no leader or the leader is stalled. It never runs faster than the leader's clock. A
+# keepalive is timestamped only after the client has sent it, so leases and locks never expire
+# earlier than the client expects.
 
 
 class ClusterClock:
     """Advances cluster time while this node is the leader."""
 
     def __init__(self, cluster_time_ms: int, now: float, step_max_ms: int) -> None:
-        """`step_max_ms` caps each step, so that cluster time does not jump after a stall."""
+        """`step_max_ms` is the most that cluster time may advance at once, even after a stall."""
         self._step_max = step_max_ms / 1000.0
         self._seconds = cluster_time_ms / 1000.0
         self._last = now
@@ -45,10 +45,10 @@ class ClusterClock:
 
 # -- Empty entries, which make leases and lock requests expire on time
 #
-# While any lease or lock request can expire, the leader proposes an entry at the next deadline. It
-# also proposes one at least every quarter of the smallest TTL, every `attach_ms` / 4 if lock
-# requests exist, and every 10 s. A failover can delay an expiry by that interval, plus the time
-# without a leader, plus one commit.
+# Leases and lock requests expire only when a log entry is applied, so the leader proposes an entry
+# at each expiry time. In between, it proposes entries at a quarter of the shortest TTL or lock
+# keepalive timeout, and at least every 10 s. A failover can delay an expiry by that interval, plus
+# the time without a leader, plus one commit.
 
 
 class Ticker:
@@ -62,7 +62,7 @@ class Ticker:
         self._period_ms = 0
 
     def due(self, machine: StateMachine, stamp_ms: int) -> bool:
-        """Return whether an entry with the timestamp `stamp_ms` is needed now."""
+        """Return whether a log entry is needed now, to advance cluster time to `stamp_ms`."""
         if machine.index != self._index or machine is not self._machine:
             self._refresh(machine)
         deadline = self._deadline_ms
@@ -71,7 +71,7 @@ class Ticker:
         return deadline <= stamp_ms or stamp_ms - machine.cluster_time_ms >= self._period_ms
 
     def overdue(self, machine: StateMachine) -> bool:
-        """Return whether the last entry left a lease or lock request that is due unexpired."""
+        """Return whether any lease or lock request is past its deadline but not yet expired."""
         if machine.index != self._index or machine is not self._machine:
             self._refresh(machine)
         deadline = self._deadline_ms
@@ -93,14 +93,14 @@ class Ticker:
 
 # -- The member table: bootstrap, and members that return with a new disk
 #
-# The member table maps each member's name to its disk ID (see ARCHITECTURE.md).
+# The replicated member table stores each member's name and the ID of its data directory (disk ID).
 
 
 Submit = Callable[[Bootstrap | MemberDisk | Configure, Done], None]
 
 
 class MemberProposer:
-    """Proposes changes to the member table: `Bootstrap`, `MemberDisk` and `Configure`."""
+    """Proposes the commands that bootstrap the cluster and change its members or their disk IDs."""
 
     def __init__(
         self,
@@ -126,11 +126,11 @@ class MemberProposer:
 
     @property
     def is_joining(self) -> bool:
-        """Whether a member's new disk ID has been proposed and not yet applied."""
+        """Whether the ID of a member's new data directory is proposed but not yet applied."""
         return self._joining > 0
 
     def step(self, machine: StateMachine, now: float) -> None:
-        """Propose the cluster ID and member table, after waiting for all members' disk IDs."""
+        """Bootstrap the cluster, after waiting briefly for all members to connect."""
         if machine.cluster_id or self._bootstrapping:
             return
         known, status = self._consensus.known_peers(), self._consensus.status()
@@ -144,7 +144,7 @@ class MemberProposer:
         self._submit(Bootstrap(cluster_id, members, ApplyLimits()), self._bootstrapped)
 
     def join(self, name: str, disk_id: int, command_version: int, now: float) -> None:
-        """Propose a member's new disk ID, at most once per `join_retry_ms`. The member retries."""
+        """Propose the ID of a joining member's data directory. Repeated requests are throttled."""
         if self.is_configuring:
             return
         asked = self._joined_at.get((name, disk_id))
@@ -155,9 +155,9 @@ class MemberProposer:
         self._submit(MemberDisk(Member(name, disk_id, command_version)), self._joined)
 
     def renew(self, machine: StateMachine, disks: Mapping[str, int]) -> None:
-        """Propose new disk IDs for members (disk ID rotation), in one log entry."""
+        """Propose new IDs for the members' data directories (disk ID rotation), in one entry."""
         for name, disk_id in disks.items():
-            if member := machine.members.get(name):  # a new learner may not be in the table yet
+            if member := machine.members.get(name):  # a new learner may not be recorded yet
                 self._joining += 1
                 renewed = Member(name, disk_id, member.command_version)
                 self._submit(MemberDisk(renewed), self._joined)
@@ -173,18 +173,18 @@ class MemberProposer:
         self._submit(wanted, answered)
 
     def _joined(self, outcome: Answer | Denied) -> None:
-        """Finish a `MemberDisk` proposal. After a failure, the joining node asks again."""
+        """Handle the result of proposing a disk ID. After a failure, the member asks again."""
         self._joining -= 1
         if isinstance(outcome, Answer) and isinstance(outcome.result, Refused):
             self._event(f"a member's new disk ID was rejected: {outcome.result.message}")
 
     def _bootstrapped(self, outcome: Answer | Denied) -> None:
-        if isinstance(outcome, Denied):  # propose it again, if this node is still the leader
+        if isinstance(outcome, Denied):  # allow another attempt to bootstrap the cluster
             self._bootstrapping = False
 
 
 def _member(name: str, hello: Hello | None) -> Member:
-    """Return a member's row. An unknown disk ID is left empty until `MemberDisk` sets it."""
+    """Return a member's record. If the member has not connected yet, its disk ID stays empty."""
     if hello is None:
         return Member(name, EMPTY_SLOT)
     return Member(hello.name, hello.disk_id, hello.command_version)
@@ -192,7 +192,7 @@ def _member(name: str, hello: Hello | None) -> Member:
 
 # -- Leadership transfer: on request, or because the leader's disk is nearly full
 #
-# Consensus limits a transfer to one election timeout, but a caller may have a shorter deadline.
+# Raft abandons a leadership transfer after one election timeout. The caller may time out earlier.
 
 
 class LeadershipTransfer:
@@ -201,12 +201,12 @@ class LeadershipTransfer:
     def __init__(
         self, consensus: Consensus, leader: Callable[[], str | None], free_disk_bytes: int
     ) -> None:
-        """`leader` returns the leader's name. A leader needs `free_disk_bytes` of disk space."""
+        """`leader` returns the leader's name. `free_disk_bytes` is the space needed to lead."""
         self._consensus = consensus
         self._leader = leader
         self._least_free = free_disk_bytes
         self._have_space: set[str] = set()
-        """Peers that have reported enough disk space since the last check, a second ago at most."""
+        """Peers that have reported enough free disk space to lead, within the last second."""
         self._had_space: set[str] = set()
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
 
@@ -242,8 +242,8 @@ class LeadershipTransfer:
         """Transfer leadership if the leader's disk is nearly full, and return the successor.
 
         Called once per second. The successor needs twice the minimum free space, so that leadership
-        does not bounce back. It must also be fully caught up, because a transfer blocks proposals
-        until then.
+        does not bounce back. The successor must also be fully caught up, because writes are blocked
+        while it catches up during the transfer.
         """
         roomy = self._had_space = self._have_space
         self._have_space = set()
@@ -267,7 +267,7 @@ class LeadershipTransfer:
         return to
 
     def expire(self, now: float) -> None:
-        """Fail the callers whose deadline has passed, as UNKNOWN. The transfer continues."""
+        """Report the outcome UNKNOWN to callers that timed out. The transfer continues."""
         for caller in self.deadlines.take_due(now):
             text = "the deadline passed before another node became the leader"
             caller.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))

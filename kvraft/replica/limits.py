@@ -12,28 +12,30 @@ class ReplicaLimits:
     batch_bytes: int = 1 << 20
     """Maximum size of a batch of commands. A larger command gets a log entry of its own."""
     batch_cost: int = 256
-    """Maximum estimated cost of a log entry, where a put costs 1. It keeps applying under 50 ms."""
+    """Maximum estimated cost of applying one log entry, where a put costs 1. The limit keeps the
+    time to apply an entry below 50 ms.
+    """
     wide_cost: int = 256
-    """Estimated cost of a command that may touch 10,000 keys, such as a range delete (23 ms). Such
-    a command fills a log entry.
+    """Estimated cost of a command that may touch 10,000 keys, such as a range delete, where a put
+    costs 1. Such a command takes about 23 ms, and gets a log entry of its own.
     """
     entries_in_flight: int = 1
-    """Maximum number of uncommitted log entries; one more is allowed after an entry with a single
-    command. Commands that arrive meanwhile are batched. A value of 2 halved the batch size and cut
-    throughput by a third, because each entry has a fixed CPU cost on every node.
+    """Maximum number of uncommitted log entries. One more is allowed after an entry with a single
+    command. Commands that arrive at the limit are batched into the next entry. A value of 2 halved
+    the batch size and cut throughput by a third, because each entry has a fixed CPU cost.
     """
     gather_ms: int = 20
-    """Time that keepalives, and requests for a lock that is held, wait to share a log entry with
-    other commands. An entry costs as much as a dozen keepalives, so without this delay thousands of
-    evenly spread keepalives would be expensive.
+    """Time for which the leader delays keepalives, and requests for a held lock, to batch them with
+    other commands. A log entry has as much overhead as a dozen keepalives, so writing one entry per
+    keepalive would be expensive.
     """
     queue_wait_ms: int = 300
-    """Maximum expected wait in the leader's command queue. Beyond it, new commands fail at once
-    with OVERLOAD. The value is long enough to fill several entries, and far below client timeouts.
+    """Maximum expected wait in the leader's command queue. If the wait would be longer, new
+    commands fail at once with OVERLOAD. The value is far below typical client timeouts.
     """
     queue_burst: int = 4_096
-    """Number of commands that may queue regardless of the expected wait, if the leader's queue was
-    empty within the last `queue_wait_ms`. It equals the window of one pipeline stream.
+    """Number of commands that the leader queues in a burst, however long they will wait. A burst is
+    allowed if the queue was empty within the last `queue_wait_ms`.
     """
     command_ms: float = 0.2
     """Initial estimate of the time per queued command, used until the leader has measured it."""
@@ -56,45 +58,48 @@ class ReplicaLimits:
     high-latency link.
     """
     laggard_wait_ms: int = 1_000
-    """Maximum delay of a write's response while writes are throttled for a lagging follower. Beyond
-    it, writes fail with OVERLOAD. Clients that await each response stay below 600 ms.
+    """Maximum delay of a write's response while writes are throttled for a lagging follower. Writes
+    that would wait longer fail with OVERLOAD. Clients that send one write at a time wait under 600
+    ms.
     """
     retry_ms: int = 100
     """Retry delay suggested to clients when there is no quorum, or when writes are throttled."""
     retry_soon_ms: int = 20
-    """Retry delay suggested to clients within `soon_ms` of losing the leader. If the leader's
-    process exits, a new leader is elected in 30 to 50 ms (measured).
+    """Retry delay suggested to clients just after the leader was lost (see `soon_ms`). The delay is
+    short because a new leader is elected 30 to 50 ms after the leader's process exits.
     """
     soon_ms: int = 300
-    """Time after losing the leader during which a node expects a fast election. If it takes longer,
-    the old leader is probably unreachable, and an election timeout must pass first.
+    """Time after losing the leader during which a node tells clients to retry quickly. If no leader
+    is elected by then, the election probably has to wait for a full election timeout.
     """
     forwarded: int = 10_000
     """Maximum number of unanswered commands that a follower has forwarded to the leader."""
     deposed_ms: int = 500
-    """Time that a follower waits for a former leader's responses before it reports UNKNOWN."""
+    """Time that a follower waits for a former leader to respond to forwarded commands. The follower
+    then reports their outcome as UNKNOWN.
+    """
     small_answer_bytes: int = 512
-    """Responses to forwarded commands up to this size are sent without flow control. A peer
-    connection can buffer 10,000 of them.
+    """The leader sends its response to a forwarded command without flow control if the response is
+    at most this large. A peer connection can buffer 10,000 such responses.
     """
     readers: int = 50_000
     """Maximum number of linearizable reads that wait for a ReadIndex round on a node."""
     tick_max_ms: int = 10_000
-    """Maximum interval between log entries while a lease or lock request can expire. It bounds the
-    cluster time that is lost in a failover, and thus the delay of an expiry.
+    """Maximum interval between log entries while any lease or lock request can expire. Entries
+    carry the cluster's clock, so this interval limits how much a failover can delay an expiry.
     """
     snapshot_log_bytes: int = 16 << 20
-    """Log growth that triggers a snapshot, or half the state size if that is larger. It bounds
-    memory use and restart time, and keeps write amplification below three.
+    """A node takes a snapshot when its log has grown by this much, or by half the state size if
+    that is larger. This bounds memory use and restart time, and keeps write amplification below 3.
     """
     snapshot_slice_ms: float = 1.0
     """Time spent encoding a snapshot or a state hash before the node yields to the event loop."""
     slice_pause: float = 2.0
-    """Pause after each slice of snapshot or hash work, as a multiple of the slice's duration. A
-    write takes about ten event loop iterations, and without pauses each would include a slice.
+    """Snapshots and state hashes are computed in short time slices. After each slice, the work
+    pauses for this multiple of the slice's duration, so that client requests are not slowed down.
     """
     snapshot_askers: int = 64
-    """Maximum number of backup requests that wait for a snapshot. The `backups` limit is lower."""
+    """Maximum number of backup requests that may wait for a snapshot to be written."""
     snapshot_backlog_bytes: int = 4 << 20
     """Maximum amount of snapshot data that is encoded but not yet written to disk."""
     entry_overhead_bytes: int = 200
@@ -102,11 +107,11 @@ class ReplicaLimits:
     free_disk_bytes: int = 256 << 20
     """Free disk space below which the leader rejects commands that add data."""
     bootstrap_wait_ms: int = 1_000
-    """Time that the first leader waits for the disk IDs of all members before it bootstraps the
-    cluster. A member that connects later counts only after its disk ID is committed.
+    """Time that the first leader waits for all members to connect before it bootstraps the cluster.
+    A member that connects later counts towards the quorum only once its disk ID is committed.
     """
     join_retry_ms: int = 500
-    """Minimum interval between two proposals of the same member's join request."""
+    """Minimum interval between the leader's attempts to commit the same member's join request."""
     upgrade_pause_ms: int = 1_000
     """Interval at which the leader checks whether all members support a newer version."""
     hash_wait_ms: int = 10_000
@@ -114,58 +119,60 @@ class ReplicaLimits:
     hash_requests: int = 64
     """Maximum number of concurrent `kvraft hash` requests on a node. Each writes a log entry."""
     hash_views: int = 3
-    """Maximum number of state hashes that a node computes at once. Each holds a view of the
-    state.
+    """Maximum number of state hashes that a node computes at once. Each computation keeps a
+    copy-on-write view of the state in memory.
     """
     watches: int = 10_000
-    """Maximum number of watches on a node. Each can hold one message: 1.25 GB if all clients
-    stall.
+    """Maximum number of watches on a node. Each watch can buffer one outgoing message, which adds
+    up to 1.25 GB if all clients stop reading.
     """
     watch_message_bytes: int = 128 << 10
     """Maximum size of the events in one watch message. A larger event gets a message of its own."""
     watch_buffer_revisions: int = 4_096
-    """Maximum revisions buffered for the watches of one key range. Slower watches read the
-    history.
+    """Maximum number of revisions buffered for the watches of one key range. A watch that falls
+    further behind reads its events from the store's history.
     """
     watch_buffer_bytes: int = 4 << 20
-    """Maximum bytes buffered for the watches of one key range. Encoding the events doubles this."""
+    """Maximum size of the events buffered for the watches of one key range, before encoding."""
     watch_total_bytes: int = 64 << 20
     """Maximum bytes buffered for all watches of a node. Lower on nodes with little memory."""
     watch_slice_revisions: int = 256
-    """Maximum revisions of history that a watch reads per event loop iteration (under 1 ms)."""
+    """Maximum number of past revisions that a watch reads per event loop iteration (under 1 ms)."""
     watch_slice_events: int = 1_000
-    """Maximum events of history that a watch reads per event loop iteration (4 ms). Revisions are
-    read whole, so one large revision can exceed the limit.
+    """Maximum number of past events that a watch reads per event loop iteration (about 4 ms).
+    Revisions are read whole, so one large revision can exceed the limit.
     """
     watch_wakes: int = 32
-    """Maximum number of watches woken per event loop iteration. Each takes about 0.1 ms to send."""
+    """Maximum number of watches that send events per event loop iteration (0.1 ms each)."""
     watch_pause_ms: float = 1.0
-    """Pause between rounds of watch messages, per watch notified in the last round. It limits watch
-    delivery to a tenth of the event loop's time.
+    """After sending events to watches, a node pauses delivery for this long per notified watch. The
+    pause limits watch delivery to a tenth of the event loop's time.
     """
     watch_gather_ms: float = 200.0
-    """Maximum pause between rounds of watch messages, however many watches there are."""
+    """Maximum pause between two deliveries of watch events, however many watches there are."""
     watch_leaderless_ms: int = 3_000
     """Time without a leader after which a node closes its watches and waiting lock streams, so that
     clients try another node.
     """
     lock_streams: int = 10_000
-    """Maximum number of Acquire streams on a node. A request for a free lock is always accepted."""
+    """Maximum number of open lock request streams on a node. Requests for a free lock are
+    exempt.
+    """
     lock_wakes: int = 32
-    """Maximum number of Acquire streams woken per event loop iteration. Each takes about 0.1 ms."""
+    """Maximum number of lock request streams notified per event loop iteration (0.1 ms each)."""
     lock_position_ms: int = 1_000
     """Minimum interval between updates of a waiting lock request's queue position."""
     lock_pause_ms: float = 1.0
-    """Interval between queue position updates, per open Acquire stream. It limits the updates to a
-    tenth of the event loop's time.
+    """The interval between queue position updates is at least this long per waiting lock request.
+    The updates therefore take at most a tenth of the event loop's time.
     """
     lock_grace_ms: int = 1_000
-    """Time that a client has to resume a broken Acquire stream before its lock request is
-    released.
+    """Time that a client has to reconnect after its lock request's stream breaks. After this time,
+    the node releases the lock request.
     """
     lock_retry_ms: int = 500
-    """Delay before a node retries a failed keepalive or release that it sent for its Acquire
-    streams. It is about the duration of an election.
+    """Delay before a node retries a failed keepalive or release that it sent on behalf of a
+    client's lock request. The delay is about the duration of an election.
     """
 
 
@@ -174,8 +181,8 @@ LOG_TAIL_BYTES = 16 << 20
 After a restart, this log is also held in memory until new entries arrive.
 """
 LOG_TAIL_SHARE = 64
-"""The retained log is limited to 1/64 of the memory limit. Small entries use five times their size
-in memory.
+"""The log retained after a snapshot is limited to 1/64 of the memory limit, because small log
+entries take five times their size in memory.
 """
 QUEUE_SHARE = 32
 """The command queue and the watch buffers are each limited to 1/32 of the memory limit."""

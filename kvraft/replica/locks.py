@@ -1,4 +1,4 @@
-"""Acquire streams, which track lock requests, and the cleanup after a stream breaks."""
+"""Tracks the clients that wait for locks, and releases their requests if they disconnect."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -19,7 +19,7 @@ from kvraft.replica.watches import Alarm
 
 @dataclass(slots=True, eq=False)
 class Waiter:
-    """One Acquire stream. Its owner calls `take` until it gets None, then waits for `_on_news`."""
+    """Tracks one client's lock request for the Acquire stream that reports the request's state."""
 
     _hub: "LockHub"
     command: Acquire
@@ -28,21 +28,22 @@ class Waiter:
     standing: AcquireResult | None = None
     """State of the lock request as this node knows it; None before the first response."""
     ended: Answer | Denied | None = None
-    """Why the stream failed: its command was rejected, or this node cannot track the request."""
+    """The stream's error: the lock request was rejected, or this node can no longer track it."""
     is_answered: bool = False
     index: int = 0
-    """Log index of the stream's own Acquire command; 0 if unknown."""
+    """Log index of the Acquire command that this stream submitted; 0 if unknown."""
     revision: int = 0
-    """The store's revision after the stream's own Acquire command."""
+    """The store's revision after this stream's Acquire command was applied."""
     asked_again: int = 0
-    """Log index of the last Acquire command with the same key, from any client."""
+    """Log index at which any client last repeated this lock request."""
     has_entered: bool = False
-    """Whether the lock request was queued or granted while this stream was open. If so, no other
-    stream has confirmed the request."""
+    """Whether the lock request was queued or granted while this stream was open. If so, the client
+    cannot have confirmed the grant through an earlier stream.
+    """
     deadline: float = 0.0
     """Time of the next check of the request's position in the lock's queue."""
     is_due: bool = False
-    """Whether the stream is in the hub's queue of streams to wake."""
+    """Whether the stream is already scheduled to be woken."""
     is_finished: bool = False
     is_closed: bool = False
 
@@ -57,10 +58,10 @@ class Waiter:
         return self.standing is not None and self.standing.standing is LockRequestState.QUEUED
 
     def lives_by_its_lease(self, attach_ms: int) -> bool:
-        """Return whether the lock request has its own lease, whose renewals keep it alive.
+        """Return whether renewing the lock request's lease is enough to keep the request alive.
 
-        Each renewal extends the request by `attach_ms`. If the lease's TTL is no longer than that,
-        the request needs no separate keepalives.
+        That is the case if the lease was created for this request, and its TTL is at most the
+        keepalive timeout of lock requests (`attach_ms`).
         """
         ttl_ms = self.command.ttl_ms
         return ttl_ms is not None and ttl_ms <= attach_ms
@@ -76,7 +77,7 @@ class Waiter:
         return news
 
     def learn(self, standing: AcquireResult) -> bool:
-        """Store a state for the next `take`; return whether the state has changed."""
+        """Store the lock request's latest state, and return whether the state has changed."""
         if standing == self.standing or self.ended is not None:
             return False
         self.standing = self._news = standing
@@ -88,17 +89,16 @@ class Waiter:
             self._on_news()
 
     def end(self, why: Answer | Denied) -> None:
-        """Fail the stream with the error `why`."""
         if self.ended is None:
             self.ended, self._news = why, None
             self.wake()
 
     def finish(self) -> None:
-        """Record that the final state is being sent, so the client may have received it."""
+        """Record that the client may have received the final state of its lock request."""
         self.is_finished = True
 
     def close(self) -> None:
-        """Close the stream. Without a prior `finish`, the lock request counts as abandoned."""
+        """Close the stream. If no final state was sent, the lock request counts as abandoned."""
         if not self.is_closed:
             self.is_closed = True
             self._hub.on_closed(self)
@@ -106,10 +106,10 @@ class Waiter:
 
 # -- Releasing the lock requests of broken streams
 #
-# The node cannot tell a broken connection from a cancelled call. It therefore keeps the lock
-# request for a grace period, in which the client can repeat its Acquire on any node; every node
-# sees the repetition in the log. Because this node may lag, the release is skipped if the grant has
-# been confirmed. If the release fails, the request expires later for lack of keepalives.
+# A node cannot tell a broken connection from a cancelled call, so it keeps the lock request for a
+# grace period. The client can repeat the request on any node, and all nodes see the repetition in
+# the log. Afterwards the node releases the request, unless the client has confirmed the grant. If
+# the release fails, the request expires later for lack of keepalives.
 
 
 Submit = Callable[[Command, float, Done], None]
@@ -137,7 +137,7 @@ class PendingReleases:
         self._deadlines: Deadlines[_PendingRelease] = Deadlines()
 
     def add(self, waiter: Waiter, now: float) -> None:
-        """Release a stream's lock request after `lock_grace_ms`, with its own lease, if any."""
+        """Schedule the release of an abandoned lock request, and of any lease created for it."""
         end_lease = waiter.command.ttl_ms is not None
         command = Release(key=waiter.key, end_lease=end_lease, unless_confirmed=True)
         give_up_at = now + self._machine().limits.attach_ms / 1000
@@ -167,7 +167,7 @@ class PendingReleases:
                 self._release(key, pending, now)
 
     def clear(self) -> None:
-        """Cancel all pending releases, because this node may have missed repeated requests."""
+        """Cancel all pending releases, as this node may have missed a client's reconnection."""
         for key in list(self.by_key):
             self._drop(key)
 
@@ -193,15 +193,15 @@ class PendingReleases:
 
 # -- All streams of one node
 #
-# The hub wakes a stream when its lock request changes, and the stream's owner sends the new state.
-# The hub also sends batched keepalives (`Attach`) for the queued requests of its streams, except
-# for requests that their own lease keeps alive. If this node can no longer track the requests, it
-# fails the streams. Clients then repeat the Acquire on another node, and keep their queue position.
+# `LockHub` wakes a client's stream whenever the state of its lock request changes. It also sends
+# batched keepalives for queued lock requests, unless lease renewals already keep them alive. If
+# this node can no longer track the requests, it closes the streams with an error. Clients then
+# repeat their requests on another node, and keep their position in the queue.
 
 
 ATTACHED_PLACES = RequestLimits().attached_places
 ATTACHES_A_LIMIT = 3
-"""Number of keepalives sent per `attach_ms` period, so that a lost keepalive does no harm."""
+"""Number of keepalives per timeout period of a lock request, so that losing one does no harm."""
 
 
 class LockHub:
@@ -214,7 +214,7 @@ class LockHub:
         machine: Callable[[], StateMachine],
         submit: Submit,
     ) -> None:
-        """`machine` returns the current state machine, which a snapshot may replace."""
+        """`machine` returns the current state machine. Installing a snapshot replaces it."""
         self._alarm = alarm
         self._limits = limits
         self._machine = machine
@@ -239,7 +239,7 @@ class LockHub:
     def acquire(
         self, command: Acquire, deadline: float, on_news: Callable[[], None]
     ) -> Waiter | Denied:
-        """Submit an Acquire and track its lock request. `deadline` bounds the first response."""
+        """Submit a lock request and track its state. `deadline` applies to the first response."""
         denied = self._denied(command)
         if denied is not None:
             return denied
@@ -252,7 +252,7 @@ class LockHub:
         return waiter
 
     def feed(self, commands: Sequence[Command]) -> None:
-        """Process the lock changes of the last entry. Call this right after applying each entry."""
+        """Notify the streams whose lock requests changed. Call this after applying each entry."""
         if not self._waiters and not self._pending.by_key:
             return
         machine = self._machine()
@@ -266,7 +266,9 @@ class LockHub:
         for command in commands:
             if isinstance(command, Acquire):
                 self._forget_closed(self._by_key.get(command.key, ()))
-        self._wake_some()  # wake now, so that a grant is sent together with the release's response
+        # Wake the streams now, so that the next holder is notified as early as the releasing
+        # client.
+        self._wake_some()
 
     def replaced(self) -> None:
         """Fail all streams after a snapshot is installed, as lock changes may have been missed."""
@@ -276,7 +278,7 @@ class LockHub:
         self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
 
     def tick(self, now: float, *, is_led: bool) -> None:
-        """Do the work of one loop iteration. `is_led` means that this node knows a leader."""
+        """Send due keepalives, releases and updates. `is_led` means that a leader is known."""
         self._wakes_left = self._limits.lock_wakes
         if is_led:
             self._led_at = now
@@ -305,7 +307,7 @@ class LockHub:
     # -- called by the streams
 
     def on_closed(self, waiter: Waiter) -> None:
-        """Remove a closed stream, once it is known whether its Acquire created a lock request."""
+        """Stop tracking a closed stream, but only once the result of its lock request is known."""
         is_over = waiter.is_finished or waiter.ended is not None
         if waiter.is_answered and (is_over or self._machine().index >= waiter.index):
             self._forget(waiter)
@@ -335,7 +337,7 @@ class LockHub:
         self._forget_closed([waiter])
 
     def _learn_first(self, waiter: Waiter, result: AcquireResult) -> None:
-        """Process the leader's result, which may be older or newer than this node's state."""
+        """Handle the result of the Acquire command. Prefer this node's state if that is newer."""
         queued = result.standing is LockRequestState.QUEUED
         waiter.has_entered |= queued
         if self._machine().index >= waiter.index:
@@ -362,11 +364,11 @@ class LockHub:
             self._pending.add(waiter, self._alarm.now())
 
     def _is_abandoned(self, waiter: Waiter) -> bool:
-        """Return whether a closed stream left a lock request that no client has repeated."""
+        """Return whether a closed stream's lock request is still active but has no client."""
         if waiter.is_finished or waiter.ended is not None:
             return False
         if waiter.standing is None:
-            return True  # the Acquire may have been applied
+            return True  # the lock request may exist although no result has arrived
         is_over = waiter.standing.standing is LockRequestState.ENDED
         return waiter.has_entered and not is_over and waiter.asked_again <= waiter.index
 
@@ -392,7 +394,7 @@ class LockHub:
                 self._schedule(waiter, now)
 
     def _schedule(self, waiter: Waiter, now: float) -> None:
-        """Schedule the next check of a queue position. More streams mean longer intervals."""
+        """Schedule the next queue position update. The interval grows with the waiter count."""
         limits = self._limits
         period_ms = max(limits.lock_position_ms, len(self._waiters) * limits.lock_pause_ms)
         waiter.deadline = now + period_ms / 1000
@@ -430,7 +432,7 @@ class LockHub:
     def _wake_some(self) -> None:
         while self._to_wake and self._wakes_left:
             waiter = self._to_wake.popleft()
-            if not waiter.is_closed:  # a broken pipeline can close thousands of streams at once
+            if not waiter.is_closed:  # skip closed streams, of which there can be thousands
                 self._wakes_left -= 1
                 waiter.wake()
         if self._to_wake:

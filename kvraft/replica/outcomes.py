@@ -11,13 +11,12 @@ from kvraft.problems import Problem
 
 # -- Outcomes: a result of the state machine, or an error
 #
-# UNKNOWN is a distinct outcome. A command that may have been applied is never reported as
-# NOT_APPLIED.
+# A command that may have been applied always has the outcome UNKNOWN, never NOT_APPLIED.
 
 
 @value
 class Answer:
-    """The state machine's result, possibly a `Refused`, and the store's revision after it."""
+    """The result of an applied command, which may be a rejection, and the resulting revision."""
 
     result: Result
     revision: int
@@ -27,7 +26,7 @@ class Answer:
 
 @value
 class Denied:
-    """The failure of a request that got no result from the state machine, with retry hints."""
+    """The error for a request that was rejected or timed out outside the state machine."""
 
     reason: Reason
     outcome: Outcome
@@ -35,16 +34,16 @@ class Denied:
     leader: str | None = None
     """Name of the leader, if known. The API layer adds the leader's address."""
     retry_after_ms: int | None = None
-    """Suggested retry delay. 0 means that waiting does not help; None uses the reason's default."""
+    """Suggested retry delay. 0 means that waiting will not help, and None selects the default."""
     advice: str = ""
-    """The remedy, if there is one; `message` states only the failure."""
+    """What the client can do about the error; empty if there is no advice."""
 
     def __str__(self) -> str:
         return f"{self.message}; {self.advice}" if self.advice else self.message
 
 
 def denied_by(problem: Problem, reason: Reason, retry_after_ms: int | None = None) -> Denied:
-    """Return the error for a command that is rejected because of one of the node's warnings."""
+    """Convert a node's warning, such as low disk space, into an error that rejects a command."""
     return Denied(reason, Outcome.NOT_APPLIED, problem.fact, None, retry_after_ms, problem.advice)
 
 
@@ -54,13 +53,13 @@ BarrierDone = Callable[[Denied | None], None]
 
 # -- Callers by deadline
 #
-# Callers are grouped into time buckets as long as the poll interval, so that a poll is cheap even
-# with 20,000 waiting callers.
+# Waiting requests are grouped into 20 ms buckets by deadline, so that checking for timeouts is
+# cheap even with 20,000 requests.
 
 
 BUCKETS_PER_S = 50
-"""A bucket spans 20 ms, the poll interval. A deadline fires at most one bucket late, never
-early.
+"""Deadlines are grouped into buckets of 20 ms, the interval of the node's timer. A timeout
+therefore fires at most 20 ms late, and never early.
 """
 
 
@@ -69,7 +68,7 @@ class Dated(Protocol):
 
     @property
     def deadline(self) -> float:
-        """The deadline, which must not change while the object is in a `Deadlines`."""
+        """The deadline. It must not change while the object is in a deadline queue."""
         ...
 
 
@@ -78,7 +77,7 @@ D = TypeVar("D", bound=Dated)
 
 
 class Caller(Generic[T]):
-    """A caller whose callback is called exactly once."""
+    """A pending request with a deadline, and a callback that is called exactly once."""
 
     __slots__ = ("_done", "deadline")
 
@@ -98,12 +97,12 @@ class Caller(Generic[T]):
 
 
 class Deadlines(Generic[D]):
-    """Objects ordered by deadline, and within one time bucket by arrival."""
+    """A queue of objects ordered by deadline, with a resolution of 20 ms."""
 
     def __init__(self) -> None:
         self._buckets: dict[int, dict[D, None]] = {}
         self.first = math.inf
-        """A lower bound on the earliest bucket. It is not updated by `discard`."""
+        """A lower bound on the earliest deadline, in buckets. Removals do not update it."""
 
     def __len__(self) -> int:
         return sum(map(len, self._buckets.values()))
@@ -142,7 +141,7 @@ class Deadlines(Generic[D]):
 
 
 class Expiring(Protocol):
-    """A component whose callers have deadlines."""
+    """A component that holds pending requests with deadlines."""
 
     deadlines: Deadlines[Any]
 
@@ -150,7 +149,7 @@ class Expiring(Protocol):
 
 
 def expire(all_of_them: Iterable[Expiring], now: float) -> None:
-    """Call `expire` on each component that has a passed deadline. In most polls, none has."""
+    """Time out the overdue requests of all components, skipping components that have none."""
     passed = now * BUCKETS_PER_S
     for each in all_of_them:
         if each.deadlines.first <= passed:

@@ -21,7 +21,7 @@ from kvraft.replica.outcomes import Answer, Denied, Done
 POLL_S: Final = 0.1
 """Interval between the leader's checks of the members."""
 NEAR_POLLS: Final = 3
-"""A member counts as up to date if it has the entries that were committed this many polls ago."""
+"""A member is up to date if it has all entries that were committed this many checks ago."""
 CONTACT_MS: Final = 300
 """To count as up to date, a member must have acknowledged a heartbeat sent within this time."""
 STEADY_S: Final = 1.0
@@ -55,12 +55,11 @@ class Reconfiguration:
         self._too_small = too_small
         self._event = event
         self._commits = deque([consensus.status().commit_index] * NEAR_POLLS, maxlen=NEAR_POLLS)
-        """The commit index at each of the last polls."""
+        """The commit index at each of the leader's last few checks of the members."""
         self._steady_at: dict[str, float] = {}
         self.waits: Mapping[str, Problem | None] = {}
         """Why each learner has not been promoted yet; None if the learner is ready."""
         self.poll_at = 0.0
-        """Time of the next call to `step`."""
 
     # -- changes requested by operators
     def request(
@@ -78,7 +77,7 @@ class Reconfiguration:
             self._hand_over(status, wanted, deadline, done)
 
     def _may_change(self) -> bool:
-        """Return whether all earlier changes of the configuration and of disk IDs are applied."""
+        """Return whether no change of the membership or of a member's disk ID is in progress."""
         membership = self._membership
         return not (membership.is_configuring or membership.is_joining)
 
@@ -98,7 +97,7 @@ class Reconfiguration:
         return None
 
     def _lacking(self, names: set[str], status: ConsensusStatus) -> str | None:
-        """Return an explanation if the given voters would have no up-to-date majority."""
+        """Return an error message if fewer than a majority of the given voters are up to date."""
         behind = sorted(names - self._up_to_date(status))
         if 2 * len(behind) < len(names):
             return None
@@ -149,7 +148,6 @@ class Reconfiguration:
     def _waiting(
         self, machine: StateMachine, status: ConsensusStatus, now: float
     ) -> dict[str, Problem | None]:
-        """Return why each learner cannot be promoted yet; None if the learner is ready."""
         names = voters(machine.configuration)
         learners = sorted(machine.members.keys() - names)
         current = self._up_to_date(status).intersection(learners)

@@ -102,15 +102,15 @@ class Readers:
         self._limits = limits
         self._timings = timings
         self.waiting: list[_Reader] = []
-        """Reads for which the next `flush` will start a read barrier."""
+        """Reads that are waiting for the next read barrier to start."""
         self._rounds: list[list[_Reader]] = []
         self.deadlines: Deadlines[_Reader] = Deadlines()
         self._count = 0
         self.barriers = 0
 
     def add(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
-        """Queue reads for the next read barrier. A barrier already in progress cannot serve
-        them.
+        """Queue reads for the next read barrier. A barrier that is already in progress could miss
+        writes that completed before these reads arrived.
         """
         if self._count + reads > self._limits.readers:
             text = f"too many reads are waiting for a quorum ({self._count})"
@@ -181,7 +181,7 @@ OwnCommand = Bootstrap | MemberDisk | Upgrade | NameCluster | Configure
 
 
 class Replica:
-    """Implements `Application` for the consensus engine, and `Node` for the API layer."""
+    """Connects the API layer to the Raft engine, and applies committed entries to the state."""
 
     def __init__(
         self,
@@ -224,8 +224,8 @@ class Replica:
         self._stopping = False
         """Whether the node is shutting down, and rejects new requests."""
         self._has_accepted = False
-        """Whether a request was accepted since the last tick. If so, further requests in this loop
-        iteration skip the quorum check.
+        """Whether a request was accepted in this event loop iteration. If so, further requests in
+        the same iteration skip the quorum check.
         """
         self._slice_at = 0.0
         self.consensus = build_consensus(self)
@@ -267,7 +267,7 @@ class Replica:
         consensus, limits, submit = self.consensus, self._limits, self._submit_own
         random, event = self._environment.random, self._environment.event
         members = MemberProposer(consensus, limits, now, submit=submit, random=random, event=event)
-        if self.machine.cluster_id:  # otherwise the first entry has the random cluster ID
+        if self.machine.cluster_id:  # at bootstrap, the cluster ID makes the first entry unique
             self._batcher.start_term(consensus.known_peers()[self.name].boot_id)
         return LeaderState(
             ClusterClock(self.machine.cluster_time_ms, now, self._election_ms),
@@ -335,7 +335,7 @@ class Replica:
         self.handover.start(to, deadline, done)
 
     def hold_upgrade(self, deadline: float, done: BarrierDone, *, hold: bool) -> None:
-        """Prevent or allow the switch to a newer version. Only the leader accepts this request."""
+        """Pause or resume the cluster's version upgrade. Only the leader accepts this request."""
         if self._leading:
             self._leading.upgrades.hold(self.machine, deadline, done, held=hold)
             return
@@ -409,7 +409,7 @@ class Replica:
     # -- called by the driver
 
     def tell_peers(self, memory_limit: int) -> None:
-        """Send this node's report to its peers, and update the limits from their reports."""
+        """Send this node's limits and warnings to its peers, and recompute the shared limits."""
         state_limit = self._request_limits.state_bytes
         report = Report(memory_limit, state_limit, self.quorum_reachable(), self.problems())
         self.reports.tell(report, self.now())
@@ -435,7 +435,7 @@ class Replica:
         return self.admission.memory.too_small(self.machine, allowed)
 
     def tick(self) -> None:
-        """Do the work of one loop iteration, before the consensus tick that sends proposals."""
+        """Propose queued commands, start read barriers, and serve watches, locks and snapshots."""
         now = self.now()
         self._has_accepted = False
         if self._leading:
@@ -449,9 +449,10 @@ class Replica:
             self._slice(now)
 
     def _slice(self, now: float) -> None:
-        """Do one slice of snapshot or hash work, then pause so that requests can proceed.
+        """Work on a snapshot or state hash for about 1 ms, then pause so that requests can run.
 
-        A write takes about ten loop iterations. Without the pause, each would include a slice.
+        Without the pause, this work would delay each of the ten or so event loop iterations that a
+        write takes.
         """
         more = self._snapshotter.step(self.machine)
         if self._hashes.hashing:
@@ -463,7 +464,7 @@ class Replica:
             self._environment.wake_in(pause_s)
 
     def expire(self) -> None:
-        """Fail the requests whose deadline has passed; called at each poll."""
+        """Fail the requests whose deadline has passed. Called at each timer tick."""
         now = self.now()
         self._batcher.clear_overload()
         expire(self._expiring, now)
@@ -472,7 +473,7 @@ class Replica:
         self._forwarder.step(now)
 
     def stop_accepting(self) -> None:
-        """Reject new requests as NOT_APPLIED, so that the requests in flight can finish."""
+        """Reject new requests during shutdown, so that the requests in flight can finish."""
         self._stopping, self._has_accepted = True, False
         self._throttle.stop()
 
@@ -482,7 +483,6 @@ class Replica:
         return self._batcher.idle and self._forwarder.idle
 
     def counters(self) -> Mapping[str, int]:
-        """Return the replica's counters since this process started."""
         seen = self.contention
         return {
             "entries": self._batcher.entries,
@@ -524,7 +524,7 @@ class Replica:
             elif isinstance(result, MarkerResult):
                 self._hashes.on_marker(machine, index, result.nonce)
         if self._leading and self._leading.ticker.overdue(machine):
-            self._environment.wake()  # more is due than one entry can expire; propose another entry
+            self._environment.wake()  # more leases or locks must expire, which takes another entry
         self.timings.on_applied(index, begun, None if flight is None else flight.proposed_at)
         return AppliedBatch(results, machine.revisions)
 
@@ -547,7 +547,7 @@ class Replica:
     def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
         """Start proposing: this node is the leader and has applied an entry of its own term."""
         self._leading, self.leader = self._build_leader_state(self.now()), self.name
-        # Update the limits at once, or writes could overfill the smallest member for a second.
+        # Apply the members' memory limits now. Waiting a second could admit too many writes.
         self._update_limits()
         self._environment.wake()
 
@@ -567,13 +567,13 @@ class Replica:
         )
 
     def on_new_disks(self, disks: Mapping[str, int]) -> None:
-        """Propose new disk IDs for members, because a copy of a data directory is in use."""
+        """Propose new IDs for the members' data directories, after a copy of one was detected."""
         if self._leading:
             self._leading.members.renew(self.machine, disks)
         self._environment.wake()
 
     def on_join_request(self, name: str, disk_id: int, command_version: int) -> None:
-        """Propose a member's new disk ID, if this node is the leader."""
+        """Propose the ID of a joining member's data directory, if this node is the leader."""
         if self._leading:
             self._leading.members.join(name, disk_id, command_version, self.now())
 
@@ -596,13 +596,12 @@ class Replica:
                 self.reports.take(peer, message, self.now())
 
     def on_peer_lost(self, peer: str) -> None:
-        """Fail the commands that were forwarded to the disconnected peer, as UNKNOWN."""
         self._forwarder.on_peer_lost(peer)
 
     # -- admission: a command rejected here was never proposed, so it is NOT_APPLIED
 
     def _denied(self) -> Denied | None:
-        """Return the error for requests that need a quorum, or None if the node can serve them."""
+        """Return why this node cannot serve requests that need a quorum, or None if it can."""
         if not self._stopping and not self.consensus.quorum_reachable():
             return self._no_quorum("no majority of the nodes is in contact")
         return self._denied_locally()
@@ -617,7 +616,7 @@ class Replica:
         return None
 
     def _accepted(self) -> None:
-        """Schedule a tick, which proposes the accepted commands and starts read barriers."""
+        """Wake the event loop, so that accepted commands and reads are started promptly."""
         if not self._has_accepted:
             self._has_accepted = True
             self._environment.wake()
@@ -661,7 +660,7 @@ class Replica:
         can_wait = first or (kind is Acquire and will_queue(command, machine))
         gather_from = self.now() if can_wait else None
         self._batcher.submit(command, deadline, done, first=first, gather_from=gather_from)
-        if not self._batcher.is_gathering:  # otherwise the next poll proposes the batch
+        if not self._batcher.is_gathering:  # a delayed batch is proposed at the next timer tick
             self._accepted()
 
     def _not_yet(self, command: Command) -> Denied:
@@ -684,7 +683,7 @@ class Replica:
         return decode_entry(payload)
 
     def _submit_own(self, command: OwnCommand, done: Done) -> None:
-        """Queue a command of the leader itself, with priority and without a deadline."""
+        """Queue one of the leader's internal commands, with priority and without a deadline."""
         self._batcher.submit(command, float("inf"), done, first=True)
 
     def _members_changed(self) -> None:

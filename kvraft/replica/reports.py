@@ -1,4 +1,4 @@
-"""Reports that members exchange once per second, with their limits and warnings."""
+"""Status reports with a member's limits and warnings, which members exchange every second."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -8,7 +8,7 @@ from kvraft.core.limits import RequestLimits
 from kvraft.replica.forwarding import Report, encode
 
 SINCE_VERSION = 4
-"""The first cluster version whose nodes understand reports."""
+"""The first cluster version in which nodes exchange status reports."""
 TEXT_BYTES = 4_096
 """Maximum total size of the warnings in a report."""
 
@@ -19,22 +19,22 @@ class PeerReport(NamedTuple):
 
 
 class Reports:
-    """The latest report of each member, including this node."""
+    """The latest status report (limits and warnings) of each member, including this node."""
 
     def __init__(self, consensus: Consensus, name: str) -> None:
         self._consensus = consensus
         self._name = name
         self._newest: dict[str, tuple[float, Report]] = {}
         self._known_since: dict[str, float] = {}
-        """When each peer that supports reports was first seen, in case it never sends one."""
+        """When each peer was first seen. This gives the age of a peer that has not reported yet."""
 
     def tell(self, report: Report, now: float) -> None:
-        """Send this node's report to every peer that supports reports."""
+        """Send this node's status report to every peer whose version supports status reports."""
         self._newest[self._name] = (0.0, report)
         report = shortened(report)
         self._forget_removed()
         for peer, hello in self._consensus.known_peers().items():
-            if not says(hello):  # the peer may have been downgraded
+            if not says(hello):  # forget the last report of a peer that was downgraded
                 self._newest.pop(peer, None)
                 self._known_since.pop(peer, None)
             elif peer != self._name:
@@ -80,7 +80,7 @@ class Reports:
         said = sorted([own, *others])
         if len(said) > (1 + len(voters)) // 2:
             return said[len(said) // 2]
-        # Older nodes never report. Newer nodes report within a second, so be lenient until then.
+        # Too few voters have reported their limit. If reports are expected, allow the default.
         return max(own, RequestLimits().state_bytes) if self._expected() else own
 
     def _expected(self) -> bool:
@@ -89,7 +89,7 @@ class Reports:
 
 
 def says(hello: Hello) -> bool:
-    """Return whether a node's version supports reports."""
+    """Return whether a node's version supports status reports."""
     return hello.command_version >= SINCE_VERSION
 
 

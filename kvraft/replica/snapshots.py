@@ -16,9 +16,9 @@ from kvraft.replica.outcomes import Answer, Caller, Deadlines, Denied
 
 # -- Taking snapshots
 #
-# A snapshot reads a frozen view of the state, which keeps the old version of each item that changes
-# later; no copy or fork is needed. The view is encoded on the event loop in slices of a
-# millisecond. `SnapshotSink` writes and fsyncs the file on another thread.
+# A snapshot is read from a copy-on-write view of the state, so it needs neither a full copy nor a
+# fork. The event loop encodes the view in time slices of one millisecond, and another thread writes
+# and fsyncs the file.
 
 
 SnapshotDone = Callable[[int | Denied], None]
@@ -43,7 +43,7 @@ class Snapshotter:
         self._sink: SnapshotSink | None = None
         self._index = 0
         self.is_idle = True
-        """Whether `step` has no work until an entry is applied or a snapshot is requested."""
+        """Whether no snapshot is in progress, due or requested."""
         self.taken = 0
         self.longest_slice_ms = 0.0
 
@@ -72,7 +72,7 @@ class Snapshotter:
             asker.finish(Denied(Reason.DEADLINE, Outcome.UNKNOWN, text))
 
     def abort(self) -> None:
-        """Abort the snapshot because the state was replaced. Its callers get the next snapshot."""
+        """Abort the snapshot in progress. Waiting requests are served by the next snapshot."""
         if self._frozen is not None and self._sink is not None:
             self._sink.abort()
             self._frozen.release()
@@ -86,7 +86,7 @@ class Snapshotter:
         self._asked[:0] = [asker for asker in askers if asker.waits]
 
     def step(self, machine: StateMachine) -> bool:
-        """Do one slice of snapshot work; return whether more work is ready."""
+        """Work on the snapshot for one time slice, and return whether more work is ready."""
         if self._frozen is None:
             if self._sink is not None:  # the previous snapshot is not durable yet
                 return False
@@ -116,7 +116,7 @@ class Snapshotter:
             if block is None:
                 self._finish(sink)
                 return False
-            if block:  # an empty block only offers a chance to yield
+            if block:  # the encoder yields empty blocks so that the time can be checked
                 sink.write(block)
             if self._now() >= end:
                 self.longest_slice_ms = max(self.longest_slice_ms, (self._now() - start) * 1000)
@@ -133,7 +133,7 @@ class Snapshotter:
         def done() -> None:
             self._sink = None
             current = self._consensus.status().snapshot_index
-            if current < index:  # dropped in favour of a newer snapshot from the leader
+            if current < index:  # a newer snapshot from the leader has superseded this one
                 self._ask_again(serving)
                 return
             self.taken += current == index
@@ -146,9 +146,9 @@ class Snapshotter:
 
 # -- State hashes, compared between nodes
 #
-# A `HashMarker` entry makes every node freeze its state at the same log index, so all hashes must
-# be equal. Each node hashes its view in slices and sends the result to its peers. The node that got
-# the request collects the results. A node that cannot compute its hash is reported as missing.
+# A special log entry, the hash marker, makes every node hash its state at the same log index, so
+# all hashes must be equal. Each node sends its hash to its peers, and the node that received the
+# client's request collects them. A node that cannot compute its hash is reported as missing.
 
 
 Gathered = Callable[[list[StateHash] | Denied], None]
@@ -160,11 +160,11 @@ class _Hashing:
     index: int
     frozen: FrozenState
     steps: Iterator[str | None]
-    """Yields None after each hashed block, and finally the hash."""
+    """The incremental hash computation. It yields None until it yields the final hash."""
 
 
 class _Request(Caller[list[StateHash] | Denied]):
-    """A caller on this node that waits for all nodes' hashes at one hash marker."""
+    """A client's request that waits for the state hashes of all nodes."""
 
     __slots__ = ("heard", "marked", "nonce")
 
@@ -172,7 +172,7 @@ class _Request(Caller[list[StateHash] | Denied]):
         super().__init__(deadline, done)
         self.nonce = nonce
         self.marked = False
-        """Whether the hash marker has been applied."""
+        """Whether the log entry that triggers the hashing has been applied."""
         self.heard: dict[str, StateHash | None] = {}
         """The hash reported by each node; None if the node could not compute it."""
 
@@ -186,16 +186,16 @@ class Hashes:
         self._name = name
         self.hashing: list[_Hashing] = []
         self.mismatch = False
-        """Whether a hash request on this node found different hashes. Only a later request with
-        equal hashes from all nodes clears the flag.
+        """Whether a comparison of state hashes on this node found a difference between nodes. The
+        flag is cleared only when a later comparison finds equal hashes on all nodes.
         """
         self._requests: dict[int, _Request] = {}
         self.deadlines: Deadlines[_Request] = Deadlines()
 
     def gather(self, nonce: int, deadline: float, done: Gathered) -> bool:
-        """Collect the hashes for `nonce` until all nodes have reported or `deadline` passes.
+        """Collect state hashes until all nodes have reported or `deadline` passes.
 
-        If there are too many hash requests, calls `done` with an error and returns False.
+        If too many hash requests are in progress, call `done` with an error and return False.
         """
         if len(self._requests) >= self._limits.hash_requests:
             text = f"too many state hash requests are in progress ({len(self._requests)})"
@@ -206,7 +206,7 @@ class Hashes:
         return True
 
     def on_marked(self, nonce: int, outcome: Answer | Denied) -> None:
-        """Record the outcome of proposing the hash marker; fail the caller if it failed."""
+        """Handle the result of proposing the log entry that makes all nodes hash their state."""
         request = self._requests.get(nonce)
         if request is None:
             return
@@ -216,7 +216,7 @@ class Hashes:
             request.marked = True
 
     def on_marker(self, machine: StateMachine, index: int, nonce: int) -> None:
-        """Start hashing at a marker, or report an empty hash if too many are in progress."""
+        """Start hashing the state, or report no hash if too many hashes are being computed."""
         if len(self.hashing) >= self._limits.hash_views:
             self._report(HashReport(nonce, index, machine.revision, ""))
             return
@@ -224,7 +224,7 @@ class Hashes:
         self.hashing.append(_Hashing(nonce, index, frozen, state_hash(frozen)))
 
     def abort(self) -> None:
-        """Abort all hashes in progress, because the state was replaced."""
+        """Abort all hash computations, because a snapshot has replaced the state."""
         hashing, self.hashing = self.hashing, []
         for one in hashing:
             revision = one.frozen.revision
@@ -232,7 +232,7 @@ class Hashes:
             self._report(HashReport(one.nonce, one.index, revision, ""))
 
     def step(self, now: Callable[[], float]) -> bool:
-        """Do one slice of hashing; return whether more work is ready."""
+        """Hash the state for one time slice, and return whether more work is ready."""
         hashing, end = self.hashing[0], now() + self._limits.snapshot_slice_ms / 1000
         digest = next(hashing.steps)
         while digest is None:
@@ -288,17 +288,19 @@ def _told(request: _Request) -> list[StateHash]:
 
 
 SLICE_BYTES = 16 << 10
-"""Snapshot bytes decoded per step. A step with 300 history events takes 1 to 2 ms."""
+"""Snapshot bytes decoded per event loop iteration while loading. This takes 1 to 2 ms."""
 
 ROOM_BYTES = 1 << 20
-"""Snapshot bytes decoded between memory checks. Small keys take five times as much in memory."""
+"""While loading a snapshot, a node checks its memory after each chunk of this size. A chunk of
+small keys takes five times its size in memory.
+"""
 
 
 class StateLoading:
     """Decodes a snapshot into a new state machine, one slice at a time."""
 
     def __init__(self, source: SnapshotSource, make_room: Callable[[], None]) -> None:
-        """`make_room` is called once for every `ROOM_BYTES` of the snapshot."""
+        """`make_room` is called regularly during loading, to check that memory suffices."""
         self._source = source
         self._make_room = make_room
         self._loader = StateLoader()
@@ -306,7 +308,7 @@ class StateLoading:
         self._machine: StateMachine | None = None
 
     def step(self) -> bool:
-        """Decode one slice and return whether loading is complete, or raise `CodecError`."""
+        """Decode the next part and return whether loading is complete, or raise `CodecError`."""
         if self._machine is None:
             if self._offset % ROOM_BYTES == 0:
                 self._make_room()

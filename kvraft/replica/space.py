@@ -29,7 +29,7 @@ class Admission:
         self.state_limit = requests.state_bytes
         """The cluster's limit on the total size of keys and values, as far as this node knows."""
         self.free_disk_bytes: int | None = None
-        """Free space on this node's disk. While it is None (unknown), the disk check passes."""
+        """Free space on this node's disk, or None if unknown. If unknown, writes are allowed."""
         self.memory = MemoryMonitor(limits)
 
     def set_limits(self, state_bytes: int, memory: Mapping[str, int]) -> None:
@@ -98,18 +98,18 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
 
 # -- Memory: whether the smallest member can hold the state
 #
-# Every member holds the whole state, so the member with the least memory sets the limit. The
-# estimate covers the peak of normal operation, writing a snapshot, and loading one at startup. A
-# member that cannot hold two states restarts to install a snapshot (see `housekeeping`).
+# Every member holds the whole state in memory, so the member with the least memory limits the
+# store's size. The estimate covers normal operation, writing a snapshot, and loading one at
+# startup. A member that cannot hold both its state and an incoming snapshot restarts to install it.
 
 
 PROCESS_BYTES = 64 << 20
-"""Memory of an empty node with some connections. Without connections, 58 MiB were measured."""
+"""Memory used by a node with an empty store and a few clients (measured without any: 58 MiB)."""
 KEY_BYTES = 280
 """Memory overhead per key, excluding the key and value themselves (measured: 250 to 300)."""
 EVENT_MEMORY_BYTES = 255
-"""Memory of a history event, excluding the value that it replaced. The history's own size limit
-counts `EVENT_BYTES` plus the old and the new value instead.
+"""Memory overhead of one event in the store's history, excluding the key's old value. The history's
+size limit is accounted differently: it counts both the old and the new value.
 """
 USUAL_BYTES = 256
 """Assumed average size of a key and its value while the store is empty."""
@@ -128,7 +128,7 @@ class MemoryMonitor:
         self._index = -1
         self._shortage: Problem | None = None
         self.smallest: tuple[int, str] | None = None
-        """The lowest memory limit and that member's name. While it is None, the check passes."""
+        """The lowest memory limit of any member, with that member's name; None if unknown."""
 
     def update(self, limits: Mapping[str, int]) -> None:
         """Set the known memory limits of the members, in bytes."""
@@ -137,7 +137,7 @@ class MemoryMonitor:
             self.smallest, self._index = smallest, -1
 
     def shortage(self, machine: StateMachine) -> Problem | None:
-        """Return a warning if the state exceeds a member's memory. Cached per log index."""
+        """Return a warning if the state needs more memory than the smallest member has."""
         if self.smallest is not None and machine.index != self._index:
             self._index, (allowed, name) = machine.index, self.smallest
             needed = self.needed_bytes(machine, allowed)
@@ -151,14 +151,14 @@ class MemoryMonitor:
         return None if self.smallest is None else self._shortage
 
     def too_small(self, machine: StateMachine, allowed: int) -> str | None:
-        """Return an explanation if the state exceeds a memory limit of `allowed` (0: unknown)."""
+        """Return an error message if the state needs more than `allowed` bytes of memory."""
         needed = self.needed_bytes(machine, allowed)
         if not allowed or needed <= allowed:
             return None
         return f"it needs {(needed >> 20) + 1} MiB, and may use {allowed >> 20} MiB"
 
     def excess(self, command: SetLimits, machine: StateMachine) -> str | None:
-        """Return an error if a larger history limit would exceed a member's memory, else None."""
+        """Return an error message if a new history size limit would exhaust a member's memory."""
         values = {each.name: each.value for each in command.limits}
         changed = machine.limits.changed(values, machine.version)
         if self.smallest is None or isinstance(changed, str):
@@ -196,15 +196,15 @@ class MemoryMonitor:
 
 
 def history_bytes(amounts: Amounts, limit: int) -> int:
-    """Estimate the memory of the history once overwrites have filled it to its limit.
+    """Estimate the memory that the history of old values will use once it reaches its limit.
 
-    Without this reserve, a store would accept more data than it can overwrite. Deleting would not
-    help, because the history keeps deleted values. Events are assumed to have the average size of
-    the current keys, unless the existing history is larger.
+    This memory must be reserved. Otherwise a store could fill up so far that overwrites run out of
+    memory, and deleting would not help, because the history keeps deleted values. Each event is
+    assumed to be as large as the average key and value, unless the existing history is larger.
     """
     keys, events = amounts.keys, amounts.events
     usual = amounts.state_bytes // keys if keys else USUAL_BYTES
     full = limit * (EVENT_MEMORY_BYTES + usual) // (EVENT_BYTES + 2 * usual)
     values = amounts.history_bytes - EVENT_BYTES * events
     replaced = EVENT_MEMORY_BYTES * events + values // 2
-    return max(full, replaced * 3 // 4)  # events without an old value use less memory
+    return max(full, replaced * 3 // 4)  # discount events that have no old value

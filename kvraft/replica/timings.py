@@ -9,7 +9,7 @@ from kvraft.replica.contention import Histogram
 BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 """Upper bounds of the latency buckets, from a write on a fast disk to a request that times out."""
 RECENT: Final = 256
-"""Number of recent log writes, entries and read barriers kept: about one second under load."""
+"""Number of recent timings kept to explain slow requests. They cover about a second under load."""
 PARTS: Final = ("queue", "fsync", "peers", "apply")
 """The phases into which the latency of a slow request is broken down."""
 
@@ -25,7 +25,6 @@ class _Applied(NamedTuple):
     log_index: int
     proposed: float
     begun: float
-    """Time at which applying the committed entry started."""
     ended: float
 
 
@@ -46,13 +45,12 @@ class Timings:
         self._barriers: deque[_Span] = deque(maxlen=RECENT)
 
     def on_written(self, seconds: float) -> None:
-        """Record a log write that has just finished."""
         ended = self.now()
         self.write.add(seconds)
         self._writes.append(_Span(ended - seconds, ended))
 
     def on_applied(self, log_index: int, begun: float, proposed: float | None) -> None:
-        """Record an applied entry. `proposed` is None unless this node proposed the entry."""
+        """Record the time taken to apply an entry, and to commit it if this node proposed it."""
         ended = self.now()
         self.apply.add(ended - begun)
         if proposed is not None:
@@ -60,13 +58,12 @@ class Timings:
             self._entries.append(_Applied(log_index, proposed, begun, ended))
 
     def on_confirmed(self, began: float) -> None:
-        """Record a read barrier that has just succeeded."""
         ended = self.now()
         self.barrier.add(ended - began)
         self._barriers.append(_Span(began, ended))
 
     def of_command(self, began: float, log_index: int) -> Mapping[str, float] | None:
-        """Break down a command's latency; return None if its entry is not among the recent ones."""
+        """Split a write's latency into phases. Return None if its timings are no longer kept."""
         for entry in reversed(self._entries):
             if entry.log_index == log_index:
                 written = sum(
@@ -82,7 +79,7 @@ class Timings:
         return None
 
     def of_read(self, began: float) -> Mapping[str, float] | None:
-        """Break down a read's latency, using the first read barrier that started after `began`."""
+        """Split a read's latency into the wait for its read barrier and the barrier itself."""
         for each in self._barriers:
             if each.began >= began:
                 return {"queue": each.began - began, "peers": each.ended - each.began}

@@ -44,28 +44,28 @@ from kvraft.core.machine import StateMachine
 
 
 JSON_BYTES_A_COST = 4_096
-"""Bytes of JSON that can be parsed and serialized in one cost unit (0.2 ms)."""
+"""Bytes of JSON that can be parsed and serialized in the time of one put (0.2 ms)."""
 COPIED_BYTES_A_COST = 65_536
-"""Bytes that can be copied into a new value in one cost unit. One megabyte takes 3 ms."""
+"""Bytes that can be copied into a new value in the time of one put (0.2 ms)."""
 ENTRIES_A_COST = 40
-"""Keys of a range that can be read in one cost unit."""
+"""Number of keys that a range read can return in the time of one put (0.2 ms)."""
 CLAUSES_A_COST = 4
-"""Clauses of a condition that can be evaluated in one cost unit, excluding JSON parsing."""
+"""Number of condition clauses that can be evaluated in the time of one put, without JSON."""
 NAMES_A_COST = 16
-"""Lock queues that a request can enter or leave in one cost unit."""
+"""Number of lock queues that a request can enter or leave in the time of one put (0.2 ms)."""
 PLACES_A_COST = 40
-"""Lock requests whose keepalive deadline can be extended in one cost unit."""
+"""Number of lock request keepalives that can be applied in the time of one put (0.2 ms)."""
 STEPS_A_COST = 200
-"""Lock requests that deadlock detection can visit in one cost unit."""
+"""Number of lock requests that deadlock detection can visit in the time of one put (0.2 ms)."""
 JSON_ACTIONS = {ActionKind.JSON_SET, ActionKind.JSON_ADD, ActionKind.JSON_REMOVE}
 
 
 class EntryCosts:
-    """Estimates the cost of applying each command of one log entry, in order.
+    """Estimates the cost of applying each command of one log entry, where a put costs 1.
 
-    `wide` is the cost of a command that may touch thousands of keys. A value's size includes
-    earlier writes to its key in the same entry, so that updates of a new, large document are not
-    underestimated.
+    `wide` is the cost of a command that may touch thousands of keys. The estimator remembers
+    earlier writes in the same entry, so that it does not underestimate an update of a large value
+    that was only just written.
     """
 
     def __init__(self, machine: StateMachine, wide: int) -> None:
@@ -75,7 +75,6 @@ class EntryCosts:
         """Bytes that earlier commands of this entry write to each key."""
 
     def of(self, command: Command | Operation) -> int:
-        """Return the estimated cost of the entry's next command."""
         condition = 0
         if isinstance(command, Request):
             if command.condition is not None:
@@ -91,7 +90,7 @@ class EntryCosts:
                 return condition + (1 if cost is None else cost(self, command))
 
     def txn(self, command: Txn) -> int:
-        """Count the operations of both branches, because either branch may run."""
+        """Return a transaction's cost. Both branches count, because either branch may run."""
         operations = (*command.then, *command.orelse)
         return self._condition(command.condition) + sum(map(self.of, operations))
 
@@ -116,13 +115,13 @@ class EntryCosts:
         return self._wide
 
     def end_lease(self, command: LeaseRevoke | Release) -> int:
-        """The cost grows with the lease's keys and locks; new grants are limited per entry."""
+        """Return the cost of revoking a lease, which grows with the lease's keys and locks."""
         if isinstance(command, Release) and not command.end_lease:
             return 1
         return 1 + min(self._wide, self._machine.lease_extent(command) // ENTRIES_A_COST)
 
     def acquire(self, command: Acquire) -> int:
-        """Include deadlock detection, which runs only if the owner has other lock requests."""
+        """Return the cost of a lock request, including any deadlock detection that it causes."""
         machine, cost = self._machine, 1 + len(command.names) // NAMES_A_COST
         if not command.owner or not machine.has_places(command.owner):
             return cost
@@ -145,8 +144,8 @@ class EntryCosts:
 
 # -- Commands that add data
 #
-# Sessions, stored outcomes and lock requests have their own limits, and do not count as data here.
-# A delete with a request ID or under a lock therefore works even when the store is full.
+# Sessions, stored write results and lock requests have their own limits, and do not count as data.
+# A delete therefore works when the store is full, even if it needs a session or a lock.
 
 
 FREEING = {ActionKind.DELETE, ActionKind.JSON_REMOVE}
@@ -186,14 +185,16 @@ class Traits(NamedTuple):
     call: str = ""
     """The command's field name in `PipelineCall`, if it can be pipelined."""
     passes: bool = False
-    """Whether an overloaded leader still accepts the command, as it does keepalives and releases.
-    Releases stay in order, because an earlier command may need the lock or lease.
+    """Whether an overloaded leader still accepts the command, such as a keepalive or lock release.
+    Releases do not skip the queue, because an earlier command may need the lock or lease.
     """
     is_urgent: bool = False
-    """Whether the command may skip the queue, provided that `goes_first` allows it."""
+    """Whether the command may skip the leader's queue, as keepalives do."""
     takes_space: bool | Callable[[Any], bool] = False
     cost: Callable[[EntryCosts, Any], int] | None = None
-    """Returns the command's estimated cost. None means a cost of 1."""
+    """The function that estimates the cost of applying the command. None means the cost of a
+    put.
+    """
 
 
 TRAITS: dict[type[Command | Operation], Traits] = {

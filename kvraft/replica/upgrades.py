@@ -14,11 +14,11 @@ Submit = Callable[[MemberDisk | Upgrade, Callable[[Answer | Denied], None]], Non
 
 
 class Upgrades:
-    """Records each member's version in the member table, and proposes the newest common version.
+    """Records the version that each member runs, and upgrades the cluster once all support it.
 
-    The recorded version follows the running process, so members can be downgraded until the cluster
-    switches. The leader proposes one change at a time, and none while a new disk ID is being
-    proposed, because a stale row would overwrite the new disk ID.
+    A member can be downgraded until the cluster has upgraded. The leader proposes one change at a
+    time. It proposes none while a member's disk ID is changing, because each change rewrites the
+    member's whole record and would restore the old disk ID.
     """
 
     def __init__(
@@ -37,9 +37,8 @@ class Upgrades:
         self._hold: bool | None = None
         """An operator's pending request to hold (True) or allow (False) the upgrade, or None."""
         self.poll_at = 0.0
-        """Time of the next call to `step`."""
         self.deadlines: Deadlines[Caller[Denied | None]] = Deadlines()
-        """Callers that wait for their hold request to be recorded in the member table."""
+        """Requests to pause or resume the upgrade that are waiting to be committed."""
         self._holders: list[Caller[Denied | None]] = []
 
     def step(self, machine: StateMachine, now: float) -> None:
@@ -55,7 +54,7 @@ class Upgrades:
         for member in machine.members.values():
             version = self._version(member, hellos) | (HELD if held else 0)
             if member.disk_id != EMPTY_SLOT and member.command_version != version:
-                # Keep the table's disk ID. A disk ID from a handshake may not be committed.
+                # Keep the committed disk ID. The ID that the member reports may be uncommitted.
                 self._propose(MemberDisk(Member(member.name, member.disk_id, version)))
                 return
         self._settle(None)
@@ -68,7 +67,7 @@ class Upgrades:
     def hold(
         self, machine: StateMachine, deadline: float, done: BarrierDone, *, held: bool
     ) -> None:
-        """Handle an operator's request to prevent or allow the switch to a newer version."""
+        """Handle an operator's request to pause or resume the cluster's version upgrade."""
         too_late = self._too_late(machine) if held else None
         if too_late is not None:
             done(too_late)
@@ -85,7 +84,7 @@ class Upgrades:
         self.poll_at = 0.0
 
     def stop(self) -> None:
-        """Fail the waiting callers as UNKNOWN, because this node is stepping down."""
+        """Fail pending requests with the outcome UNKNOWN, because this node is stepping down."""
         text = "this node is no longer the leader"
         self._settle(
             Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft status`")
@@ -99,7 +98,7 @@ class Upgrades:
             )
 
     def _settle(self, outcome: Denied | None) -> None:
-        """Finish the pending hold request, and pass `outcome` to all callers that wait for it."""
+        """Send `outcome` to all clients that asked to pause or resume the upgrade."""
         self._hold = None
         for caller in self._holders:
             self.deadlines.discard(caller)
@@ -157,9 +156,9 @@ def is_held(members: Mapping[str, Member]) -> bool:
 def obstacles(
     members: Mapping[str, Member], version: int, heard: Mapping[str, int] | None = None
 ) -> list[str]:
-    """Return the reasons why the cluster cannot switch to `version`, one line each.
+    """Return the reasons why the cluster cannot upgrade to `version`, one line each.
 
-    `heard` has the versions from the members' handshakes, which may be newer than the member table.
+    `heard` holds the versions that connected members report, which override their stored versions.
     """
     found = (
         ["the upgrade is on hold (resume it with `kvraft upgrade go`)"] if is_held(members) else []

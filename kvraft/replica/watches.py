@@ -16,7 +16,8 @@ from kvraft.replica.outcomes import Deadlines, Denied
 
 # -- Topics: watches of the same keys share one buffer of events
 #
-# Topics are found by dictionary lookups, so an event costs nothing for watches of other keys.
+# A topic groups the watches of the same keys. Topics are indexed by key, so that an event causes no
+# work for the watches of other keys.
 
 
 EVENT_OVERHEAD_BYTES = 200
@@ -38,7 +39,7 @@ class WatchSpec:
     end: bytes | None = None
     """The exclusive end of a range; None if the range has no upper bound."""
     previous: bool = False
-    """Whether events include the key's previous entry."""
+    """Whether each event includes the key's previous value."""
     no_puts: bool = False
     no_deletes: bool = False
 
@@ -65,10 +66,10 @@ class Change:
         self.revision = revision
         self.event = event
         self.encoded: list[bytes | None] = [None, None]
-        """The encodings without and with the previous entry; None until first needed."""
+        """The event encoded without and with the key's previous value; None until needed."""
 
     def size(self, *, previous: bool) -> int:
-        """Return the event's size for the limits on watch buffers and messages."""
+        """Return the number of bytes that the event counts for in buffer and message limits."""
         event = self.event
         size = len(event.key) + EVENT_OVERHEAD_BYTES
         if event.record is not None:
@@ -79,7 +80,7 @@ class Change:
 
 
 class Chunk:
-    """The events of one revision that match a topic. They are delivered together."""
+    """The events of one revision that match a group of watches. They are delivered together."""
 
     __slots__ = ("changes", "revision", "size")
 
@@ -90,14 +91,14 @@ class Chunk:
 
 
 class Topic:
-    """The watches with the same `WatchSpec`, and the events that some of them have yet to send."""
+    """A group of watches with the same keys and filters, and their shared buffer of events."""
 
     __slots__ = ("_chunks", "_first", "members", "readers", "size_bytes", "spec")
 
     def __init__(self, spec: WatchSpec) -> None:
         self.spec = spec
         self.members = 0
-        """Number of watches of this topic, including those that are reading the history."""
+        """Number of watches in this group, including those that are catching up on past events."""
         self.readers: dict[Watcher, None] = {}
         self.size_bytes = 0
         self._chunks: deque[Chunk] = deque()
@@ -108,7 +109,7 @@ class Topic:
 
     @property
     def end(self) -> int:
-        """Sequence number that the next chunk will get."""
+        """Sequence number that the next buffered revision will get."""
         return self._first + len(self._chunks)
 
     def add(self, chunk: Chunk) -> None:
@@ -119,12 +120,12 @@ class Topic:
         return islice(self._chunks, number - self._first, None)
 
     def trim(self) -> None:
-        """Drop the chunks that every watch has taken."""
+        """Drop the buffered events that every watch in the group has already read."""
         self._drop(min((reader.next_chunk for reader in self.readers), default=self.end))
 
     def cut(self, keep: int) -> None:
-        """Keep only the newest `keep` chunks. Watches that need older ones switch to the
-        history.
+        """Keep only the newest `keep` revisions in the buffer. Watches that still need older events
+        read them from the store's history.
         """
         begin = max(self._first, self.end - keep)
         for reader in [each for each in self.readers if each.next_chunk < begin]:
@@ -133,7 +134,9 @@ class Topic:
         self._drop(begin)
 
     def clear(self, revision: int) -> None:
-        """Empty the buffer; all watches switch to the history, idle ones after `revision`."""
+        """Empty the buffer, and make all watches continue from the store's history. Watches that
+        were up to date continue after `revision`.
+        """
         self.cut(0)
         readers, self.readers = self.readers, {}
         for reader in readers:
@@ -146,15 +149,15 @@ class Topic:
 
 
 class Topics:
-    """All topics of a node, indexed by key, prefix and range."""
+    """All groups of watches on a node, indexed by the key, prefix or range that they watch."""
 
     def __init__(self) -> None:
         self._by_spec: dict[WatchSpec, Topic] = {}
         self._keys: dict[bytes, list[Topic]] = {}
         self._prefixes: dict[int, dict[bytes, list[Topic]]] = {}
-        """Prefix topics by prefix length. An event needs one lookup for each length in use."""
+        """Prefix watches, grouped by prefix length. An event needs one lookup per length."""
         self._starts: list[bytes] = []
-        """Sorted start keys of the range topics. `_ranges` has their ends and topics."""
+        """The sorted start keys of all watched ranges, in the same order as `_ranges`."""
         self._ranges: list[tuple[bytes | None, Topic]] = []
 
     def __len__(self) -> int:
@@ -164,7 +167,6 @@ class Topics:
         return iter(self._by_spec.values())
 
     def join(self, spec: WatchSpec) -> Topic:
-        """Add a watch to the topic for `spec`, creating the topic if necessary."""
         topic = self._by_spec.get(spec)
         if topic is None:
             topic = self._by_spec[spec] = Topic(spec)
@@ -173,7 +175,6 @@ class Topics:
         return topic
 
     def leave(self, topic: Topic) -> None:
-        """Remove a watch from its topic, and delete the topic if it has no watches left."""
         topic.members -= 1
         if topic.members:
             return
@@ -181,7 +182,7 @@ class Topics:
         self._remove(topic)
 
     def matching(self, event: Event) -> list[Topic]:
-        """Return the topics that match an event and have a watch reading from their buffer."""
+        """Return the groups of watches that need to buffer this event."""
         key = event.key
         found = list(self._keys.get(key, ()))
         for length, prefixes in self._prefixes.items():
@@ -228,21 +229,21 @@ def _drop(topics: dict[bytes, list[Topic]], start: bytes, topic: Topic) -> None:
 
 # -- One watch
 #
-# A watch never skips an event. If it falls behind its topic's buffer, it reads the history. If it
-# also falls behind the history, it fails with the revision from which to resume.
+# A watch never skips an event. A watch that is too slow for the event buffer reads the store's
+# history instead. If the history is compacted too, the watch fails and reports its next revision.
 
 
 class Message(NamedTuple):
     """One message on a watch stream."""
 
     changes: list[Change]
-    """The events in order, complete up to `revision`. Any later events belong to a revision that is
-    too large for one message. A client that resumes gets that revision again from its start.
+    """The events in order. Events after `revision` are part of a revision that is too large for one
+    message. If the client reconnects, it receives that whole revision again.
     """
     revision: int
     """Revision up to which all events have been sent."""
     is_mark: bool
-    """Whether this is the first message or a progress notification. Only those have a header."""
+    """Whether the message needs a header: true for the first message and progress notifications."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,7 +258,7 @@ class WatchEnd:
 
 
 class Watcher:
-    """One watch. Its owner calls `take` until it gets None, then waits for `on_news`."""
+    """One watch. Its handler fetches messages with `take`, and is called back when more arrive."""
 
     __slots__ = (
         "_greeted",
@@ -285,9 +286,9 @@ class Watcher:
         progress_s: float,
         on_news: Callable[[], None],
     ) -> None:
-        """`position` is the revision before the first revision to send.
+        """The watch sends the events that follow the revision `position`.
 
-        The hub calls `on_news` only after `take` has returned None.
+        The callback `on_news` signals new events, but only after `take` has found no message.
         """
         self._hub = hub
         self._on_news = on_news
@@ -297,20 +298,20 @@ class Watcher:
         self.deadline = hub.now() + progress_s
         """Time of the next check whether a progress notification is due."""
         self.sent_revision = position
-        """The revision of the last message. `sent_at` is the time of that message."""
+        """The revision that the watch's last message reported to the client."""
         self.sent_at = hub.now()
         self.next_chunk = -1
-        """Sequence number of the next chunk to send; -1 while the watch reads the history."""
+        """The watch's read position in the event buffer; -1 while it reads the store's history."""
         self.is_due = True
         self.ended: WatchEnd | None = None
-        self._part = 0  # events already sent of a revision that spans several messages
-        self._greeted = False  # whether the initial message, which has no events, was taken
+        self._part = 0  # number of events already sent from a revision that is split up
+        self._greeted = False  # whether the watch's initial, empty message has been sent
         self._mark = False  # whether the next message is a progress notification
-        self._waiting = False  # whether the owner waits for `on_news`
+        self._waiting = False  # whether the stream's handler is waiting for new events
 
     @property
     def is_behind(self) -> bool:
-        """Whether the watch is reading the history. If so, call `take` again even after None."""
+        """Whether the watch is catching up on past events. If so, keep calling `take`."""
         return self.next_chunk < 0 and self.ended is None
 
     @property
@@ -319,7 +320,7 @@ class Watcher:
         return self.next_chunk == self.topic.end
 
     def take(self) -> Message | None:
-        """Return the next message in bounded time, or None if there is none or the watch ended."""
+        """Return the watch's next message, or None if no message is ready. Never blocks."""
         if self.ended is not None:
             return None
         if not self._greeted:
@@ -334,17 +335,16 @@ class Watcher:
         return None
 
     def wake(self) -> None:
-        """Call `on_news` if the watch's owner is waiting."""
         if self._waiting:
             self._waiting = False
             self._on_news()
 
     def mark(self) -> None:
-        """Make the next `take` return a progress notification."""
+        """Send a progress notification as the watch's next message."""
         self._mark = True
 
     def fall_behind(self, revision: int) -> None:
-        """Switch from the topic's buffer to the history, continuing after `revision`."""
+        """Make a slow watch read from the store's history, starting after `revision`."""
         self.position = max(self.position, revision)
         self.next_chunk, self.is_due = -1, True
         self._hub.on_fallen_behind(self)
@@ -400,7 +400,7 @@ class Watcher:
             changes, is_all = self._pack(self._chosen(revisions))
             if not is_all:
                 return changes
-            # The history may continue after this slice. An empty slice means no more events.
+            # Advance to the last revision read, or to the store's revision if no events remain.
             last = revisions[-1].revision if revisions else past.revision
             self.position = max(self.position, last)
         if self.position >= past.revision:
@@ -421,13 +421,13 @@ class Watcher:
                 yield Chunk(number, changes, previous=spec.previous)
 
     def _pack(self, chunks: Iterable[Chunk]) -> tuple[list[Change], bool]:
-        """Take the events that fit into one message; also return whether all chunks fitted."""
+        """Return the events that fit into one watch message, and whether all events fit."""
         limit = self._hub.limits.watch_message_bytes
         picked: list[Change] = []
         size = 0
         for chunk in chunks:
             if chunk.revision <= self.position:
-                continue  # the chunk precedes the watch's start revision
+                continue  # these events precede the watch's start revision
             size += chunk.size
             if size > limit:
                 if picked:
@@ -442,7 +442,7 @@ class Watcher:
         return picked, True
 
     def _next_part(self, chunk: Chunk, limit: int) -> list[Change]:
-        """Return the next events, at least one, of a revision that is too large for one message."""
+        """Return the next batch of events from a revision that is too large for one message."""
         begin = end = self._part
         size = 0
         for change in chunk.changes[begin:]:
@@ -456,23 +456,24 @@ class Watcher:
 
 # -- All watches of one node
 #
-# The hub wakes a watch when it has events, and the watch's owner takes them when it can send.
-# Wake-ups are spread over loop iterations. With more watches, events are batched for longer.
+# `WatchHub` wakes a watch when new events arrive, and the watch sends them once its client is
+# ready. Wake-ups are spread over event loop iterations. The more watches, the longer events are
+# batched.
 
 
 class Alarm(Protocol):
-    """The clock and the timers that the watch and lock hubs use."""
+    """The clock and the timers used to serve watches and lock requests."""
 
     def now(self) -> float:
         """Return the monotonic time in seconds."""
         ...
 
     def wake(self) -> None:
-        """Schedule a call of `tick` as soon as possible."""
+        """Schedule an iteration of the node's main loop as soon as possible."""
         ...
 
     def wake_in(self, seconds: float) -> None:
-        """Schedule a call of `tick` within about `seconds`."""
+        """Schedule an iteration of the node's main loop within about `seconds`."""
         ...
 
 
@@ -488,7 +489,7 @@ class WatchHub:
     def __init__(
         self, alarm: Alarm, limits: ReplicaLimits, past: Callable[[], StateMachine]
     ) -> None:
-        """`past` returns the current state machine, which a snapshot may replace."""
+        """`past` returns the current state machine. Installing a snapshot replaces it."""
         self.limits = limits
         self.past = past
         self.now = alarm.now
@@ -501,7 +502,7 @@ class WatchHub:
         self._flush_at = 0.0
         self._alarm_at = 0.0
         self._led_at = alarm.now()
-        self._known = 1  # newest revision whose events were distributed
+        self._known = 1  # newest revision whose events were passed to the watches
         self._size_bytes = 0
         self._marked_behind = 1
         self._stopped: str | None = None
@@ -523,7 +524,7 @@ class WatchHub:
     ) -> Watcher | WatchEnd | Denied:
         """Open a watch at revision `start`, or after the current revision if `start` is None.
 
-        If `start` is None, call this in the loop iteration in which a read barrier succeeded.
+        If `start` is None, call this right after a read barrier, so that the revision is not stale.
         """
         past = self.past()
         # Revision 1 is the empty store, which has no events.
@@ -556,7 +557,7 @@ class WatchHub:
             self._alarm.wake()
 
     def replaced(self) -> None:
-        """Switch all watches to the history after a snapshot has replaced the state."""
+        """Make all watches continue from the store's history after a snapshot is installed."""
         known, self._known = self._known, self.past().revision
         for topic in self._topics:
             topic.clear(known)
@@ -565,7 +566,7 @@ class WatchHub:
         self._alarm.wake()
 
     def tick(self, now: float, *, is_led: bool) -> None:
-        """Do the work of one loop iteration. `is_led` means that this node knows a leader."""
+        """Send due events and progress notifications. `is_led` means that a leader is known."""
         if is_led:
             self._led_at = now
         if not self._watchers:
@@ -598,7 +599,6 @@ class WatchHub:
             self._size_bytes -= watcher.topic.size_bytes
 
     def on_fallen_behind(self, watcher: Watcher) -> None:
-        """Wake a watch that has switched to reading the history."""
         self.fell_behind += 1
         self._to_wake.append(watcher)
 
@@ -628,7 +628,7 @@ class WatchHub:
         for event in revision.events:
             topics = self._topics.matching(event)
             if topics:
-                change = Change(revision.revision, event)  # shared by all topics
+                change = Change(revision.revision, event)
                 for topic in topics:
                     found.setdefault(topic, []).append(change)
         for topic, changes in found.items():
@@ -659,7 +659,7 @@ class WatchHub:
             self._size_bytes -= before - topic.size_bytes
 
     def _mark_before_compaction(self, past: StateMachine) -> None:
-        """Notify idle watches of their progress, before their last revision is compacted."""
+        """Send progress to idle watches, so that clients can still resume after a compaction."""
         self._marked_behind = (past.compacted_revision + past.revision) // 2
         for watcher in self._watchers:
             if watcher.sent_revision < self._marked_behind and watcher.is_idle:
@@ -667,7 +667,7 @@ class WatchHub:
         self._alarm.wake()
 
     def _check_progress(self, watcher: Watcher, now: float, *, is_led: bool) -> None:
-        """Send a progress notification if one is due. Clients take it as proof of a leader."""
+        """Send a due progress notification, but only while the node knows a leader."""
         if is_led and watcher.is_idle and now >= watcher.sent_at + watcher.progress_s:
             self._mark(watcher)
         next_at = watcher.sent_at + watcher.progress_s
@@ -679,7 +679,7 @@ class WatchHub:
         self._to_wake.append(watcher)
 
     def _flush(self, now: float) -> None:
-        """Wake the watches that have new events, then pause in proportion to their number."""
+        """Wake the watches that have new events. The more watches, the later the next round."""
         limits = self.limits
         woken = 0
         for topic in self._news:

@@ -25,8 +25,8 @@ def handler_of(services: Services, method: Method) -> Handler:
                 await rpc.send_initial_metadata(((CLUSTER_KEY, context.cluster),))
             return await method.handler(request, context, rpc.write)
         except CallError as error:
-            # grpcio keeps a reference to the exception that aborts a call. Its traceback would keep
-            # hundreds of 4 MiB requests in memory until the next garbage collection.
+            # grpcio keeps the exception that aborts a call. Drop its references to the request, or
+            # hundreds of 4 MiB requests could stay in memory until the next garbage collection.
             del request
             await abort(services, rpc, error.with_traceback(None))
 

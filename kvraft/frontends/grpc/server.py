@@ -46,7 +46,7 @@ _RAISED: Final = ("_RequestCallError", "InternalError")
 
 
 def is_possible() -> bool:
-    """Return whether the installed gRPC has the internal functions that were tested."""
+    """Return whether the installed gRPC version has the private functions that this module uses."""
     tested = all(_parameters(path) == expected for path, expected in _TESTED.items())
     return tested and all(hasattr(cygrpc, name) for name in _RAISED)
 
@@ -67,11 +67,10 @@ class Acceptors:
     def __init__(
         self, server: grpc.aio.Server, methods: Mapping[str, Handler], services: Services
     ) -> None:
-        """`methods` maps full method names to the registered handlers."""
         self._core: Any = server._server  # type: ignore[attr-defined]  # noqa: SLF001 - see above
         self._methods = methods
         self._services, self._limits = services, services.limits
-        # A streaming handler can reject a call without waiting for its request message.
+        # Reject calls with a streaming handler, which need not wait for the request message.
         self._refusing: Handler = grpc.stream_unary_rpc_method_handler(self._refuse)
         self._answering: set[asyncio.Task[None]] = set()
         self._others: set[asyncio.Task[None]] = set()
@@ -137,7 +136,7 @@ def server_options(limits: ServiceLimits) -> Sequence[tuple[str, int]]:
         ("grpc.max_concurrent_streams", limits.streams),
         ("grpc.keepalive_time_ms", limits.keepalive_ms),
         ("grpc.keepalive_timeout_ms", limits.keepalive_timeout_ms),
-        # Only the ping timeout detects a suspended client (see kvraft_client.config).
+        # Only the ping timeout detects a client process that is frozen but still connected.
         ("grpc.http2.ping_timeout_ms", limits.keepalive_timeout_ms),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),

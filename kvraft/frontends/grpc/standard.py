@@ -42,7 +42,7 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
         self._services, self._health = services, services.health
 
     def add_to(self, server: grpc.aio.Server) -> None:
-        """Register the service, and add `List` if the installed package predates that method."""
+        """Register the health service. Add the `List` method if the gRPC package lacks it."""
         health_pb2_grpc.add_HealthServicer_to_server(self, server)
         if not hasattr(health_pb2, "HealthListResponse"):
             method: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_unary_rpc_method_handler(
@@ -75,12 +75,12 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # un
         return health_pb2.HealthListResponse(statuses=statuses)
 
     async def _encoded_list(self, request: bytes, context: Rpc) -> bytes:
-        """Return the response of `List`, encoded by hand as a protobuf map."""
+        """Serve the health `List` method. Older gRPC packages lack its types, so encode by hand."""
         del request, context
         await self._health.check()
 
         def field(number: int, content: bytes) -> bytes:
-            return bytes((number << 3 | 2, len(content))) + content  # lengths are below 128
+            return bytes((number << 3 | 2, len(content))) + content  # one-byte length prefix
 
         return b"".join(
             field(1, field(1, name.encode()) + field(2, self._response(name).SerializeToString()))

@@ -51,7 +51,7 @@ STATUS: Final[Mapping[Reason, int]] = {
     Reason.OTHER_CLUSTER: 421,
     Reason.NO_SPACE: 507,
 }
-"""Reasons whose HTTP status is not derived from their gRPC status code."""
+"""Error reasons that have their own HTTP status. Other errors map from their gRPC status code."""
 STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.INVALID_ARGUMENT: 400,
     StatusCode.DEADLINE_EXCEEDED: 504,
@@ -65,7 +65,7 @@ STATUS_OF_CODE: Final[Mapping[StatusCode, int]] = {
     StatusCode.DATA_LOSS: 500,
 }
 UNKNOWN_STATUS: Final = 504
-"""HTTP status of every error whose outcome is unknown, regardless of its cause."""
+"""HTTP status of every error after which the write may or may not have been applied."""
 
 
 class ProblemError(Exception):
@@ -81,7 +81,6 @@ class ProblemError(Exception):
         more: Mapping[str, Any] | None = None,
         headers: Headers = (),
     ) -> None:
-        """`more` holds additional members of the JSON object."""
         super().__init__(detail)
         self.status = status
         self.members = {
@@ -103,7 +102,6 @@ class ProblemError(Exception):
 
 
 def invalid(detail: str, status: int = 400) -> ProblemError:
-    """Return the error for a malformed request."""
     return ProblemError(status, Reason.INVALID.value, detail)
 
 
@@ -116,7 +114,7 @@ def require_method(request: Request, *allowed: str) -> None:
 
 
 def refuse_headers(request: Request, ignored: Mapping[str, str]) -> None:
-    """Reject headers that would otherwise be ignored; `ignored` maps each to an explanation."""
+    """Reject a request with an unsupported header. `ignored` maps header names to error texts."""
     for name, why in ignored.items():
         if name in request.headers:
             raise invalid(f"{name.title()}: {why}")
@@ -152,7 +150,7 @@ def of_cluster(cluster_id: int) -> Headers:
 
 
 def require_id(cluster_id: int, given: str | None) -> None:
-    """Reject a request that names another cluster ID, as its revisions are not valid here."""
+    """Reject a request meant for another cluster ID, because its revisions are not valid here."""
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
         text = f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}"
@@ -172,7 +170,7 @@ def to_json(content: object) -> bytes:
 
 
 def bytes_json(name: str, data: bytes) -> dict[str, str]:
-    """Return a JSON member for bytes: as text if they are UTF-8, otherwise as base64."""
+    """Return a JSON field for binary data: text if the data is valid UTF-8, otherwise base64."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -180,7 +178,7 @@ def bytes_json(name: str, data: bytes) -> dict[str, str]:
 
 
 def entry_json(entry: kv_pb2.Entry, *, with_value: bool = True) -> dict[str, Any]:
-    """Return an entry as JSON. A deleted entry has only its key and the deletion's revision."""
+    """Return a key and its value as JSON. A deleted key has only its name and its revision."""
     found: dict[str, Any] = bytes_json("key", entry.key)
     if with_value and entry.version and not entry.value_omitted:
         found |= bytes_json("value", entry.value)
@@ -201,7 +199,7 @@ IN_JSON: Final = {
     "if-none-match": "only supported for /v1/kv; set `condition` in the body instead",
     "kvraft-fence": "only supported for /v1/kv; set `fences` in the body instead",
 }
-"""Headers that JSON method calls reject, each with the explanation for the client."""
+"""Headers that are not allowed when calling a gRPC method over HTTP, each with its error text."""
 ENDING: Final = ("/kvraft.v1.LockService/Acquire", "/kvraft.v1.LeaseService/KeepAlive")
 """Streaming methods that HTTP can serve. They finish by themselves after one request, and their
 last message becomes the HTTP response.
@@ -217,12 +215,13 @@ def idempotency_key(request: Request) -> bytes | None:
 
 
 def _identify(request: Request, given: Any) -> None:
-    """Use the Idempotency-Key header as a mutation's request ID, unless the body has an ID.
+    """Use the Idempotency-Key header as a write's request ID, unless the body has an ID.
 
-    Other methods ignore the header: they are safe to repeat, and a proxy may add it to any request.
+    Other methods, including outcome queries, are safe to repeat. They ignore the header, because a
+    proxy may add it to any request.
     """
     once, fields = idempotency_key(request), given.DESCRIPTOR.fields_by_name
-    is_change = "identity" in fields and "fences" in fields  # `Resolve` is not a mutation
+    is_change = "identity" in fields and "fences" in fields
     if once is not None and is_change and not given.HasField("identity"):
         given.identity.idempotency_key = once
 
@@ -238,7 +237,6 @@ class Rpcs:
         self._gateway, self._methods = services.gateway, services.methods
 
     def context(self, request: Request, seconds: float | None = None) -> RequestContext:
-        """Create the context of a new call; raise CallError if it names another cluster."""
         cluster = request.headers.get(NAME_HEADER.lower())
         return self._gateway.context(request.connection.peer, cluster, seconds)
 
@@ -249,7 +247,7 @@ class Rpcs:
         return await self._methods[name].handler(message, self.context(request, seconds))
 
     async def call_json(self, request: Request, query: "Query") -> Response:
-        """Serve a POST to a method's path. Request and response use protobuf's JSON mapping."""
+        """Serve a gRPC method over HTTP POST, using protobuf's JSON mapping for both bodies."""
         name = request.path
         method = self._methods.get(name)
         seconds = query.seconds("timeout")
@@ -295,13 +293,13 @@ async def _last_response(method: Method, request: Message, context: RequestConte
 
 
 LARGE_BYTES: Final = 64 << 10
-"""Larger messages are converted to or from JSON on a worker thread. A page of 10,000 entries takes
-0.1 s, during which the event loop could not serve the node's peers.
+"""Messages above this size are converted to or from JSON on a worker thread. Converting a page of
+10,000 keys takes 0.1 s, which would block the event loop and delay Raft messages.
 """
 
 
 async def converted(size: int, convert: Callable[[], T]) -> T:
-    """Run a JSON conversion, on a worker thread if `size` exceeds `LARGE_BYTES`."""
+    """Run a JSON conversion, on a worker thread if the message is large."""
     return await asyncio.to_thread(convert) if size > LARGE_BYTES else convert()
 
 
@@ -326,9 +324,8 @@ BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]*+={0,2}\s*+")
 
 
 def _require_base64(kind: Any, content: object) -> None:
-    """Reject plain text in a bytes field, which protobuf would decode into garbage.
-
-    `kind` is the descriptor of the message.
+    """Reject a bytes field that is not valid base64, because protobuf would decode it as
+    garbage.
     """
     for name, given in content.items() if isinstance(content, dict) else ():
         field = kind.fields_by_camelcase_name.get(name) or kind.fields_by_name.get(name)
@@ -346,7 +343,7 @@ def _require_base64(kind: Any, content: object) -> None:
 
 
 INTEGER_MAX: Final = (1 << 63) - 2
-"""Largest integer allowed in a request, chosen so that its successor still fits into int64."""
+"""Largest integer allowed in a request. Adding 1 to it must not overflow an int64."""
 DURATION: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?)(ms|s|m|h|)")
 UNITS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0}
 
@@ -359,7 +356,7 @@ def whole_number(name: str, text: str) -> int:
 
 
 class Query:
-    """The query parameters of a request. Each getter consumes one; `end` rejects any others."""
+    """The query parameters of a request. Handlers consume them, and leftovers are rejected."""
 
     def __init__(self, text: str) -> None:
         self._values: dict[str, bytes] = {}

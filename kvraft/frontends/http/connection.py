@@ -20,7 +20,7 @@ logger = logging.getLogger("kvraft")
 
 Headers = Sequence[tuple[str, str]]
 NO_LINE = "no request line received"
-"""The error message of h11 for an empty line before a request."""
+"""The error message that the h11 HTTP parser gives for an empty line before a request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,9 +32,9 @@ class HttpLimits:
     percent-encoded, and proxies add cookies.
     """
     body_bytes: int = 3 << 19
-    """Maximum size of an HTTP request body. It fits the largest value, even as base64 in JSON."""
+    """Maximum size of an HTTP request body. The largest allowed value fits, even as base64."""
     head_s: float = 5.0
-    """Time allowed for an HTTP request's headers, from their first byte or from connecting."""
+    """Time allowed for receiving HTTP request headers, from their first byte or the connect."""
     body_s: float = 30.0
     """Time allowed for receiving the body of an HTTP request."""
     idle_s: float = 650.0
@@ -102,7 +102,6 @@ class Connection(asyncio.Protocol):
     def __init__(
         self, answer: Answer, refusal: Refusal, others: set["Connection"], limits: HttpLimits
     ) -> None:
-        """`others` is the set of open connections, to which this connection adds itself."""
         self._answer = answer
         self._refusal = refusal
         self._others = others
@@ -142,7 +141,7 @@ class Connection(asyncio.Protocol):
             self._task.cancel()
 
     def eof_received(self) -> bool:
-        """Allow a short time for the pending response: some clients half-close after sending."""
+        """Wait briefly for the response to finish, as the client may only have half-closed."""
         self._http.receive_data(b"")
         if self._is_refused:
             return False
@@ -172,14 +171,14 @@ class Connection(asyncio.Protocol):
         self._room.set()
 
     def finish(self) -> "asyncio.Task[None] | None":
-        """Close the connection after the current response; return that response's task, if any."""
+        """Close the connection after the current response. Return the task that is sending it."""
         self._is_last = True
         if self._task is None:
             self._close()
         return self._task
 
     def retire(self) -> None:
-        """Close the connection within `stall_s`, even if it is streaming an endless response."""
+        """Close the connection after a grace period, even if it is still streaming a watch."""
         if self.finish() is not None:
             self._end_after(self._limits.stall_s)
 
@@ -251,14 +250,14 @@ class Connection(asyncio.Protocol):
             name, text = raw.decode("ascii"), value.decode("latin-1")
             headers[name] = f"{headers[name]}, {text}" if name in headers else text
         method, target = head.method.decode("ascii"), head.target.decode("ascii")
-        if target.lower().startswith(("http://", "https://")):  # absolute form, as sent to proxies
+        if target.lower().startswith(("http://", "https://")):  # the target is a full URL
             headers["host"], _, path = target.partition("://")[2].partition("/")
             target = f"/{path}"
         request = Request(method, target, headers, body, self)
         self._task = asyncio.create_task(self._respond(request))
 
     def _refuse(self, status: int, why: str) -> None:
-        """Reject malformed HTTP and close the connection: the next request cannot be located."""
+        """Reject malformed HTTP, and close the connection because its framing is lost."""
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             self._is_last = True
             self._write_whole(self._refusal(status, why))
@@ -267,7 +266,7 @@ class Connection(asyncio.Protocol):
         self._end_after(self._limits.gone_s)
 
     def _end_after(self, seconds: float | None) -> None:
-        """Set the timer that aborts the connection, replacing any earlier one; None cancels it."""
+        """Abort the connection after `seconds` (never, if None). Replaces any earlier timeout."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -345,7 +344,6 @@ class Connection(asyncio.Protocol):
 
 
 def _declared(head: h11.Request) -> int:
-    """Return the Content-Length of a request, or 0 if the header is absent."""
     return next((int(value) for name, value in head.headers if name == b"content-length"), 0)
 
 

@@ -31,7 +31,7 @@ from kvraft.v1 import kv_pb2
 SERVICE: Final = "/kvraft.v1.KVService"
 PATH: Final = "/v1/kv"
 PAGE_BYTES: Final = 1 << 20
-"""Size at which a page of a key listing is complete, even if its limit allows more keys."""
+"""A page of a key listing is cut off at this size, even if the client asked for more keys."""
 WAIT_MAX_S: Final = 300.0
 """Maximum duration of a long poll. Few proxies keep an idle connection open for longer."""
 
@@ -45,8 +45,8 @@ _CODING: Final = r"(?:[-;:+]{1,2}(?:x-)?(?:gzip|gz|br|zstd|deflate|compress|bzip
 CODINGS: Final = re.compile(f"{_CODING}+$")
 """The suffixes that Apache, Caddy, lighttpd and other proxies add to an ETag."""
 TAG: Final = re.compile(rf'[\s,]*(?:(?:W/)?"([^"]*)"|(\d+{_CODING}*))\s*(?:,[\s,]*|$)')
-"""One ETag in a comma-separated list, which may have empty elements. A revision without quotes is
-accepted too, because shells often strip the quotes.
+"""Matches one ETag in a comma-separated list, which may have empty elements. A revision without
+quotes is accepted too, because shells often strip the quotes.
 """
 ABSENT: Final = 0
 """The revision in the ETag of a key that does not exist."""
@@ -54,7 +54,7 @@ NO_REVISION: Final = -1
 
 
 def tags_of(text: str) -> list[str]:
-    """Return the ETags in a header, without the changes that proxies make to them."""
+    """Return the ETags in a header, without the prefixes and suffixes that proxies add."""
     found, place = [], 0
     while tag := TAG.match(text, place):
         found.append(CODINGS.sub("", tag[1] if tag[2] is None else tag[2]))
@@ -64,17 +64,17 @@ def tags_of(text: str) -> list[str]:
 
 def _revisions(header: str, text: str) -> list[int]:
     """Return the revisions in the ETags of a header."""
-    if '"*"' in text:  # a quoted * matches nothing, so a create would overwrite the key
+    if '"*"' in text:  # a quoted * would make a create-only write overwrite the key
         raise invalid(f"{header}: write * without quotes")
     tags = tags_of(text)
-    if not tags:  # an empty header is an error too
+    if not tags:
         raise invalid(f'{header}: * or the ETag of a response is expected, such as "812"')
     # An ETag that is not a revision matches nothing.
     return [NO_REVISION, *(int(tag) for tag in tags if re.fullmatch("[0-9]{1,18}", tag))]
 
 
 def _condition(key: bytes, request: Request) -> kv_pb2.Condition | None:
-    """Return the condition for a write from If-Match and If-None-Match, or None without them."""
+    """Convert the If-Match and If-None-Match headers into a write condition; None if absent."""
     if "if-unmodified-since" in request.headers and "if-match" not in request.headers:
         raise invalid("If-Unmodified-Since: not supported, as keys have no dates; use If-Match")
     parts = []
@@ -117,7 +117,7 @@ IGNORED: Final = {
     "etag": "not a request header; use If-Match for a conditional write",
     "x-idempotency-key": "the header is called Idempotency-Key",
 }
-"""Headers that writes reject, each with the explanation for the client."""
+"""Headers that are not allowed in a write request, each with its error text."""
 
 
 FOR_WRITES: Final = ("kvraft-fence", CLUSTER_HEADER.lower(), NAME_HEADER.lower())
@@ -230,7 +230,7 @@ class Keys:
             raise invalid(text, 415)
         if request.headers.keys().isdisjoint(("content-length", "transfer-encoding")):
             text = "Content-Length: a write needs a body, also for an empty value (curl: -d '')"
-            raise invalid(text, 411)  # otherwise the data after the headers would be ignored
+            raise invalid(text, 411)  # without either header, the body would be ignored
         given = kv_pb2.PutRequest(
             key=key, value=request.body, keep_lease=query.flag("keep_lease"),
             condition=_condition(key, request),
@@ -273,7 +273,7 @@ class Keys:
         page = _Page(query, request.headers.get("x-forwarded-prefix", "").rstrip("/"))
         while not page.is_complete:
             page.add(await self._rpcs.call(request, f"{SERVICE}/List", page.request, page.seconds))
-            await asyncio.sleep(0)  # each folder costs a read; let other tasks run in between
+            await asyncio.sleep(0)  # a page can take many reads, so let other tasks run
         text = await converted(page.bytes, lambda: to_json(page.content()))
         return Response(200, [("Content-Type", JSON_TYPE)], text + b"\n")
 
@@ -314,7 +314,6 @@ def _is_named(request: Request, header: str, found: kv_pb2.GetResponse) -> bool:
 
 
 def _about(found: kv_pb2.GetResponse) -> Iterator[tuple[str, str]]:
-    """Yield the response headers that describe a value."""
     yield "Content-Type", _type_of(found.entry.value)
     if found.entry.lease_id:
         yield "Kvraft-Lease", str(found.entry.lease_id)
@@ -337,11 +336,15 @@ def _type_of(value: bytes) -> str:
 LIMIT: Final = 100
 LIMIT_MAX: Final = 1_000
 FOLDER_CHUNK: Final = 10
-"""Number of keys per read when listing folders. The remaining keys of a folder are skipped."""
+"""Number of keys per read when listing with a delimiter. The number is small because one key is
+enough to list a folder, and the next read skips the folder's other keys.
+"""
 
 
 class _Page:
-    """One page of a key listing. Keys that are equal up to the next delimiter form one folder."""
+    """One page of a key listing. As in S3, a delimiter groups keys into folders by common
+    prefix.
+    """
 
     def __init__(self, query: Query, front: str = "") -> None:
         """`front` is the path prefix under which a reverse proxy serves the node."""
@@ -362,12 +365,10 @@ class _Page:
         self._keys: list[dict[str, Any]] = []
         self._folders: list[str | dict[str, str]] = []
         self.bytes = 0
-        """Total size of the List responses read for this page."""
         self.is_complete = not self._go_on()
         self._more = False
 
     def add(self, response: kv_pb2.ListResponse) -> None:
-        """Add the keys and folders of one List response to the page."""
         if not self.request.revision:
             self.request.revision = response.header.revision
             if response.header.HasField("age_ms"):
@@ -403,7 +404,7 @@ class _Page:
         return None if end < 0 else key[: end + len(self._delimiter)]
 
     def _go_on(self) -> bool:
-        """Advance the List request past the last key or folder; return False at the range's end."""
+        """Move the next read past the last listed key or folder. Return False if none is left."""
         start: bytes | None = self._prefix
         self.request.ClearField("after")
         if self._last is not None:
@@ -432,6 +433,5 @@ class _Page:
 
 
 def _text(folder: bytes) -> str | dict[str, str]:
-    """Return a folder's name for JSON: a string, or an object with base64 if it is not UTF-8."""
     found = bytes_json("name", folder)
     return found.get("name", found)

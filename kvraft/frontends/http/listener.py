@@ -38,12 +38,11 @@ class HttpListener:
         limits: HttpLimits,
         tls: Certificates | None = None,
     ) -> None:
-        """`connections` is the set to which each connection is added after its handshake."""
         self._connections = connections
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
         """Connections in the TLS handshake. They count towards the connection limit."""
         self._is_rejecting = False
-        """Whether the last connection was rejected."""
+        """Whether the last connection was rejected. Only the first rejection in a row is logged."""
         self._certificates: WeakKeyDictionary[Connection, _ClientCertificate] = WeakKeyDictionary()
         self._reviewing: asyncio.Task[None] | None = None
         self._limits = limits
@@ -71,7 +70,7 @@ class HttpListener:
             for each in greeting:
                 each.cancel()
             await asyncio.wait(greeting)
-            # a task that was cancelled before it started leaves its socket open
+            # A handshake task that was cancelled before it started has not closed its socket.
             for sock in greeting.values():
                 sock.close()
         under_way = [task for each in list(self._connections) if (task := each.finish())]
@@ -81,7 +80,7 @@ class HttpListener:
             connection.abort()
 
     def _admit(self, sock: socket.socket) -> None:
-        """Start the handshake of a new connection, or close it if there are too many."""
+        """Start the handshake of a new connection, or close it at the connection limit."""
         if len(self._connections) + len(self._handshakes) >= self._limits.connections:
             sock.close()
             self._refuses(f"the limit of {self._limits.connections} connections is reached")
@@ -119,7 +118,6 @@ class HttpListener:
         self._refuses(str(error.strerror))
 
     def _refuses(self, why: str) -> None:
-        """Log that connections are being rejected, once per series of rejections."""
         if not self._is_rejecting:
             logger.warning("cannot accept HTTP connections: %s", why)
         self._is_rejecting = True

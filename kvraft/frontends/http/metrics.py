@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "kvraft_"
 ALERTING: Final = frozenset({Reason.NO_QUORUM, Reason.OVERLOAD, Reason.UNKNOWN_RESULT})
-"""Error reasons that alerts use. Their counters are exported from the start, so that `rate()` sees
-the first error. Other reasons appear on first use, which avoids 1,400 time series per node.
+"""Error reasons that alert rules use. Their counters are exported from startup, so that `rate()`
+sees the first error. Other counters appear on first use, which saves 1,400 time series per node.
 """
 
 # -- Sampling the node
 #
-# All values are read in one event loop iteration, at a cost independent of the store's size.
+# All metrics are sampled in one event loop iteration. The cost does not grow with the store.
 
 
 class Kind(StrEnum):
@@ -58,7 +58,6 @@ class NodeSample:
     """The node's state at one moment, from which all metrics are computed."""
 
     def __init__(self, services: Services, http: Sized) -> None:
-        """`http` is the set of open HTTP connections."""
         self.traffic, self.node = services.traffic, services.figures()
         self.amounts, self.status = self.node.amounts, self.node.status
         self.consensus = self.status.consensus
@@ -70,16 +69,15 @@ class NodeSample:
         return self.consensus.role is Role.LEADER
 
     def counter(self, name: str) -> int:
-        """Return one of the counters in the node's status."""
         return self.status.counters.get(name, 0)
 
     def peers(self, of: Callable[[PeerStatus], float | None]) -> Values:
-        """Return `of(peer)` for each peer, omitting the peers for which it is None."""
+        """Return a metric's value for each peer, omitting the peers that have no value."""
         found = {(peer.name,): of(peer) for peer in self.consensus.peers}
         return {peer: value for peer, value in found.items() if value is not None}
 
     def members(self, names: Sized) -> int | None:
-        """Return `len(names)`, or None while the node does not know the membership."""
+        """Return the number of the given members, or None while the membership is unknown."""
         return len(names) if self.consensus.voters else None
 
     def info(self) -> Values:
@@ -121,7 +119,7 @@ class Metric(NamedTuple):
     kind: Kind
     help: str
     read: Callable[[NodeSample], Value | Values | None]
-    """Returns the value, or a value per label combination. None omits the metric."""
+    """The function that computes the metric's values. If it returns None, the metric is omitted."""
     labels: tuple[str, ...] = ()
     alerts: bool = False
     """Whether an alert in monitoring/alerts.yml uses the metric."""
@@ -568,7 +566,7 @@ FRESH_S: Final = 1.0
 """Time for which scrapes reuse the last sample of the metrics."""
 LINES_AT_ONCE: Final = 50
 GIVE_WAY_S: Final = 50e-6
-"""The rendering thread sleeps this long before each metric and every `LINES_AT_ONCE` lines.
+"""The thread that renders metrics sleeps this long between batches of lines, to release the GIL.
 Otherwise the event loop could wait 5 ms for the GIL.
 """
 SUFFIXES: Final = {Kind.COUNTER: "_total", Kind.INFO: "_info", Kind.GAUGE: "", Kind.HISTOGRAM: ""}
@@ -604,7 +602,6 @@ class _Writer:
         return kind, seen.texts[kind]
 
     def _new_registry(self) -> "CollectorRegistry":
-        """Return a new registry with the metrics of this node, its process and Python."""
         from prometheus_client import (  # noqa: PLC0415 - see above
             CollectorRegistry,
             GCCollector,
@@ -665,7 +662,6 @@ class Metrics:
     """Serves a node's metrics and its slow requests over HTTP."""
 
     def __init__(self, services: Services, http: Sized) -> None:
-        """`http` is the set of open HTTP connections."""
         self._services = services
         self._http = http
         self._seen: _Seen | None = None

@@ -53,11 +53,11 @@ HEALTH: Final = ("/livez", "/readyz")
 OPEN_PATHS: Final = (*HEALTH, "/metrics")
 """Paths that reveal no stored data."""
 USUAL_PORTS: Final = ("", "80", "443")
-"""Default ports, treated as equal: browsers omit them, and TLS proxies may add either one."""
+"""Ports that the Origin check treats as equal, because browsers and proxies omit or add them."""
 
 
 def host_of(address: str) -> tuple[str, str]:
-    """Split a Host header into the lower-case host without brackets, and the port or ""."""
+    """Split a Host header into host and port. The host is lower-cased; the port may be empty."""
     host, colon, port = address.rpartition(":")
     if not colon or not port.isdigit():
         host, port = address, ""
@@ -71,7 +71,7 @@ def is_own(origin: str, host: str) -> bool:
     if name != known or not name:
         return False
     is_usual = {port, its_port} <= {*USUAL_PORTS}
-    return not its_port or is_usual or port == its_port  # nginx's `$host` has no port
+    return not its_port or is_usual or port == its_port  # nginx may drop the port from Host
 
 
 def is_address(host: str) -> bool:
@@ -119,12 +119,12 @@ def pages() -> Mapping[str, Response]:
         tag = ("ETag", f'"{blake2b(data, digest_size=8).hexdigest()}"')
         headers = [("Content-Type", kind), tag, *FOR_PAGES]
         found[f"/console/{file.name}"] = Response(200, headers, data)
-    index = found.pop("/console/index.html", None)  # its links are relative to the root path
+    index = found.pop("/console/index.html", None)
     return found if index is None else {"/": index, **found}
 
 
 def page(request: Request, path: str) -> Response | None:
-    """Return a console file, or 304 if the browser has cached it; None for an unknown path."""
+    """Serve a file of the web console (304 if cached). Return None for an unknown path."""
     found = pages().get(path)
     known = request.headers.get("if-none-match", "")
     if found is None:
@@ -216,7 +216,7 @@ class HttpServer:
         path = request.path
         self._check_origin(request, path)
         require_id(self._gateway.cluster_id, request.headers.get(CLUSTER_HEADER.lower()))
-        self._rpcs.context(request)  # checks the cluster name, also for probes and the console
+        self._rpcs.context(request)  # raises if the request names another cluster
         return await self._route(request, path)(request, query)
 
     async def _serve_monitoring(self, request: Request, query: Query) -> Response | None:
@@ -229,7 +229,7 @@ class HttpServer:
     def _check_origin(self, request: Request, path: str) -> None:
         """Reject cross-origin requests from browsers, including DNS rebinding attacks."""
         headers = request.headers
-        # Browsers send Sec-Fetch-Site only over HTTPS or to localhost, where DNS rebinding fails.
+        # Trust Sec-Fetch-Site: it is sent only over HTTPS or to localhost, so DNS rebinding fails.
         if path in OPEN_PATHS or path in pages() or headers.get("sec-fetch-site") == "same-origin":
             return
         host = headers.get("host", "")
@@ -273,7 +273,7 @@ class HttpServer:
         """Serve a gRPC method that is called with a JSON body."""
         require_method(request, "POST")
         kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-        if kind != JSON_TYPE:  # a JSON body forces a CORS preflight for cross-origin requests
+        if kind != JSON_TYPE:  # requiring JSON makes browsers send a CORS preflight request
             raise invalid(f"Content-Type: {JSON_TYPE} is expected, got {kind!r}", 415)
         return await self._rpcs.call_json(request, query)
 
@@ -302,7 +302,7 @@ class HttpServer:
 
 
 def _unfinished(seen: ConsensusStatus) -> Iterator[str]:
-    """Yield signs of an unfinished membership change: learners, or an even number of voters."""
+    """Yield notes for /readyz if the cluster has learners or an even number of voters."""
     voters = len(seen.voters)
     if voters and voters % 2 == 0:
         yield f"{voters} voters survive no more failures than {voters - 1}"

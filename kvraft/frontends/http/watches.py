@@ -48,7 +48,7 @@ HEADERS: Final = (
 AGAIN_MS: Final = 1_000
 """Delay before a browser reconnects a watch."""
 GIVE_UP_MS: Final = 60_000
-"""Reconnection delay after a permanent error, for pages that ignore the `end` event."""
+"""Delay before a browser reconnects after a permanent error, unless the page closes the watch."""
 
 
 class _ChangedError(Exception):
@@ -64,12 +64,12 @@ class Watches:
         self._converting = asyncio.Lock()
 
     async def _require_seen(self, request: Request, revision: int) -> None:
-        """Reject a revision that the store has not reached.
+        """Reject a watch that starts at a revision which the store has not reached yet.
 
-        The client must have got that revision from another cluster, and would miss all changes up
-        to it.
+        Such a revision must come from another cluster. The watch would silently skip all changes up
+        to that revision.
         """
-        if revision > self._services.gateway.revision:  # this node may be lagging
+        if revision > self._services.gateway.revision:  # this node may lag, so ask the leader
             await self._rpcs.call(request, GET, kv_pb2.GetRequest(key=b"any", revision=revision))
 
     async def changed(self, request: Request, key: bytes, after: int, seconds: float) -> int | None:
@@ -109,21 +109,23 @@ class Watches:
             await request.write(lines)
 
         async def tell(data: bytes) -> None:
-            async with self._converting:  # other watches of the same keys then find the text cached
+            # Render one response at a time, so that watches of the same keys can reuse the cached
+            # text.
+            async with self._converting:
                 text = await converted(len(data), lambda: _text(data))
             await write(text)
 
         try:
             require_id(
                 gateway.cluster_id, query.text("cluster_id")
-            )  # an `EventSource` cannot send headers
+            )  # a query parameter, because a browser's `EventSource` cannot send headers
             wanted = _wanted(request, query)
             query.end()
             await self._require_seen(request, wanted.start_revision - 1)
             await self._watch(wanted, self._rpcs.context(request), tell)
         except (CallError, ProblemError) as error:
-            # An `EventSource` treats any status but 200 as fatal, and hides the error from its
-            # page.
+            # A browser's `EventSource` gives up on any status but 200 and hides the error from the
+            # page, so send the error as an event.
             if not request.is_begun and EVENT_STREAM not in request.headers.get("accept", ""):
                 raise
             problem = problem_of(error, self._services)
@@ -144,7 +146,7 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
         wanted.prefix = prefix or b""
     after = query.integer("after")
     last = request.headers.get("last-event-id")
-    if last:  # a reconnecting browser repeats the original URL, so the header takes precedence
+    if last:  # the header overrides `after`, because a browser reconnects with the original URL
         after = whole_number("Last-Event-ID", last)
     if after is not None:
         wanted.start_revision = after + 1
@@ -153,7 +155,7 @@ def _wanted(request: Request, query: Query) -> watch_pb2.WatchRequest:
 
 @lru_cache(maxsize=16)
 def _text(data: bytes) -> bytes:
-    """Render a watch response as server-sent events, cached for watches of the same keys."""
+    """Render a watch response as server-sent events. Watches of the same keys share the result."""
     return b"".join(_lines(watch_pb2.WatchResponse.FromString(data)))
 
 
