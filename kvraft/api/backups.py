@@ -57,7 +57,7 @@ class Backups:
             if cut_off_ms is None:  # a backup taken without a quorum may be stale, so skip it
                 self.last_sent_s = time.time()
         except TimeoutError:
-            text = f"the client has read nothing for {calls.limits.backup_stall_ms} ms"
+            text = f"backup aborted: the client read nothing for {calls.limits.backup_stall_ms} ms"
             raise CallError(Reason.DEADLINE, Outcome.NOT_APPLIED, text) from None
         finally:
             backup.close()
@@ -92,7 +92,7 @@ class _Backup:
         while offset < reader.total_bytes:
             response.chunk = await self._read(offset)
             if not response.chunk:
-                raise _unreadable(f"it ends after {offset} of {reader.total_bytes} bytes")
+                raise _unreadable(f"the file is truncated at byte {offset} of {reader.total_bytes}")
             offset += len(response.chunk)
             yield response
             response = cluster_pb2.SnapshotResponse()

@@ -348,7 +348,7 @@ class ClusterService:
     ) -> cluster_pb2.GuardPrefixResponse:
         """Require the fencing token of a lock's exclusive holder for writes under a prefix."""
         if not request.HasField("guard"):  # an empty guard would unguard the empty prefix
-            raise invalid("guard: must be set, got none")
+            raise invalid("the request must set the field `guard`")
         limits = self.calls.requests
         command = identified(guard_command(request.guard), request, limits)
         answer = await self.calls.submit(context, command)

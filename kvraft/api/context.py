@@ -29,7 +29,7 @@ class RequestContext(NamedTuple):
             left = self.timeout * (1 - limits.wire_rounding_part)
             allowed = min(left, limits.deadline_max_ms / 1000)
         if allowed <= 0:
-            text = "the deadline had passed when the call arrived"
+            text = "the request's deadline had already passed when the request arrived"
             raise CallError(Reason.DEADLINE, Outcome.NOT_APPLIED, text)
         early = min(limits.answer_early_ms / 1000, allowed * limits.answer_early_part)
         return self.received_at + allowed - early

@@ -223,7 +223,7 @@ class Gateway:
             raise CallError(Reason.COMPACTED, Outcome.NOT_APPLIED, text, more=more)
         limit = options.max_age_ms
         if options.serializable and limit is not None and (age_ms := self._age_ms()) > limit:
-            text = f"max_age_ms: the state may be {age_ms:.0f} ms old, the limit is {limit} ms"
+            text = f"this node's data may be {age_ms:.0f} ms old, which exceeds max_age_ms={limit}"
             raise CallError(
                 Reason.NO_QUORUM, Outcome.NOT_APPLIED, text, limit=limit, actual=int(age_ms)
             )

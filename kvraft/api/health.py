@@ -102,9 +102,9 @@ class Health:
         if not node.machine.cluster_id and not seen.voters:
             return f"{node.name} knows no members yet: it waits for `kvraft member add`"
         if not node.machine.cluster_id:
-            return f"{node.name} belongs to no cluster yet: it waits for the other nodes"
+            return f"{node.name} belongs to no cluster yet: it is waiting for the other nodes"
         if not node.quorum_reachable():
-            return "no majority of the nodes is in contact"
+            return "no majority of the nodes is reachable"
         return "no leader is known" if node.leader is None else None
 
     def _notify(self) -> None:

@@ -191,7 +191,7 @@ def _action(given: kv_pb2.Action, index: int) -> Action:
             delta = given.json_add.WhichOneof("delta")
             if delta is None:
                 raise invalid(
-                    f"actions[{index}].json_add: one of integer, number must be set, got none"
+                    f"actions[{index}].json_add: either `integer` or `number` must be set"
                 )
             number = getattr(given.json_add, delta)
             return Action(ActionKind.JSON_ADD, number, given.json_add.pointer)

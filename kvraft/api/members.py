@@ -34,15 +34,15 @@ def peer_addresses(given: Mapping[str, str], endpoints: Mapping[str, str]) -> di
     found = {}
     for name, text in given.items():
         if not is_node_name(name) or name != name.strip() or {",", "="} & set(name):
-            raise invalid(f"name: {NODE_NAME_RULE} without `,` and `=`, got {shown(name.encode())}")
+            raise invalid(f"name {shown(name.encode())} must be {NODE_NAME_RULE}, without , or =")
         try:
             address = read_address(text)
         except ValueError as error:
-            raise invalid(f"the address of {name}: {error}") from None
+            raise invalid(f"invalid peer address for {name}: {error}") from None
         found[name] = written = str(address)
         is_text = written.isprintable() and len(written.encode()) <= MAX_ADDRESS_BYTES
         if address.host in EVERY_ADDRESS or not is_text:
-            raise invalid(f"the address of {name}: no node can be reached at {written!r}")
+            raise invalid(f"invalid peer address for {name}: no node can be reached at {written!r}")
         for other, endpoint in endpoints.items():
             if endpoint == written:
                 raise invalid(f"{written} is the client address of {other}, not a peer address")

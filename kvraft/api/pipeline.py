@@ -222,7 +222,7 @@ class PipelineStream:
             for given in message.calls:
                 call_id = given.id
                 if call_id in self._open or call_id in self._followed:
-                    raise invalid(f"calls: the ID {call_id} is in use by an unanswered call")
+                    raise invalid(f"call ID {call_id} is already in use by an unanswered call")
                 if overload is not None and (kind := given.WhichOneof("request")) in NEW_WORK:
                     if overload is not self._refusal:
                         self._encode_refusal(overload)
@@ -257,7 +257,7 @@ class PipelineStream:
         kind = given.WhichOneof("request")
         if kind is None:
             known = ", ".join(self._begin)
-            raise invalid(f"request: one of {known} must be set, got none that this server knows")
+            raise invalid(f"the call's request type is missing or unknown; expected one of {known}")
         gateway, call.kind = self._gateway, kind
         timeout = given.timeout_ms / 1000 if given.timeout_ms else None
         context = RequestContext(self._context.caller, self._context.cluster, now, timeout)
@@ -372,7 +372,7 @@ class PipelineStream:
         except asyncio.CancelledError:
             if not self._is_stalled or writer is None or writer.uncancel():
                 raise
-            text = f"the client has read no reply for {stall_ms} ms"
+            text = f"closing the stream: the client has not read any reply for {stall_ms} ms"
             raise CallError(Reason.OVERLOAD, Outcome.UNKNOWN, text, limit=stall_ms) from None
         finally:
             self._writer = None

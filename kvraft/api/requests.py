@@ -27,7 +27,7 @@ class Unreadable:
         self._size = len(data)
 
     def error(self) -> CallError:
-        text = f"request: its {self._size} bytes cannot be read: malformed, or nested too deeply"
+        text = f"the {self._size}-byte request cannot be read: it is malformed or nested too deeply"
         return invalid(text)
 
 
@@ -58,7 +58,7 @@ def is_serializable(consistency: int) -> bool:
 def no_choice(field: str, choices: EnumDescriptor, given: int) -> CallError:
     """Return the error for an unknown enum value. The message lists the valid names."""
     names = ", ".join(each.name for each in choices.values if each.number)
-    return invalid(f"{field}: one of {names}, got {given}")
+    return invalid(f"{field}: must be one of {names}, got {given}")
 
 
 def none_set(where: str, fields: Iterable[Any]) -> CallError:
@@ -74,7 +74,7 @@ def least(field: str, number: int, lowest: int) -> int:
 def page_limit(asked: int, most: int) -> int:
     """Return the page size for a list request. A requested size of 0 means the maximum."""
     if asked < 0:
-        raise invalid(f"limit: 0 (the server's page limit) or more, got {asked}")
+        raise invalid(f"limit: must not be negative, got {asked}; 0 selects the maximum page size")
     return min(asked or most, most)
 
 
@@ -117,7 +117,7 @@ class ConditionReader:
             case "any":
                 return AnyOf(tuple(map(self._read, given.any.parts)))
             case _:
-                raise invalid(f"{self._field}: one of clause, all, any, not must be set, got none")
+                raise invalid(f"{self._field}: one of `clause`, `all`, `any` or `not` must be set")
 
     def _clause(self, given: kv_pb2.Clause) -> Clause:
         place = f"{self._field}: clause {self._clauses}"
@@ -174,7 +174,7 @@ def identity_of(given: kv_pb2.Identity) -> RequestId:
         case "idempotency_key":
             return KeyRequestId(given.idempotency_key)
         case _:
-            raise invalid("identity: one of session, idempotency_key must be set, got none")
+            raise invalid("identity: either `session` or `idempotency_key` must be set")
 
 
 def identified(
@@ -217,4 +217,4 @@ def require_understood(features: Sequence[str]) -> None:
     unknown = [feature for feature in features if feature not in UNDERSTOOD]
     if unknown:
         named = ", ".join(feature[:64] for feature in unknown[:4])
-        raise invalid(f"must_understand: this server does not know {named}")
+        raise invalid(f"the request requires features that this server does not support: {named}")

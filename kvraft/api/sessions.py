@@ -48,7 +48,7 @@ class SessionService:
     ) -> CommandCall[session_pb2.ResolveResponse]:
         """Return whether a write was applied. If it was not, ensure that it never will be."""
         if not request.HasField("identity"):
-            raise invalid("identity: must be set, got none")
+            raise invalid("the request must set the field `identity` (the write's request ID)")
         return CommandCall(Resolve(identity_of(request.identity)), self._write_resolve)
 
     def _write_open(self, response: session_pb2.OpenResponse, answer: Answer | Denied) -> None:
@@ -112,4 +112,4 @@ def fill_reply(  # noqa: C901, PLR0912 - one case for each result
             response.refused.reason = result.reason
             response.refused.message = refused_error(result).message
         case _:
-            raise AssertionError(f"no mutation is answered by {result!r}")
+            raise AssertionError(f"unexpected type of stored write result: {result!r}")

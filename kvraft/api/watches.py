@@ -56,7 +56,7 @@ def progress_ms(request: watch_pb2.WatchRequest, limits: ServiceLimits) -> int:
         return limits.watch_progress_ms
     lowest, most = limits.watch_progress_min_ms, limits.watch_progress_max_ms
     if not lowest <= request.progress_ms <= most:
-        raise invalid(f"progress_ms: must be {lowest} to {most}, got {request.progress_ms}")
+        raise invalid(f"progress_ms: must be from {lowest} to {most}, got {request.progress_ms}")
     return request.progress_ms
 
 

@@ -263,7 +263,7 @@ class MemoryNode(Replica):
             done(Denied(Reason.INVALID, Outcome.NOT_APPLIED, text))
         elif self._loses_answer and isinstance(command, CHANGES):
             self._loses_answer = False
-            text = "the response was dropped by lose_answer()"
+            text = "the write's response was dropped because the test called lose_answer()"
             lost = Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
             super().submit(command, deadline, lambda _: done(lost))
         else:

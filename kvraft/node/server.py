@@ -316,7 +316,7 @@ class Server:
         if tls and self._client_tls and tls.shares_authority(self._client_tls):
             self._warn(Code.SHARED_CA.of())
         if tls and (fault := tls.fault):
-            logger.warning("other nodes will refuse this one: %s", fault)
+            logger.warning("peers will reject this node's TLS certificate: %s", fault)
         if config.peer_tls_optional:
             self._warn(Code.PEER_TLS_OPTIONAL.of())
         return peer_transport(config, tls, self._timing)

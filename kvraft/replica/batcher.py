@@ -307,7 +307,7 @@ class Batcher:
 
     def _refusal(self, ahead: int) -> Denied:
         wait_ms = int(ahead * self._congestion.command_s * 1000)
-        text = f"{ahead} commands ({self._queue_bytes} bytes) are queued, a wait of {wait_ms} ms"
+        text = f"queue too long: {ahead} commands, {self._queue_bytes} bytes, {wait_ms} ms wait"
         retry_ms = min(max(wait_ms, RETRY_MIN_MS), RETRY_MAX_MS)
         denied = Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=retry_ms)
         if ahead >= self._congestion.room:
@@ -383,7 +383,7 @@ def proposal_failed(failure: Failure) -> Denied:
         return Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text)
     if failure is Failure.NOT_LEADER:
         return Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, "this node is no longer the leader")
-    return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is in contact")
+    return Denied(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "no majority of the nodes is reachable")
 
 
 def late_unproposed() -> Denied:

@@ -137,7 +137,7 @@ def decode(data: bytes) -> PeerMessage:
     try:
         kind, version = _HEAD.unpack_from(data)
         if version != VERSION:
-            raise CodecError(f"peer message of version {version}; this node knows {VERSION}")
+            raise CodecError(f"unsupported peer message version {version}; expected {VERSION}")
         return _decode_body(kind, data)
     except (struct.error, UnicodeDecodeError, ValueError) as error:
         if isinstance(error, CodecError):
@@ -160,21 +160,21 @@ def _decode_body(kind: int, data: bytes) -> PeerMessage:
             _, _, nonce, index, revision, size = _HASH_HEAD.unpack_from(data)
             digest = data[_HASH_HEAD.size :]
             if size not in _DIGEST_BYTES or len(digest) != size:
-                raise CodecError(f"a digest of {len(digest)} bytes that says it has {size}")
+                raise CodecError(f"invalid state hash: {len(digest)} bytes, declared length {size}")
             return HashReport(nonce, index, revision, digest.hex())
         case _Kind.ROOM:
             return HasRoom()
         case _Kind.REPORT:
             return _decode_report(data)
         case _:
-            raise CodecError(f"unknown kind {kind} of peer message")
+            raise CodecError(f"unknown peer message type {kind}")
 
 
 def _decode_report(data: bytes) -> Report:
     _, _, memory_limit, state_limit, reaches_majority, size = _REPORT_HEAD.unpack_from(data)
     texts = data[_REPORT_HEAD.size :]
     if len(texts) != size:
-        raise CodecError(f"a report with {len(texts)} bytes of text that says it has {size}")
+        raise CodecError(f"malformed peer status report: expected {size} bytes, got {len(texts)}")
     problems = tuple(map(Problem.decode, texts.decode().split("\0"))) if texts else ()
     return Report(memory_limit, state_limit, bool(reaches_majority), problems)
 
@@ -183,7 +183,7 @@ def _decode_denied(data: bytes) -> ForwardReply:
     _, _, request_id, retry, reason_size, text_size, leader_size = _DENIED_HEAD.unpack_from(data)
     at = _DENIED_HEAD.size
     if len(data) != at + reason_size + text_size + leader_size:
-        raise CodecError("an error response has inconsistent lengths")
+        raise CodecError("malformed error response from the leader: its length fields are wrong")
     reason, _, outcome = data[at : at + reason_size].decode().partition("/")
     at += reason_size
     text = data[at : at + text_size].decode(errors="replace")
@@ -287,7 +287,7 @@ class Forwarder:
         """Forward a command to the leader. It fails as NOT_APPLIED if it cannot be sent."""
         beyond = len(self._sent) - self._limits.forwarded
         if beyond >= 0 and (beyond >= self._limits.queue_spare_commands or not may_pass(command)):
-            text = f"{len(self._sent)} forwarded requests are unanswered"
+            text = f"too many forwarded requests are waiting for the leader ({len(self._sent)})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, leader, retry_after_ms=100))
             return
         self._next_id += 1
@@ -296,9 +296,7 @@ class Forwarder:
         # Commands use the peer connection's bulk queue, so they stay in order and delay no
         # heartbeat.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
-            text = (
-                f"the leader {leader} cannot be reached from this node, or its connection is full"
-            )
+            text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
             done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
             return
         self.forwarded += 1

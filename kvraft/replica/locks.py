@@ -273,8 +273,8 @@ class LockHub:
     def replaced(self) -> None:
         """Fail all streams after a snapshot is installed, as lock changes may have been missed."""
         self._pending.clear()
-        text = "this node has installed a snapshot"
-        advice = "repeat the request with the same key"
+        text = "this node lost track of the lock request while installing a snapshot"
+        advice = "repeat the lock request with the same request key"
         self._end_all(Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice=advice))
 
     def tick(self, now: float, *, is_led: bool) -> None:
@@ -289,7 +289,7 @@ class LockHub:
             return
         leaderless_ms = self._limits.watch_leaderless_ms
         if not is_led and (now - self._led_at) * 1000 >= leaderless_ms:
-            text = f"this node has known no leader for {leaderless_ms} ms"
+            text = f"this node has been without a leader for {leaderless_ms} ms"
             retry_ms = self._limits.retry_ms
             self._end_all(Denied(Reason.NO_QUORUM, Outcome.UNKNOWN, text, retry_after_ms=retry_ms))
             return

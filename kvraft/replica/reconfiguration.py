@@ -86,7 +86,7 @@ class Reconfiguration:
     ) -> Denied | None:
         before, after = voters(machine.configuration), voters(wanted)
         if len(before ^ after) > 1:
-            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change one voter at a time")
+            return Denied(Reason.INVALID, Outcome.NOT_APPLIED, "change only one voter at a time")
         if not status.peers and not self._consensus.addresses()[status.name]:
             text = f"no other node can reach {status.name}"
             advice = "start it with --peer-listen and an address of its machine first"
@@ -102,8 +102,8 @@ class Reconfiguration:
         if 2 * len(behind) < len(names):
             return None
         return (
-            f"{', '.join(sorted(names))} would have no majority: {', '.join(behind)} does not "
-            "answer, or lacks the newest data"
+            f"the voters {', '.join(sorted(names))} would have no majority, because these members "
+            f"are unreachable or lagging: {', '.join(behind)}"
         )
 
     def _up_to_date(self, status: ConsensusStatus) -> set[str]:
@@ -122,7 +122,7 @@ class Reconfiguration:
         """Transfer leadership and make the caller retry, because a leader never removes itself."""
 
         def handed(denied: Denied | None) -> None:
-            text = f"{status.name} has to hand leadership over first"
+            text = f"{status.name} is the leader, and must transfer leadership before it is removed"
             text += "" if denied is None else f": {denied.message}"
             done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, retry_after_ms=RETRY_MS))
 

@@ -341,11 +341,11 @@ class Replica:
             return
         said = self.consensus.known_peers().get(self.leader or "")
         if said is not None and said.command_version == FIRST_VERSION:
-            text = f"the leader {said.name} runs an older kvraft, which cannot hold an upgrade"
+            text = f"the leader {said.name} runs a kvraft version that cannot pause upgrades"
             advice = "transfer leadership to an upgraded node first (`kvraft transfer`)"
             done(Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text, advice=advice))
             return
-        done(self.handover.refused(NotHandedOver(f"{self.name} does not lead")))
+        done(self.handover.refused(NotHandedOver(f"{self.name} is not the leader")))
 
     def begin(self, without: Collection[str]) -> str | None:
         return self.consensus.bootstrap(without)
@@ -603,7 +603,7 @@ class Replica:
     def _denied(self) -> Denied | None:
         """Return why this node cannot serve requests that need a quorum, or None if it can."""
         if not self._stopping and not self.consensus.quorum_reachable():
-            return self._no_quorum("no majority of the nodes is in contact")
+            return self._no_quorum("no majority of the nodes is reachable")
         return self._denied_locally()
 
     def _denied_locally(self) -> Denied | None:
@@ -612,7 +612,7 @@ class Replica:
             text = f"{self.name} is shutting down"
             return Denied(Reason.SHUTTING_DOWN, Outcome.NOT_APPLIED, text, self.leader)
         if not self.machine.cluster_id:
-            return self._no_quorum(f"{self.name} belongs to no cluster yet: one is being formed")
+            return self._no_quorum(f"{self.name} is waiting for its cluster to be bootstrapped")
         return None
 
     def _accepted(self) -> None:
@@ -631,7 +631,7 @@ class Replica:
 
         denied = None if self._has_accepted else self._denied()
         if denied is None and self.consensus.role is not Role.LEADER:
-            text = f"{self.name} does not lead"
+            text = f"{self.name} is not the leader"
             denied = Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, self.leader)
         if denied is not None:
             reply(denied)
@@ -666,7 +666,7 @@ class Replica:
     def _not_yet(self, command: Command) -> Denied:
         """Return the error for a command that the cluster's current version does not support."""
         waits = waits_for(self.consensus, self.machine, version_of(command))
-        text = f"the cluster cannot do this yet: {'; '.join(waits) or 'its upgrade is under way'}"
+        text = f"the request needs a cluster upgrade: {'; '.join(waits) or 'upgrade in progress'}"
         return Denied(Reason.UPGRADE_PENDING, Outcome.NOT_APPLIED, text)
 
     def _no_quorum(self, text: str) -> Denied:

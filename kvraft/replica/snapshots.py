@@ -322,5 +322,5 @@ class StateLoading:
 
     def machine(self) -> StateMachine:
         if self._machine is None:
-            raise CodecError(f"the snapshot at {self._source.index} is not loaded yet")
+            raise CodecError(f"the snapshot at index {self._source.index} is not loaded yet")
         return self._machine

@@ -92,7 +92,7 @@ def too_low(command: SetLimits, machine: StateMachine) -> str | None:
     """Return an error if a new `state_bytes` limit would leave the store full, else None."""
     for limit in command.limits:
         if limit.name == "state_bytes" and limit.value <= machine.state_bytes:
-            return f"state_bytes={limit.value}: the store holds {machine.state_bytes} bytes"
+            return f"state_bytes={limit.value} is too low: {machine.state_bytes} bytes are in use"
     return None
 
 
@@ -155,7 +155,7 @@ class MemoryMonitor:
         needed = self.needed_bytes(machine, allowed)
         if not allowed or needed <= allowed:
             return None
-        return f"it needs {(needed >> 20) + 1} MiB, and may use {allowed >> 20} MiB"
+        return f"the node needs {(needed >> 20) + 1} MiB of memory, but may use {allowed >> 20} MiB"
 
     def excess(self, command: SetLimits, machine: StateMachine) -> str | None:
         """Return an error message if a new history size limit would exhaust a member's memory."""
@@ -168,8 +168,8 @@ class MemoryMonitor:
         if needed <= allowed or changed.history_bytes <= machine.limits.history_bytes:
             return None
         return (
-            f"with history_bytes={changed.history_bytes} a node needs {(needed >> 20) + 1} MiB of "
-            f"memory, {name} may use {allowed >> 20} MiB"
+            f"history_bytes={changed.history_bytes} is too large: each node would need "
+            f"{(needed >> 20) + 1} MiB of memory, but {name} may use {allowed >> 20} MiB at most"
         )
 
     def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:

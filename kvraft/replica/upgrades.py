@@ -73,7 +73,7 @@ class Upgrades:
             done(too_late)
             return
         if self._hold is not None and self._hold != held:
-            text = "a later request reversed this change of the upgrade hold"
+            text = "this request to pause or resume the upgrade was overridden by a later request"
             self._settle(
                 Denied(Reason.UNKNOWN_RESULT, Outcome.UNKNOWN, text, advice="see `kvraft upgrade`")
             )
@@ -113,7 +113,7 @@ class Upgrades:
         known += [hello.command_version for hello in present(self._consensus).values()]
         if machine.version < max(known):
             return None
-        text = f"there is nothing to hold: the newest version, {machine.version}, is already in use"
+        text = f"no upgrade is pending: the cluster uses the newest version, {machine.version}"
         return Denied(Reason.INVALID, Outcome.NOT_APPLIED, text)
 
     def _propose(self, command: MemberDisk | Upgrade) -> None:

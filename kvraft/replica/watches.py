@@ -391,7 +391,7 @@ class Watcher:
         changes: list[Change] = []
         if self.position < past.compacted_revision:
             oldest = past.compacted_revision + 1
-            text = f"the watch is at revision {self.position}, but history starts at {oldest}"
+            text = f"watch at revision {self.position} fell behind: history now starts at {oldest}"
             self.end(Reason.COMPACTED, text, oldest)
             return changes
         if self.position < past.revision:
@@ -572,7 +572,7 @@ class WatchHub:
         if not self._watchers:
             return
         if not is_led and self._is_leaderless(now):
-            text = f"this node has known no leader for {self.limits.watch_leaderless_ms} ms"
+            text = f"this node has been without a leader for {self.limits.watch_leaderless_ms} ms"
             self._end_all(Reason.NO_QUORUM, text)
             return
         for watcher in self._marks.take_due(now):

@@ -32,7 +32,7 @@ def test_a_node_with_a_certificate_of_another_authority_logs_the_reason(
     machine = machines["n1"]
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca")
     machine.start(list(machines.values()), *secured)
-    machine.says("WARNING", "other nodes will refuse this one", "unable to get local issuer")
+    machine.says("WARNING", "reject this node's TLS certificate", "unable to get local issuer")
 
 
 def test_a_cluster_serves_while_tls_between_its_nodes_is_switched_on(machines, secured):

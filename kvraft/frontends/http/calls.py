@@ -108,7 +108,7 @@ def invalid(detail: str, status: int = 400) -> ProblemError:
 def require_method(request: Request, *allowed: str) -> None:
     """Raise ProblemError (405) unless the request uses one of the allowed HTTP methods."""
     if request.method not in allowed:
-        text = f"{request.method}: {' or '.join(allowed)} is expected here (curl: -X {allowed[-1]})"
+        text = f"cannot {request.method} here; use {' or '.join(allowed)} (curl -X {allowed[-1]})"
         headers = [("Allow", ", ".join(allowed))]
         raise ProblemError(405, "METHOD_NOT_ALLOWED", text, headers=headers)
 
@@ -153,8 +153,8 @@ def require_id(cluster_id: int, given: str | None) -> None:
     """Reject a request meant for another cluster ID, because its revisions are not valid here."""
     known = f"{cluster_id:016x}"
     if given is not None and cluster_id and given.strip().lower() != known:
-        text = f"{CLUSTER_HEADER}: this is cluster {known}, not {given:.99}"
-        advice = "read everything again: revisions, tokens and leases are valid in one cluster only"
+        text = f"{CLUSTER_HEADER} is {given:.99}, but this node belongs to cluster {known}"
+        advice = "reload your data: another cluster's revisions, tokens and leases are invalid here"
         raise CallError(Reason.OTHER_CLUSTER, Outcome.NOT_APPLIED, text, advice=advice)
 
 
@@ -258,7 +258,7 @@ class Rpcs:
             raise ProblemError(404, "METHOD_NOT_FOUND", f"there is no method {name}{hint}")
         refuse_headers(request, IN_JSON)
         if method.streams_responses and name not in ENDING:
-            raise invalid(f"{name} is a stream, which only gRPC serves; for watches: GET /v1/watch")
+            raise invalid(f"streaming method {name} requires gRPC; for watches, use GET /v1/watch")
         try:
             body = request.body or b"{}"
             given = await converted(len(body), lambda: _parsed(method.request(), body))
@@ -307,7 +307,7 @@ def _parsed(request: Message, body: bytes) -> Message:
     """Fill a protobuf request from a JSON body in UTF-8, UTF-16 or UTF-32."""
     content = json.loads(body, object_pairs_hook=_object)
     if not isinstance(content, dict):
-        raise TypeError(f"an object is expected, got {type(content).__name__}")
+        raise TypeError(f"expected a JSON object, got {type(content).__name__}")
     _require_base64(request.DESCRIPTOR, content)
     return json_format.ParseDict(content, request)
 
@@ -315,7 +315,7 @@ def _parsed(request: Message, body: bytes) -> Message:
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError(f"a name is given twice in one object: {', '.join(found)}")
+        raise ValueError(f"a JSON object has a duplicate field; its fields are: {', '.join(found)}")
     return found
 
 
@@ -336,7 +336,7 @@ def _require_base64(kind: Any, content: object) -> None:
                 _require_base64(field.message_type, each)
             elif field.type == field.TYPE_BYTES and not BASE64.fullmatch(str(each)):
                 meant = b64encode(str(each).encode()).decode()
-                raise ValueError(f"{name}: base64 is expected; send {meant:.99} for {each!r:.99}")
+                raise ValueError(f"{name} must be base64; send {meant:.99} instead of {each!r:.99}")
 
 
 # -- Query parameters
@@ -351,7 +351,7 @@ UNITS: Final = {"ms": 0.001, "s": 1.0, "": 1.0, "m": 60.0, "h": 3600.0}
 def whole_number(name: str, text: str) -> int:
     """Parse a non-negative integer. `name` identifies the parameter or header in errors."""
     if not re.fullmatch("[0-9]{1,19}", text) or int(text) > INTEGER_MAX:
-        raise invalid(f"{name}: a whole number is expected, got {text!r:.99}")
+        raise invalid(f"{name}: must be a non-negative whole number, got {text!r:.99}")
     return int(text)
 
 
@@ -384,7 +384,7 @@ class Query:
         given = self.text(name)
         given = given and given.lower()
         if given not in (None, "", "true", "false", "1", "0"):
-            raise invalid(f"{name}: true or false is expected, got {given!r}")
+            raise invalid(f"{name}: must be true or false, got {given!r}")
         return given in ("", "true", "1")
 
     def seconds(self, name: str) -> float | None:
@@ -394,7 +394,7 @@ class Query:
             return None
         found = DURATION.fullmatch(given)
         if found is None:
-            raise invalid(f"{name}: a duration is expected, such as 10s or 500ms, got {given!r}")
+            raise invalid(f"{name}: must be a duration such as 10s or 500ms, got {given!r}")
         return float(found[1]) * UNITS[found[2]]
 
     def end(self) -> None:

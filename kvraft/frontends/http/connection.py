@@ -237,7 +237,7 @@ class Connection(asyncio.Protocol):
         """Return whether a body of this size is allowed, and reject the request if it is not."""
         limit = self._limits.body_bytes
         if body_bytes > limit:
-            self._refuse(413, f"the body has at least {body_bytes} bytes; the limit is {limit}")
+            self._refuse(413, f"body too large: at least {body_bytes} bytes; the limit is {limit}")
         return body_bytes <= limit
 
     def _begin(self) -> None:

@@ -68,7 +68,7 @@ def _revisions(header: str, text: str) -> list[int]:
         raise invalid(f"{header}: write * without quotes")
     tags = tags_of(text)
     if not tags:
-        raise invalid(f'{header}: * or the ETag of a response is expected, such as "812"')
+        raise invalid(f'{header}: must be * or an ETag from an earlier response, such as "812"')
     # An ETag that is not a revision matches nothing.
     return [NO_REVISION, *(int(tag) for tag in tags if re.fullmatch("[0-9]{1,18}", tag))]
 
@@ -136,7 +136,7 @@ def _identify(request: Request, mutation: kv_pb2.PutRequest | kv_pb2.DeleteReque
     for fence in () if fences is None else fences.split(","):
         lock, _, token = fence.strip().rpartition("=")
         if not lock or not (token.isascii() and token.isdigit()) or len(token) > 18:
-            raise invalid(f"Kvraft-Fence: LOCK=TOKEN is expected, got {fence.strip()!r}")
+            raise invalid(f"Kvraft-Fence: must have the form LOCK=TOKEN, got {fence.strip()!r}")
         mutation.fences.add(lock=unquote_to_bytes(lock.encode("latin-1")), token=int(token))
 
 
@@ -165,7 +165,7 @@ def _refused(unmet: kv_pb2.Unmet, header: kv_pb2.ResponseHeader) -> ProblemError
     revision, entry, text = ABSENT, None, "there is no such key"
     if unmet.entries:
         revision, entry = unmet.entries[0].mod_revision, entry_json(unmet.entries[0])
-        text = f"the key was last changed at revision {revision}"
+        text = f"precondition failed: the key was last changed at revision {revision}"
     headers = [*_at(header), _tag(revision)]
     return ProblemError(412, "CONDITION_FALSE", text, more={"entry": entry}, headers=headers)
 
@@ -229,7 +229,7 @@ class Keys:
             )
             raise invalid(text, 415)
         if request.headers.keys().isdisjoint(("content-length", "transfer-encoding")):
-            text = "Content-Length: a write needs a body, also for an empty value (curl: -d '')"
+            text = "Content-Length is required, even for an empty value (with curl, add -d '')"
             raise invalid(text, 411)  # without either header, the body would be ignored
         given = kv_pb2.PutRequest(
             key=key, value=request.body, keep_lease=query.flag("keep_lease"),
@@ -360,7 +360,7 @@ class _Page:
         _demand(self.request, query)
         query.end()
         if self._limit > LIMIT_MAX:
-            raise invalid(f"limit: at most {LIMIT_MAX}, got {self._limit}")
+            raise invalid(f"limit: must be at most {LIMIT_MAX}, got {self._limit}")
         self._age: dict[str, int] = {}
         self._keys: list[dict[str, Any]] = []
         self._folders: list[str | dict[str, str]] = []

@@ -236,7 +236,7 @@ class HttpServer:
         name, _ = host_of(host)
         if name and not is_address(name) and name not in self._names:
             text = (
-                f"Host: {name!r} is not known here; use an IP address, or allow it with --http-host"
+                f"Host {name!r} is not allowed; use an IP address, or add the name to --http-host"
             )
             raise invalid(text, 421)
         origin = headers.get("origin")
@@ -247,9 +247,9 @@ class HttpServer:
         is_in_front = front in self._names and not is_address(front) and port in USUAL_PORTS
         if not is_own(address, host) and not is_in_front:
             text = (
-                f"Origin: pages of {origin!r} have no access to {host!r}; a proxy must "
-                "pass on the Host header (nginx: proxy_set_header Host $http_host), or its name be "
-                "allowed with --http-host"
+                f"Origin {origin!r} may not access {host!r}; if you use a proxy, make it "
+                "forward the Host header (nginx: proxy_set_header Host $http_host), or allow "
+                "the proxy's name with --http-host"
             )
             raise invalid(text, 403)
 
@@ -274,7 +274,7 @@ class HttpServer:
         require_method(request, "POST")
         kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
         if kind != JSON_TYPE:  # requiring JSON makes browsers send a CORS preflight request
-            raise invalid(f"Content-Type: {JSON_TYPE} is expected, got {kind!r}", 415)
+            raise invalid(f"Content-Type: must be {JSON_TYPE}, got {kind!r}", 415)
         return await self._rpcs.call_json(request, query)
 
     async def _page(self, request: Request, query: Query) -> Response:
@@ -283,8 +283,8 @@ class HttpServer:
         found = page(request, path)
         if found is None:
             known = ", ".join((f"{KEYS}/KEY", *self._routes))
-            front = "known: /, " if pages() else f"{CONSOLE} is not installed; known: "
-            raise ProblemError(404, "PATH_NOT_FOUND", f"there is no {path}; {front}{known}")
+            front = "valid paths: /, " if pages() else f"{CONSOLE} is not installed; valid paths: "
+            raise ProblemError(404, "PATH_NOT_FOUND", f"unknown path {path}; {front}{known}")
         require_method(request, "HEAD", "GET")
         return found
 

@@ -95,7 +95,7 @@ class Watches:
             return None
         except TimeoutError:
             return through
-        raise AssertionError("a watch ends with an error")
+        raise AssertionError("the watch handler returned, but must only exit by raising an error")
 
     async def stream(self, request: Request, query: Query) -> Response | None:
         """Serve `GET /v1/watch`."""

@@ -11,7 +11,7 @@ from kvraft.v1 import cluster_pb2
 PENDING = deny(
     grpc.StatusCode.FAILED_PRECONDITION,
     "UPGRADE_PENDING",
-    message="the cluster cannot do this yet: n3 runs kvraft 0.1.0",
+    message="the request needs a cluster upgrade: n3 runs kvraft 0.1.0",
 )
 
 

@@ -243,7 +243,7 @@ def test_too_many_hashes_are_overload_and_propose_nothing(make_rig):
 
 def test_only_a_complete_state_is_handed_out(rig):
     loading = rig.replica.begin_load(Empty())
-    with pytest.raises(CodecError, match="snapshot at 60 is not loaded yet"):
+    with pytest.raises(CodecError, match="snapshot at index 60 is not loaded yet"):
         loading.machine()
 
 

@@ -90,7 +90,7 @@ async def test_an_unknown_required_option_is_refused(wire: Wire, case) -> None:
         call = getattr(getattr(wire, service), method)(insisting)
     failed = await failing(call)
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")
-    assert "must_understand: this server does not know quota" in failed.message
+    assert "features that this server does not support: quota" in failed.message
     assert wire.node.submitted == []
 
 
@@ -199,7 +199,7 @@ async def test_a_request_without_its_guard_removes_none(wire: Wire) -> None:
     failed = await failing(wire.cluster.GuardPrefix(cluster_pb2.GuardPrefixRequest()))
     assert (failed.code, failed.message) == (
         StatusCode.INVALID_ARGUMENT,
-        "guard: must be set, got none",
+        "the request must set the field `guard`",
     )
     assert await guards(wire) == [cluster_pb2.Guard(prefix=b"", lock=b"l")]
 

@@ -245,7 +245,7 @@ MALFORMED = {
     "nothing to delete": (("Delete", kv_pb2.DeleteRequest()), "one of key, prefix, range"),
     "range backwards": (listing(range=BACKWARDS), "got 'b' and 'a'"),
     "delete backwards": (("Delete", kv_pb2.DeleteRequest(range=BACKWARDS)), "got 'b' and 'a'"),
-    "limit": (listing(prefix=b"", limit=-1), "limit: 0 (the server's page limit) or more, got -1"),
+    "limit": (listing(prefix=b"", limit=-1), "limit: must not be negative, got -1"),
     "consistency": (("Get", kv_pb2.GetRequest(key=b"k", consistency=9)), "SERIALIZABLE, got 9"),
     "min_revision": (("Get", kv_pb2.GetRequest(key=b"k", min_revision=-2)), "got -2"),
     "no expect": (cas(), "expect: at least one of"),

@@ -245,7 +245,11 @@ MALFORMED: dict[str, tuple[dict, str, str]] = {
         "names: must be at most 512 bytes, got 513",
     ),
     "twice": ({"names": [b"b", b"a", b"b"]}, "INVALID", "names: must be distinct, got 'b' twice"),
-    "mode": ({"mode": 9}, "INVALID", "mode: one of LOCK_MODE_EXCLUSIVE, LOCK_MODE_SHARED, "),
+    "mode": (
+        {"mode": 9},
+        "INVALID",
+        "mode: must be one of LOCK_MODE_EXCLUSIVE, LOCK_MODE_SHARED, ",
+    ),
     "several shared": (
         {"names": [b"a", b"b"], "mode": lock_pb2.LOCK_MODE_SHARED},
         "INVALID",
@@ -404,4 +408,4 @@ async def test_list_shows_locks_a_page_at_a_time(wire: Wire) -> None:
     assert await page(prefix=b"a", after=b"a2") == ([b"a3", b"a4"], False)
     assert len(wire.node.barriers) == 3
     failed = await failing(wire.lock.List(lock_pb2.LockServiceListRequest(limit=-1)))
-    assert "limit: 0" in failed.message
+    assert "limit: must not be negative" in failed.message

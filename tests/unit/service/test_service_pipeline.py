@@ -156,7 +156,7 @@ async def test_an_invalid_call_is_refused_alone(node: ScriptedNode, pipe: Pipe) 
     assert replies[2].HasField("put")
     for call_id, reason, text in (
         (1, "INVALID", "key: must be 1 to"),
-        (3, "INVALID", "request: one of get, list, put"),
+        (3, "INVALID", "missing or unknown; expected one of get, list, put"),
         (4, "FUTURE", "min_revision"),
     ):
         info = info_of(replies[call_id].error)
@@ -175,7 +175,7 @@ async def test_an_operation_of_a_later_version_is_refused_alone(wire: Wire) -> N
     await raw.write(b"\x0a" + bytes([len(unknown)]) + unknown)
     (reply,) = (await raw.read()).replies
     assert reply.id == 5
-    assert "none that this server knows" in reply.error.message
+    assert "request type is missing or unknown" in reply.error.message
 
 
 async def test_the_deadline_of_a_call_is_its_own(node: ScriptedNode, pipe: Pipe) -> None:

@@ -103,4 +103,4 @@ class TestSlowReaders:
         failed = await failing(read_all())
         assert failed.code is grpc.StatusCode.RESOURCE_EXHAUSTED
         assert failed.metadata["outcome"] == "UNKNOWN"
-        assert failed.message == "the client has read no reply for 300 ms"
+        assert failed.message == "closing the stream: the client has not read any reply for 300 ms"

@@ -118,7 +118,7 @@ class TestBounds:
 
         services = Services(node, limits=limits)
         context = services.gateway.context("test", None, None)
-        with pytest.raises(CallError, match="the client has read no reply for 300 ms"):
+        with pytest.raises(CallError, match="the client has not read any reply for 300 ms"):
             await services.pipelines.serve(flood(), context, lambda _: asyncio.sleep(60))
         written = 2_000 / 100
         assert 64 <= taken <= 64 + written + 16

@@ -205,7 +205,7 @@ def outlined(entry: kv_pb2.Entry) -> kv_pb2.Entry:
 
 
 BAD_IDENTITIES = {
-    "nothing": (kv_pb2.Identity(), "identity: one of session, idempotency_key"),
+    "nothing": (kv_pb2.Identity(), "identity: either `session` or `idempotency_key`"),
     "empty key": (of_key(b""), "identity.idempotency_key: must be 1 to 128 bytes, got 0"),
     "long key": (of_key(b"x" * 129), "identity.idempotency_key: must be 1 to 128 bytes, got 129"),
     "session": (of_session(0, 1), "identity.session.session_id: must be 1 or more, got 0"),
@@ -230,6 +230,6 @@ async def test_a_malformed_identity_is_refused(wire: Wire, case) -> None:
 
 async def test_nothing_to_resolve_or_to_close_is_refused(wire: Wire) -> None:
     failed = await failing(wire.session.Resolve(session_pb2.ResolveRequest()))
-    assert "identity: must be set" in failed.message
+    assert "must set the field `identity`" in failed.message
     failed = await failing(wire.session.Close(session_pb2.CloseRequest()))
     assert "session_id: must be 1 or more, got 0" in failed.message

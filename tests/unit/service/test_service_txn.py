@@ -131,7 +131,7 @@ MALFORMED = {
     ),
     "nested condition": (
         kv_pb2.TxnRequest(then=[nested(condition=kv_pb2.Condition())]),
-        "then[0].condition: one of clause",
+        "then[0].condition: one of `clause`",
     ),
     "257 operations": (kv_pb2.TxnRequest(then=[get(b"k")] * 257), "at most 256 operations in all"),
     "257 over branches": (

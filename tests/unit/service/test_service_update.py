@@ -227,11 +227,17 @@ BAD_CONDITIONS = {
     "9 deep": (nested(9), "condition: at most 8 levels"),
     "50 deep": (nested(50), "condition: at most 8 levels"),
     "257 clauses": (every(*[clause()] * 257), "condition: at most 256 clauses"),
-    "nothing": (kv_pb2.Condition(), "condition: one of clause, all, any, not must be set"),
+    "nothing": (
+        kv_pb2.Condition(),
+        "condition: one of `clause`, `all`, `any` or `not` must be set",
+    ),
     "no parts": (every(), "condition: the 'all' group must contain at least one condition"),
     "no key": (clause(b""), "condition: clause 0: key: must be 1 to 2048 bytes, got 0"),
-    "target": (every(clause(), clause(target=77)), "clause 1: target: one of TARGET_EXISTS, "),
-    "operator": (clause(operator=99), "clause 0: operator: one of OPERATOR_EQUAL, "),
+    "target": (
+        every(clause(), clause(target=77)),
+        "clause 1: target: must be one of TARGET_EXISTS, ",
+    ),
+    "operator": (clause(operator=99), "clause 0: operator: must be one of OPERATOR_EQUAL, "),
     "literal": (clause(operands=[kv_pb2.Literal()]), "clause 0: operands: one of raw, integer"),
     "no operand": (clause(operands=[]), "operand"),
     "two operands": (clause(operands=[kv_pb2.Literal(raw=b"a")] * 2), "operand"),
@@ -287,7 +293,7 @@ BAD_UPDATES = {
     "two leases": (updating(ADD, lease_id=1, ttl_ms=1_000), "at most one of lease_id and ttl_ms"),
     "no delta": (
         updating(kv_pb2.Action(json_add=kv_pb2.JsonAdd(pointer="/a"))),
-        "actions[0].json_add: one of integer, number",
+        "actions[0].json_add: either `integer` or `number`",
     ),
     "pointer": (updating(kv_pb2.Action(json_remove=kv_pb2.JsonRemove(pointer="a"))), "pointer"),
     "no json": (

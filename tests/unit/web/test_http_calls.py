@@ -162,9 +162,9 @@ async def test_a_mistake_is_refused(http, target, headers, body, status):
         ("Put", {"Kvraft-Fence": "a=1"}, '{"key": "YQ=="}', "`fences`"),
         ("Put", {"Content-Encoding": "gzip"}, '{"key": "YQ=="}', "Content-Encoding:"),
         # of which 12 characters are base64
-        ("Put", {}, '{"key": "YQ==", "value": "hello, world 12"}', "aGVsbG8sIHdvcmxkIDEy for"),
-        ("Txn", {}, '{"then": [{"put": {"key": "item:1234"}}]}', "key: base64"),
-        ("Put", {}, '{"key": "%s!"}' % (" " * 500_000), "key: base64"),
+        ("Put", {}, '{"key": "YQ==", "value": "hello, world 12"}', "aGVsbG8sIHdvcmxkIDEy instead"),
+        ("Txn", {}, '{"then": [{"put": {"key": "item:1234"}}]}', "key must be base64"),
+        ("Put", {}, '{"key": "%s!"}' % (" " * 500_000), "key must be base64"),
     ],
 )
 async def test_an_unknown_field_is_refused_by_name(http, method, headers, body, named):

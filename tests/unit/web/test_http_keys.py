@@ -130,7 +130,9 @@ async def test_a_write_is_conditional(http, header, tags, exists, method):
     if not passes:
         tag, entry = (told.tag, told.json["entry"])
         assert told.json["detail"].startswith(
-            "the key was last changed at revision 3" if exists else "there is no such key"
+            "precondition failed: the key was last changed at revision 3"
+            if exists
+            else "there is no such key"
         )
         assert (told.status, told.json["reason"], tag) == (
             412,
@@ -280,7 +282,7 @@ async def test_a_write_without_a_body_empties_no_key(http, rest):
 async def test_another_method_says_which_ones_there_are(http):
     told = await http.ask("POST", "/v1/kv/a", "x")
     assert (told.status, told.headers["allow"]) == (405, "GET, HEAD, DELETE, PUT")
-    assert "curl: -X PUT" in told.json["detail"]
+    assert "curl -X PUT" in told.json["detail"]
 
 
 async def test_a_timeout_says_whether_the_write_was_applied(http):
