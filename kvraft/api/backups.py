@@ -36,7 +36,7 @@ class Backups:
     async def _stream(
         self, request: cluster_pb2.SnapshotRequest, context: RequestContext, send: Send[Any]
     ) -> None:
-        """Stream the snapshot file. The server's maximum deadline does not apply to backups."""
+        """Stream the snapshot file. Backups are exempt from the maximum request deadline."""
         calls, node = self._calls, self._node
         limit = calls.limits.backups
         if self._open > limit:

@@ -40,8 +40,8 @@ class CommandCall(NamedTuple, Generic[Into]):
 class AcquireCall(NamedTuple, Generic[Into]):
     """A call that acquires locks. It gets a response whenever its lock request changes state.
 
-    `write` writes the current state into a response and returns whether that state is final. It
-    raises CallError if the lock request has failed.
+    The `write` function puts the request's state into a response, and returns whether that state is
+    final. It raises CallError if the lock request has failed.
     """
 
     command: Acquire
@@ -123,7 +123,7 @@ class Calls:
         answer: Answer | Denied,
         kind: type[R] | tuple[type[R], ...],
     ) -> R:
-        """Return a command's result and fill the header; raise CallError if it was not applied."""
+        """Return a command's result and fill the response header. Raise CallError on failure."""
         if isinstance(answer, Denied):
             raise denied_error(answer)
         result, revision = answer.result, answer.revision

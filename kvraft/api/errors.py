@@ -98,8 +98,8 @@ EXPLANATIONS: Final[Mapping[Reason, tuple[str, str]]] = {
     Reason.TOO_MANY_SESSIONS: ("too many sessions", f"close unused clients, {_RAISE_LIMIT}"),
     Reason.TOO_MANY_WAITERS: ("the lock's queue is full", f"retry later, {_RAISE_LIMIT}"),
 }
-"""Summary and advice for some errors of the state machine. The state machine's messages are stored
-and hashed, so they cannot be reworded; clients get them in parentheses after the summary.
+"""Plainer summaries and advice for some errors of the state machine. The original messages are part
+of the hashed state and cannot be reworded, so clients get them after the summary.
 """
 
 
@@ -158,8 +158,8 @@ def denied_error(denied: Denied) -> CallError:
 def refused_error(refused: Refused, *, replayed: bool = False) -> CallError:
     """Return the error for a command that the state machine rejected.
 
-    `replayed` means that a retry received the stored rejection of the first attempt. If the session
-    has expired, the outcome is UNKNOWN, because an earlier attempt may have been applied.
+    `replayed` means that this is a retry, which got the first attempt's stored rejection. If the
+    session has expired, the outcome is UNKNOWN, because an earlier attempt may have been applied.
     """
     is_unknown = refused.reason is Reason.SESSION_EXPIRED
     outcome = Outcome.UNKNOWN if is_unknown else Outcome.NOT_APPLIED

@@ -211,9 +211,7 @@ def txn_command(request: kv_pb2.TxnRequest, limits: RequestLimits) -> Txn:
 
 
 class _Reader:
-    """Converts a protobuf transaction, and limits the total number of operations in its
-    branches.
-    """
+    """Converts a protobuf transaction, and limits its total number of operations."""
 
     def __init__(self, limits: RequestLimits) -> None:
         self._limits = limits

@@ -193,8 +193,7 @@ class LockService:
         fill_acquisition(response, standing, gateway.apply_limits.attach_ms)
         is_last = standing.standing is not LockRequestState.QUEUED
         if is_last:
-            # Record this before sending, because the client may get the response even if sending
-            # fails.
+            # Record the final state before sending it, because even a failed send may arrive.
             waiter.finish()
         return is_last
 

@@ -94,7 +94,6 @@ class _Call:
     partial: kv_pb2.PipelineReply | None = None
     """The incomplete reply of a long read that spans several event loop iterations."""
     waiter: Waiter | None = None
-    """Tracks the lock request of an Acquire call."""
 
     def finish(self, outcome: Answer | Denied | GetState | CallError | None) -> None:
         """Record the call's outcome, and queue the call for a reply."""
@@ -149,7 +148,7 @@ class PipelineStream:
         client can therefore treat every call without a reply as not applied.
         """
         self._reader = reader = asyncio.create_task(self._read(requests))
-        # The callback also runs if the task is cancelled before it starts.
+        # Use a callback, which runs even if the task is cancelled before it starts.
         reader.add_done_callback(lambda _: self.news.set())
         try:
             while self._has_work(reader):
@@ -177,7 +176,7 @@ class PipelineStream:
                 waiter.close()
 
     def _has_work(self, reader: asyncio.Task[None]) -> bool:
-        """Return whether the stream has replies to send or to wait for.
+        """Return whether the stream still has replies to send, now or later.
 
         After an error, the stream waits for started calls, but not for queued lock requests.
         """

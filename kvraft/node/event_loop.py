@@ -126,7 +126,7 @@ class LogHandler(logging.StreamHandler[TextIO]):
             # A write to a nearly full terminal or pipe blocks even if `select` reports it writable.
             # Reopen the stream as non-blocking, so that other processes that share it are not
             # affected.
-            with suppress(OSError):  # a socket or another user's terminal cannot be reopened
+            with suppress(OSError):  # sockets and other users' terminals cannot be reopened
                 opened = os.open(f"/dev/fd/{number}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
                 self.stream = os.fdopen(opened, "w", encoding=stream.encoding, errors=stream.errors)
 

@@ -1,4 +1,4 @@
-"""The leader's command queue: batches commands into log entries, and rejects them on overload."""
+"""The leader's command queue. It batches commands into log entries and sheds load when full."""
 
 from collections import OrderedDict
 from collections.abc import Callable, Sequence, Sized
@@ -115,8 +115,6 @@ RETRY_MIN_MS, RETRY_MAX_MS = 100, 1_000
 
 
 class _Waiting(Caller[Answer | Denied]):
-    """A queued command with its encoding and its caller."""
-
     __slots__ = ("command", "encoded", "size")
 
     def __init__(self, command: Command, encoded: bytes, deadline: float, done: Done) -> None:

@@ -122,7 +122,7 @@ class KeyRow:
 
 @dataclass(slots=True)
 class LockRow:
-    """Statistics of one lock. The weight is the total waiting time for it, in milliseconds."""
+    """Contention statistics of one lock. `weight` is the total wait for the lock, in ms."""
 
     weight: int = 0
     error: int = 0
@@ -210,9 +210,9 @@ class Contention:
     def _observe_condition(
         self, condition: Condition | None, own: bytes | None, result: Result
     ) -> None:
-        """Count a condition. If it was false, count a conflict for the key that made it false.
+        """Count a conditional write. If it failed, count a conflict for the key that caused it.
 
-        `own` is the key that a compare-and-set writes.
+        `own` is the key that a compare-and-set writes; None for other commands.
         """
         self.decided += 1
         unmet = result.unmet if isinstance(result, TxnResult) else result
@@ -294,5 +294,5 @@ class Contention:
 
 
 _DECIDING = frozenset((Request, CompareAndSet, Txn, Acquire))
-"""Commands that can fail because of a conflict. Waits for locks are counted separately."""
+"""Commands that can fail because of a conflict, such as a false condition or a held lock."""
 _UNDECIDED = frozenset((Refused, Replayed))

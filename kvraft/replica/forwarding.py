@@ -293,8 +293,7 @@ class Forwarder:
         self._next_id += 1
         left_ms = int(max(0, min((deadline - now) * 1000, LEFT_MAX_MS)))
         message = encode(Forward(self._next_id, left_ms, command))
-        # Commands use the peer connection's bulk queue, so they stay in order and delay no
-        # heartbeat.
+        # Send commands on the low-priority queue, which keeps their order and delays no heartbeat.
         if self._is_broken(leader) or not self._consensus.send_to_peer(leader, message, bulk=True):
             text = f"the leader {leader} cannot be reached, or the send buffer for it is full"
             done(Denied(Reason.NOT_LEADER, Outcome.NOT_APPLIED, text, leader))
@@ -321,7 +320,7 @@ class Forwarder:
         self._leader, self._silent_at = leader, now + self._limits.deposed_ms / 1000
 
     def step(self, now: float) -> None:
-        """Send queued responses, and fail the commands that former leaders have not answered."""
+        """Send queued responses, and fail commands that a former leader did not answer in time."""
         self.answers.step(now)
         if now >= self._silent_at:
             self._silent_at = inf

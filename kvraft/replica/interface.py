@@ -123,14 +123,11 @@ class Node(Protocol):
     def read_barrier(self, deadline: float, done: BarrierDone, reads: int = 1) -> None:
         """Call `done(None)` when the local state is current enough for a linearizable read.
 
-        `reads` is the number of client reads that share the callback, for the limit on waiting
-        reads.
+        `reads` is the number of client reads that share this callback.
         """
         ...
 
-    def status(self) -> NodeStatus:
-        """Return the node's current status. The call is cheap."""
-        ...
+    def status(self) -> NodeStatus: ...
 
     def state_hash(self, deadline: float, done: Callable[[list[StateHash] | Denied], None]) -> None:
         """Make all nodes hash their state at the same log index, and collect the hashes."""

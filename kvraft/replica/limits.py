@@ -42,16 +42,16 @@ class ReplicaLimits:
     queue_commands: int = 20_000
     """Maximum number of commands in the leader's queue, however fast the queue drains."""
     queue_bytes: int = 64 << 20
-    """Maximum total size of the commands in the leader's queue. Lower on nodes with little
-    memory.
+    """Maximum total size of the commands in the leader's queue. A node with little memory lowers
+    this limit.
     """
     queue_spare_commands: int = 5_000
-    """Extra queue slots for keepalives, lock releases and similar commands when the queue is
-    full.
+    """Number of keepalives, lock releases and similar commands that the leader still accepts when
+    its command queue is full.
     """
     queue_spare_bytes: int = 4 << 20
-    """Extra queue bytes for keepalives, lock releases and similar commands when the queue is
-    full.
+    """Total size of the keepalives, lock releases and similar commands that the leader still
+    accepts when its command queue is full.
     """
     laggard_bytes: int = 4 << 20
     """Follower lag at which the leader starts to throttle writes. A smaller lag can be normal on a
@@ -59,8 +59,7 @@ class ReplicaLimits:
     """
     laggard_wait_ms: int = 1_000
     """Maximum delay of a write's response while writes are throttled for a lagging follower. Writes
-    that would wait longer fail with OVERLOAD. Clients that send one write at a time wait under 600
-    ms.
+    that would wait longer fail with OVERLOAD. Sequential clients wait less than 600 ms.
     """
     retry_ms: int = 100
     """Retry delay suggested to clients when there is no quorum, or when writes are throttled."""
@@ -117,7 +116,7 @@ class ReplicaLimits:
     hash_wait_ms: int = 10_000
     """Maximum time that `kvraft hash` waits for the hashes of the other nodes."""
     hash_requests: int = 64
-    """Maximum number of concurrent `kvraft hash` requests on a node. Each writes a log entry."""
+    """Maximum number of concurrent `kvraft hash` requests on a node."""
     hash_views: int = 3
     """Maximum number of state hashes that a node computes at once. Each computation keeps a
     copy-on-write view of the state in memory.
@@ -135,7 +134,7 @@ class ReplicaLimits:
     watch_buffer_bytes: int = 4 << 20
     """Maximum size of the events buffered for the watches of one key range, before encoding."""
     watch_total_bytes: int = 64 << 20
-    """Maximum bytes buffered for all watches of a node. Lower on nodes with little memory."""
+    """Maximum bytes buffered for all watches. A node with little memory lowers this limit."""
     watch_slice_revisions: int = 256
     """Maximum number of past revisions that a watch reads per event loop iteration (under 1 ms)."""
     watch_slice_events: int = 1_000
@@ -151,13 +150,11 @@ class ReplicaLimits:
     watch_gather_ms: float = 200.0
     """Maximum pause between two deliveries of watch events, however many watches there are."""
     watch_leaderless_ms: int = 3_000
-    """Time without a leader after which a node closes its watches and waiting lock streams, so that
-    clients try another node.
+    """Time without a leader after which a node closes its watches and the streams of waiting lock
+    requests, so that clients try another node.
     """
     lock_streams: int = 10_000
-    """Maximum number of open lock request streams on a node. Requests for a free lock are
-    exempt.
-    """
+    """Maximum number of lock request streams on a node. Requests for a free lock are exempt."""
     lock_wakes: int = 32
     """Maximum number of lock request streams notified per event loop iteration (0.1 ms each)."""
     lock_position_ms: int = 1_000

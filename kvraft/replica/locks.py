@@ -68,7 +68,6 @@ class Waiter:
 
     @property
     def has_news(self) -> bool:
-        """Whether the stream has a new state or an error to report."""
         return self._news is not None or (self.ended is not None and not self.is_closed)
 
     def take(self) -> AcquireResult | None:
@@ -125,7 +124,7 @@ class _PendingRelease:
 
 
 class PendingReleases:
-    """The abandoned lock requests that this node is going to release."""
+    """Releases the lock requests of disconnected clients after a grace period."""
 
     def __init__(
         self, limits: ReplicaLimits, machine: Callable[[], StateMachine], submit: Submit
@@ -205,7 +204,7 @@ ATTACHES_A_LIMIT = 3
 
 
 class LockHub:
-    """Tracks the lock requests of a node's Acquire streams, and wakes the streams on changes."""
+    """Tracks the lock requests of this node's clients, and notifies them of changes."""
 
     def __init__(
         self,
@@ -266,12 +265,11 @@ class LockHub:
         for command in commands:
             if isinstance(command, Acquire):
                 self._forget_closed(self._by_key.get(command.key, ()))
-        # Wake the streams now, so that the next holder is notified as early as the releasing
-        # client.
+        # Wake the streams at once, so that the next holder gets a released lock without delay.
         self._wake_some()
 
     def replaced(self) -> None:
-        """Fail all streams after a snapshot is installed, as lock changes may have been missed."""
+        """Close all lock streams after installing a snapshot, which may have skipped changes."""
         self._pending.clear()
         text = "this node lost track of the lock request while installing a snapshot"
         advice = "repeat the lock request with the same request key"
@@ -300,7 +298,7 @@ class LockHub:
             self._wake_some()
 
     def stop(self, message: str, leader: str | None) -> None:
-        """Fail all streams at shutdown. The lock requests remain, so clients can resume them."""
+        """Close all lock streams at shutdown. Clients can resume their requests elsewhere."""
         self._stopped = message
         self._end_all(Denied(Reason.SHUTTING_DOWN, Outcome.UNKNOWN, message, leader))
 

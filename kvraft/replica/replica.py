@@ -152,8 +152,8 @@ class Readers:
 
 # -- The replica
 #
-# The replica runs on one thread. It gets time, randomness and wake-ups from `Environment`, and
-# peers and the log from `Consensus`, so production and the simulator run the same code.
+# The replica runs on one thread and does no I/O itself. It reaches the clock, the network and the
+# log only through interfaces, so production and the simulator run the same code.
 
 
 class Environment(Alarm, Protocol):
@@ -198,12 +198,12 @@ class Replica:
         host_problems: Callable[[], Iterable[Problem]] = tuple,
         make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """Build the replica and, through `build_consensus`, its consensus engine.
+        """Create the replica, and its Raft engine by calling `build_consensus`.
 
-        `election_ms` is the minimum election timeout, which also caps each step of cluster time.
-        `cluster_name` is the configured name. `idle_s` is the time since the previous process last
-        wrote to disk. `host_problems` returns warnings about the machine and the settings.
-        `make_room` is called regularly while a snapshot is loaded, and may restart the process.
+        `election_ms` is the minimum election timeout, and also the most that cluster time advances
+        at once. `idle_s` is the time since the previous process last wrote to disk. `host_problems`
+        returns warnings about the machine and the settings. `make_room` is called regularly while a
+        snapshot is loaded, and restarts the process if memory runs low.
         """
         self.name = name
         self.now = environment.now
@@ -222,7 +222,6 @@ class Replica:
         self._leader_lost_at = -inf
         self._leading: LeaderState | None = None
         self._stopping = False
-        """Whether the node is shutting down, and rejects new requests."""
         self._has_accepted = False
         """Whether a request was accepted in this event loop iteration. If so, further requests in
         the same iteration skip the quorum check.
@@ -451,8 +450,7 @@ class Replica:
     def _slice(self, now: float) -> None:
         """Work on a snapshot or state hash for about 1 ms, then pause so that requests can run.
 
-        Without the pause, this work would delay each of the ten or so event loop iterations that a
-        write takes.
+        A write takes about ten event loop iterations. Without the pause, each would be delayed.
         """
         more = self._snapshotter.step(self.machine)
         if self._hashes.hashing:
@@ -545,7 +543,7 @@ class Replica:
         self._members_changed()
 
     def on_leading(self, term: int) -> None:  # noqa: ARG002 - required by `Application`
-        """Start proposing: this node is the leader and has applied an entry of its own term."""
+        """Start proposing entries, now that this leader has applied an entry of its own term."""
         self._leading, self.leader = self._build_leader_state(self.now()), self.name
         # Apply the members' memory limits now. Waiting a second could admit too many writes.
         self._update_limits()

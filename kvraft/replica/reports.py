@@ -70,10 +70,10 @@ class Reports:
         return {name: limit for name, limit in limits.items() if limit}
 
     def state_limit(self, own: int) -> int:
-        """Return the limit on the size of keys and values: the median of the voters' settings.
+        """Return the store's size limit, which is the median of the voters' configured limits.
 
-        A single node with a different setting therefore does not change the limit by becoming
-        leader.
+        Using the median ensures that a single misconfigured node does not change the limit when it
+        becomes the leader.
         """
         voters = [peer.name for peer in self._consensus.status().peers if not peer.is_learner]
         others = [self._newest[name][1].state_limit for name in voters if name in self._newest]

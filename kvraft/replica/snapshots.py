@@ -48,13 +48,13 @@ class Snapshotter:
         self.longest_slice_ms = 0.0
 
     def on_applied(self, payload_bytes: int) -> None:
-        """Add an applied entry to the log growth that triggers the next snapshot."""
+        """Count an applied entry's size towards the threshold for the next snapshot."""
         self._log_bytes += payload_bytes + self._limits.entry_overhead_bytes
         if self._log_bytes >= self._limits.snapshot_log_bytes:
             self.is_idle = False
 
     def ask(self, deadline: float, done: SnapshotDone) -> None:
-        """Request a snapshot that starts after this call. `done` gets the snapshot's log index."""
+        """Request a new snapshot, and call `done` with its log index once it is durable."""
         if len(self.deadlines) >= self._limits.snapshot_askers:
             text = f"too many requests are waiting for a snapshot ({len(self.deadlines)})"
             done(Denied(Reason.OVERLOAD, Outcome.NOT_APPLIED, text, retry_after_ms=1000))

@@ -89,7 +89,7 @@ class Admission:
 
 
 def too_low(command: SetLimits, machine: StateMachine) -> str | None:
-    """Return an error if a new `state_bytes` limit would leave the store full, else None."""
+    """Return an error message if a new size limit is not above the store's current size."""
     for limit in command.limits:
         if limit.name == "state_bytes" and limit.value <= machine.state_bytes:
             return f"state_bytes={limit.value} is too low: {machine.state_bytes} bytes are in use"
@@ -175,7 +175,7 @@ class MemoryMonitor:
     def needed_bytes(self, machine: StateMachine, allowed: int, history: int | None = None) -> int:
         """Estimate the peak memory of a member whose memory limit is `allowed` (0 if unknown).
 
-        `history` overrides the current limit on the history's size.
+        If `history` is given, the estimate uses it as the size limit of the store's history.
         """
         amounts = machine.amounts()
         log = max(self._limits.snapshot_log_bytes, amounts.state_bytes // 2)

@@ -72,7 +72,6 @@ class EntryCosts:
         self._machine = machine
         self._wide = wide
         self._given: dict[bytes, int] = {}
-        """Bytes that earlier commands of this entry write to each key."""
 
     def of(self, command: Command | Operation) -> int:
         condition = 0
@@ -183,7 +182,7 @@ class Traits(NamedTuple):
     """How the leader admits, orders and batches one type of command."""
 
     call: str = ""
-    """The command's field name in `PipelineCall`, if it can be pipelined."""
+    """The command's protobuf field name in a pipeline call; empty if it cannot be pipelined."""
     passes: bool = False
     """Whether an overloaded leader still accepts the command, such as a keepalive or lock release.
     Releases do not skip the queue, because an earlier command may need the lock or lease.
@@ -192,9 +191,7 @@ class Traits(NamedTuple):
     """Whether the command may skip the leader's queue, as keepalives do."""
     takes_space: bool | Callable[[Any], bool] = False
     cost: Callable[[EntryCosts, Any], int] | None = None
-    """The function that estimates the cost of applying the command. None means the cost of a
-    put.
-    """
+    """The function that estimates the command's apply cost. None means the cost of a put."""
 
 
 TRAITS: dict[type[Command | Operation], Traits] = {

@@ -32,7 +32,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class WatchSpec:
-    """The keys and event types of a watch. `start` is the key, the prefix or the range start."""
+    """What a watch observes: a key, a prefix or a key range, and the types of events."""
 
     kind: Kind
     start: bytes
@@ -53,7 +53,6 @@ class WatchSpec:
                 return self.start <= key and (self.end is None or key < self.end)
 
     def wants(self, event: Event) -> bool:
-        """Return whether an event passes the `no_puts` and `no_deletes` filters."""
         return not (self.no_deletes if event.record is None else self.no_puts)
 
 
@@ -296,7 +295,7 @@ class Watcher:
         self.position = position
         self.progress_s = progress_s
         self.deadline = hub.now() + progress_s
-        """Time of the next check whether a progress notification is due."""
+        """Time at which the node next checks whether to send a progress notification."""
         self.sent_revision = position
         """The revision that the watch's last message reported to the client."""
         self.sent_at = hub.now()
@@ -316,7 +315,7 @@ class Watcher:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the watch has taken all buffered events."""
+        """Whether the watch has read all buffered events."""
         return self.next_chunk == self.topic.end
 
     def take(self) -> Message | None:
@@ -456,9 +455,8 @@ class Watcher:
 
 # -- All watches of one node
 #
-# `WatchHub` wakes a watch when new events arrive, and the watch sends them once its client is
-# ready. Wake-ups are spread over event loop iterations. The more watches, the longer events are
-# batched.
+# A watch is woken when new events arrive, and sends them once its client is ready. Wake-ups are
+# spread over event loop iterations. With many watches, events are batched for longer.
 
 
 class Alarm(Protocol):
@@ -544,7 +542,7 @@ class WatchHub:
         return watcher
 
     def feed(self, revisions: Sequence[Revision]) -> None:
-        """Buffer the events of the last entry. Call this right after applying each entry."""
+        """Buffer new events for the watches. Call this right after applying each log entry."""
         if not self._watchers:
             return
         past = self.past()

@@ -74,8 +74,8 @@ class Acceptors:
         self._refusing: Handler = grpc.stream_unary_rpc_method_handler(self._refuse)
         self._answering: set[asyncio.Task[None]] = set()
         self._others: set[asyncio.Task[None]] = set()
-        """Tasks that accept or reject calls. They do not count towards the call limit, because the
-        rejected retries of some clients would otherwise block all other clients.
+        """Tasks that accept or reject calls. They are exempt from the limit on concurrent calls,
+        because otherwise the rejected retries of some clients could block all other clients.
         """
 
     def start(self) -> None:

@@ -201,8 +201,8 @@ IN_JSON: Final = {
 }
 """Headers that are not allowed when calling a gRPC method over HTTP, each with its error text."""
 ENDING: Final = ("/kvraft.v1.LockService/Acquire", "/kvraft.v1.LeaseService/KeepAlive")
-"""Streaming methods that HTTP can serve. They finish by themselves after one request, and their
-last message becomes the HTTP response.
+"""The streaming gRPC methods that can be called over HTTP. Each finishes after a single request,
+and its last message becomes the HTTP response.
 """
 
 

@@ -49,7 +49,7 @@ TAG: Final = re.compile(rf'[\s,]*(?:(?:W/)?"([^"]*)"|(\d+{_CODING}*))\s*(?:,[\s,
 quotes is accepted too, because shells often strip the quotes.
 """
 ABSENT: Final = 0
-"""The revision in the ETag of a key that does not exist."""
+"""The revision that the ETag of a nonexistent key contains."""
 NO_REVISION: Final = -1
 
 
@@ -342,9 +342,7 @@ enough to list a folder, and the next read skips the folder's other keys.
 
 
 class _Page:
-    """One page of a key listing. As in S3, a delimiter groups keys into folders by common
-    prefix.
-    """
+    """One page of a key listing. As in S3, a delimiter groups keys into folders."""
 
     def __init__(self, query: Query, front: str = "") -> None:
         """`front` is the path prefix under which a reverse proxy serves the node."""
@@ -355,7 +353,7 @@ class _Page:
         self._values = query.flag("values")
         self.seconds = query.seconds("timeout")
         self._last = query.data("after")
-        """The last key or folder that was listed."""
+        """The last key or folder that was listed. The listing continues after it."""
         self.request = kv_pb2.ListRequest(keys_only=not self._values)
         _demand(self.request, query)
         query.end()
@@ -399,7 +397,7 @@ class _Page:
         return self._limit - len(self._keys) - len(self._folders)
 
     def _folder_of(self, key: bytes) -> bytes | None:
-        """Return the folder that contains a key, or None if no delimiter follows the prefix."""
+        """Return a key's folder: the key up to the first delimiter after the prefix, or None."""
         end = key.find(self._delimiter, len(self._prefix)) if self._delimiter else -1
         return None if end < 0 else key[: end + len(self._delimiter)]
 

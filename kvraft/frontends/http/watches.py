@@ -109,8 +109,7 @@ class Watches:
             await request.write(lines)
 
         async def tell(data: bytes) -> None:
-            # Render one response at a time, so that watches of the same keys can reuse the cached
-            # text.
+            # Render one response at a time, so that other watches can reuse the cached text.
             async with self._converting:
                 text = await converted(len(data), lambda: _text(data))
             await write(text)
