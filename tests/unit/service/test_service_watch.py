@@ -237,7 +237,10 @@ MALFORMED = {
         "range: start must not be after end",
     ),
     "start": ({"key": b"k", "start_revision": 0}, "start_revision: must be 1 or more, got 0"),
-    "progress": ({"key": b"k", "progress_ms": 99}, "progress_ms: must be 100 to 3600000, got 99"),
+    "progress": (
+        {"key": b"k", "progress_ms": 99},
+        "progress_ms: must be from 100 to 3600000, got 99",
+    ),
     "filters": ({"key": b"k", "no_puts": True, "no_deletes": True}, "no_puts and no_deletes"),
 }
 
