@@ -157,7 +157,7 @@ class Hello:
     meant_for: str = ""
     """The name of the node that the sender intended to connect to; empty for any node."""
     reads_codes: bool = False
-    """Whether the sender can parse error codes in a handshake refusal; 0.1 to 0.3 cannot."""
+    """Whether the sender can parse error codes in a refusal. Releases 0.1 to 0.3 cannot."""
 
     def is_disk(self, disk_id: int | None) -> bool:
         """Return whether the sender's disk has this ID now, or will after an ID rotation."""

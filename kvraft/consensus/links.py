@@ -187,7 +187,10 @@ class Links:
         self._shared.runtime.forget(peer)
 
     def may_read(self, peer: str, message: bytes) -> bool:
-        """Return True if the sender is the process we connected to; else buffer the message."""
+        """Return whether a peer's message may be handled now, and buffer the message if not.
+
+        Messages are handled only from the process that has accepted our outbound connection.
+        """
         link = self._of[peer]
         if link.is_reached or not self._shared.switches.one_process:
             return True

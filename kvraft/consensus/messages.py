@@ -213,7 +213,7 @@ TERM_MAX: Final = 1 << 62
 """Largest term accepted from a peer; a correct node never comes close to it."""
 
 _HEAD: Final = Struct("<BBQ")  # header: message type, encoding version, sender's term
-_APPEND: Final = Struct("<QQQQI")  # sequence, previous index, previous term, commit, entry count
+_APPEND: Final = Struct("<QQQQI")  # request number, previous index and term, commit, entry count
 _ENTRY: Final = Struct("<QBI")  # a log entry's term, type and payload length
 _CHUNK: Final = Struct("<QQQQQ")  # snapshot index and term, offset, total size, commit index
 _COMMAND, _NO_OP = 0, 1

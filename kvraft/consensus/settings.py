@@ -27,7 +27,9 @@ class Timing:
     redial_grace_ms: int = 50
     """Time for a disconnected leader to accept a new connection before followers campaign."""
     rank_delay_ms: int = 25
-    """Delay between the followers' campaigns after a leader disconnects; avoids split votes."""
+    """Delay between the elections that successive followers start when the leader disconnects. The
+    delay avoids a split vote.
+    """
     fast_retry_ms: int = 50
     """Retry delay for an early election that was started because the leader disconnected."""
     transfer_contact_ms: int = 300
@@ -119,7 +121,7 @@ class Flow:
     snapshot_window: int = 4
     """Maximum number of unacknowledged snapshot chunks per follower."""
     load_bytes: int = 2 << 20
-    """Assumed minimum speed of loading a snapshot, in bytes per second; a quarter of the usual."""
+    """The lowest speed, in bytes per second, at which a follower is assumed to load a snapshot."""
     apply_batch: int = 256
     """Maximum entries applied in one tick, so that a long backlog does not block the event loop."""
     apply_bytes: int = 128 << 10

@@ -67,7 +67,7 @@ class Shared:
     """Whether the disk hangs. If so, the node starts no elections and sends nothing as leader."""
     last_heartbeat: int = 0
     last_append: int = 0
-    """The numbers of the newest heartbeat round and append; both keep growing across terms."""
+    """Sequence number of the last append message sent. It is not reset in a new term."""
     dead: bool = False
     """Whether a fatal error has occurred, after which the node must not send anything."""
 

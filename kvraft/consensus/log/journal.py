@@ -67,13 +67,13 @@ def snapshot_notice(index: int, term: int) -> bytes:
 VERSION: Final = 1
 ADD, CUT, TERM, RESET, MEMBERS = 1, 2, 3, 4, 5
 FIRST_INDEX: Final = 1
-"""Index of the first entry: SyncObj's no-op of term 0, the same on all nodes."""
+"""Index of the first log entry, a no-op of term 0 that is the same on all nodes."""
 
 _ADD: Final = Struct("<QQB")  # log index, term, whether the entry is a no-op
 _CUT: Final = Struct("<Q")
-_TERM: Final = Struct("<QBB")  # term and the two flags of `Vote`; the candidate's name follows
+_TERM: Final = Struct("<QBB")  # term, may-not-vote and rejoined flags; the candidate's name follows
 _RESET: Final = Struct("<QQ")
-_MEMBERS: Final = Struct("<QQB")  # cluster ID, index of the last change, member count
+_MEMBERS: Final = Struct("<QQB")  # cluster ID, log index of the last change, number of members
 _MEMBER: Final = Struct("<QB")  # a member's disk ID and the length of its name, which follows
 
 
@@ -277,9 +277,9 @@ def _digest(entries: Sequence[Entry], at: int, last_index: int) -> int:
 
 
 # -- SyncObj's journal
-# SyncObj's own journal has no fsync and no checksums, and is rewritten in place. `Journal` keeps
-# the log in memory and appends each change to the write-ahead log, which assigns a sequence number.
-# `Journal` never waits for the disk: `on_durable` later reports the durable sequence number.
+# PySyncObj's own log storage has no fsync and no checksums, so `Journal` replaces it. `Journal`
+# keeps the log in memory and appends each change to the write-ahead log as a numbered record. It
+# never waits for the disk, and is told later which records are durable.
 #
 # Old, applied commands are evicted from memory, and are read from disk if a lagging follower needs
 # them. The index and term of every entry stay in memory.
@@ -432,7 +432,7 @@ class Journal:
         return self.vote.voted_for
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 (SyncObj's name)
-        """Do nothing: this journal needs no timer."""
+        """Do nothing. PySyncObj calls this method once a second, but kvraft needs no timer."""
 
     def _destroy(self) -> None:
         """Do nothing, because the write-ahead log is closed by the code that opened it."""

@@ -47,10 +47,10 @@ class UntestedLibraryError(Exception):
 
 
 class PeerNode(int, Node):  # type: ignore[misc]  # the library carries no types
-    """A SyncObj node that hashes and compares as a small integer.
+    """A PySyncObj node object that hashes and compares as a small integer.
 
-    Integers make SyncObj's many lookups per entry cheap. SyncObj also sends to its peers in set
-    order, which for small integers is the same in every process.
+    This makes PySyncObj's many lookups per entry cheap. It also makes the order of sends
+    deterministic, because PySyncObj iterates over a set of nodes.
     """
 
     def __new__(cls, number: int, name: str) -> Self:
@@ -75,7 +75,7 @@ class _Machine(library.SyncObj):  # type: ignore[misc]  # the library carries no
 
 
 class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
-    """SyncObj's transport: forwards SyncObj's outgoing messages, and delivers incoming messages."""
+    """The transport that kvraft gives PySyncObj, to intercept and inject its messages."""
 
     def __init__(self, send: Callable[[str, dict[str, Any]], bool]) -> None:
         super().__init__(None, None, None)
@@ -100,7 +100,7 @@ class _Outlet(Transport):  # type: ignore[misc]  # the library carries no types
 
 
 class NoPoller:
-    """Replaces SyncObj's poller, which would make a needless system call in each tick."""
+    """Replaces PySyncObj's socket poller, which would make a needless system call per tick."""
 
     def subscribe(self, descr: object, callback: object, mask: object) -> NoReturn:
         """Raise an error: SyncObj has no sockets here, and its notification pipe is disabled."""
@@ -211,11 +211,11 @@ class SyncObjNode:
 
     @property
     def term(self) -> int:
-        return self._journal.vote.term  # SyncObj writes every term change to the journal
+        return self._journal.vote.term  # PySyncObj stores every term change in the log
 
     @property
     def commit(self) -> int:
-        # SyncObj reports every change of its commit index to the journal.
+        # PySyncObj reports every change of its commit index to the log object.
         return self._journal.commit
 
     @property
@@ -237,8 +237,8 @@ class SyncObjNode:
         # saves PySyncObj a second search for entries to send.
         self._configuration.appendEntriesUseBatch = not commands
         self._machine.doTick(0.0)
-        # SyncObj stops appending commands after one send interval, so a longer tick may have left
-        # commands in its queue.
+        # PySyncObj limits the time that it spends on appending commands. After a long tick, its
+        # queue may therefore still contain commands.
         if commands and library.monotonicTime() - begun >= self._send_pause:
             self._commands = True
 

@@ -1,4 +1,4 @@
-"""Remembers the committed history across restarts, and compares it with the peers' histories."""
+"""Remembers the commit index across restarts, and detects peers whose logs have diverged."""
 
 from collections.abc import Callable, Sequence
 
@@ -6,14 +6,14 @@ from kvraft.consensus.interface import Committed, Hello, TermStart
 from kvraft.consensus.log.journal import JournalError, Members, first_difference
 from kvraft.consensus.shared import Shared
 
-# SyncObj forgets its commit index at a restart. A leader with a different history, for example from
-# old copies of two data directories, could then overwrite acknowledged entries, and an isolated
-# node would serve reads without them. So the newest committed entry is recorded on disk. At startup
-# the log is applied up to that entry, and that part of the log is never overwritten.
+# PySyncObj forgets its commit index at a restart. A leader with a diverged log, for example one
+# elected by old copies of two data directories, could then overwrite acknowledged entries. An
+# isolated node would also serve reads without those entries. So the commit index is saved to disk.
+# At startup the log is applied up to that index, and that part of the log is never overwritten.
 
 
 class CommittedHistory:
-    """Tracks the newest committed entry, and detects peers whose committed history differs."""
+    """Tracks the newest committed entry, and detects peers that committed different entries."""
 
     def __init__(
         self, shared: Shared, kept: Committed | None, contradicted: Callable[[str], None]

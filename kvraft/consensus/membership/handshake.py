@@ -129,7 +129,10 @@ class Handshake:
         self._links.send(peer, Pong(self._shared.term, message.rival))
 
     def on_pong(self, peer: str, message: Pong) -> None:
-        """Record that a pinged peer is alive; rotate the disk IDs if its duplicate is a copy."""
+        """Handle the response to a ping, which shows that two live processes use one node name.
+
+        If the second process runs on a copy of the member's disk, start a disk ID rotation.
+        """
         link = self._links[peer]
         if link.rival is None or link.asked_at is None or link.rival.boot_id != message.rival:
             return

@@ -9,7 +9,7 @@ from kvraft.consensus.membership.addresses import Addresses
 from kvraft.storage.node_metadata import NodeMetadata
 
 ROTATED_BITS: Final = 32
-"""Number of low bits of a disk ID that a rotation replaces; the high bits never change."""
+"""Number of low bits that change when a disk gets a new ID. The high bits never change."""
 
 
 @dataclass(frozen=True, slots=True)

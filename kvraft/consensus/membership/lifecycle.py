@@ -57,7 +57,7 @@ class Membership:
         self._greet_at, self._asked_at = float("inf"), float("-inf")
         self._voter_from = 0  # sequence number of the log record that makes this node a voter
         self._is_disputed = False
-        self._ends_at = 0.0  # time at which to exit after detecting a diverged history
+        self._ends_at = 0.0  # time at which to exit after detecting diverged logs
         self._suspects: dict[int, int] = {}
         """The disk IDs of followers that lost acknowledged entries. Each maps to the ID of a
         process whose log on that disk has since been verified, or to 0.

@@ -197,7 +197,7 @@ class AppendReceiver:
         self._links.send_durable(peer, answer, hold=self._shared.switches.hold_acks_for_disk)
 
     def announce(self) -> None:
-        """Send the leader an ack after joining, as earlier responses did not count for commit."""
+        """Acknowledge the log once this node has joined, so that its copy counts for commits."""
         term, end = self._matched
         if term == self._shared.term and self._leader:
             ack = AppendAck(term, term, 0, True, end)

@@ -221,7 +221,7 @@ class SnapshotReceiver:
         incoming = self.incoming
         if incoming is not None and incoming.stage is not _Stage.RECEIVING:
             incoming.peer, incoming.term = peer, message.term
-            return  # all chunks have arrived; the ack follows after the install
+            return  # the snapshot is complete, and is acknowledged after it is installed
         if message.offset == 0 and (incoming is None or not incoming.includes(message)):
             incoming = self._begin(peer, message)
         if incoming is None or not incoming.includes(message):
