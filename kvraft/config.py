@@ -463,8 +463,8 @@ def _plain(setting: Setting, value: Any) -> Any:
     old = Path(value, "identity")  # older releases kept quotes and `~` in the directory name
     if flag == "--data-dir" and path != str(Path(value)) and os.path.exists(old):  # noqa: PTH110
         raise ConfigError(
-            f"{flag}: {value} now means {path}, but an older version stored this node's data in "
-            f"{Path(value).absolute()}: move the data first"
+            f"{flag}: this version resolves {value} to {path}, but an older version stored this "
+            f"node's data in {Path(value).absolute()}: move the data to the new path first"
         )
     return path
 
@@ -472,7 +472,7 @@ def _plain(setting: Setting, value: Any) -> Any:
 def _path(text: str, flag: str) -> str:
     """Return a path with `~` expanded, or raise ConfigError if the text is not a plain path."""
     if CONTENT.search(text):
-        raise ConfigError(f"{flag}: expected the path of a file, got its content")
+        raise ConfigError(f"{flag}: the value looks like the content of a file; give its path")
     try:
         path = Path(text).expanduser()
     except RuntimeError as error:
@@ -480,8 +480,10 @@ def _path(text: str, flag: str) -> str:
     try:
         path.absolute()
     except FileNotFoundError as error:
-        gone = "the node's working directory no longer exists"
-        raise ConfigError(f"{flag}: {text}: {gone}: give an absolute path") from error
+        raise ConfigError(
+            f"{flag}: cannot resolve {text}, because the node's working directory no longer "
+            "exists: give an absolute path"
+        ) from error
     if not _is_there(path, flag):
         if VARIABLE.search(text):
             raise ConfigError(
@@ -536,8 +538,10 @@ def _read_toml(path: Path) -> dict[str, Any]:
                 raise ConfigError(f"--config: {path}: {option} takes a single value, got {value!r}")
         elif isinstance(value, dict) and (strayed := known & set(value)):
             # TOML treats settings below a table header as entries of that table, here as peers.
-            names = ", ".join(sorted(strayed))
-            raise ConfigError(f"--config: {path}: move {names} above the line [{option}]")
+            raise ConfigError(
+                f"--config: {path} has settings inside the table [{option}]: move "
+                f"{', '.join(sorted(strayed))} above the line [{option}]"
+            )
     return settings
 
 
@@ -560,8 +564,10 @@ def _members(settings: Values) -> tuple[str, dict[str, Address]]:
         raise ConfigError(f"--peers: expected 3, 5 or 7 members, got {len(peers)}{alone}")
     longest = max(peers, key=lambda each: len(each.encode()))
     if len(peers) == MEMBER_COUNTS[-1] and len(longest.encode()) > NAME_BYTES_OF_SEVEN:
-        most = f"at most {NAME_BYTES_OF_SEVEN} characters"
-        raise ConfigError(f"--peers: with 7 members, a name may have {most}, got {longest!r}")
+        raise ConfigError(
+            f"--peers: the name {longest!r} is too long: with 7 members, a name may have at most "
+            f"{NAME_BYTES_OF_SEVEN} characters"
+        )
     return name, peers
 
 
@@ -571,7 +577,7 @@ def _check_single(settings: Values) -> None:
         if option in ("peers", "join"):
             raise ConfigError(f"--single and {flag} conflict: a single node starts without peers")
         if (option.startswith("peer") or option == "dial") and not settings.get("peer_listen"):
-            raise ConfigError(f"--single and {flag}: peer settings also need --peer-listen")
+            raise ConfigError(f"--single with {flag} also requires --peer-listen")
 
 
 def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None, Address | None]:
@@ -586,7 +592,7 @@ def _for_peers(settings: Values, listed: Address | None) -> tuple[Address | None
     own = given or listed or listen
     if own is None or own.host not in EVERY_ADDRESS:
         if len(str(own).encode()) > MAX_ADDRESS_BYTES:
-            raise ConfigError(f"--peer-advertise: at most {MAX_ADDRESS_BYTES} bytes, got {own}")
+            raise ConfigError(f"--peer-advertise: {own} is longer than {MAX_ADDRESS_BYTES} bytes")
         return listen, own
     if given or not (listed or settings.get("join")):
         raise ConfigError(
@@ -603,7 +609,9 @@ def _join_mode(settings: Values, own: Address | None) -> tuple[bool | None, Addr
         other = "--restore" if restore else "--rejoin false"
         raise ConfigError(f"--join and {other} conflict: a node either joins or bootstraps")
     if join is not None and (join == own or join.host in EVERY_ADDRESS):
-        raise ConfigError(f"--join: {join} is this node; give the peer address of a member")
+        raise ConfigError(
+            f"--join: {join} is this node; give the peer address of an existing member"
+        )
     if rejoin and restore:
         raise ConfigError(
             "--rejoin and --restore conflict: a node either rejoins a cluster or bootstraps a new "
@@ -628,7 +636,7 @@ def _build(settings: Values) -> ServerConfig:
     rejoin, join = _join_mode(settings, own)
     tls_optional = bool(_value(settings, "peer_tls_optional"))
     if tls_optional and not settings.get("peer_tls_ca"):
-        raise ConfigError("--peer-tls-optional needs --peer-tls-ca, -cert and -key")
+        raise ConfigError("--peer-tls-optional needs --peer-tls-ca and the other peer TLS files")
     return ServerConfig(
         name=name,
         data_dir=_value(settings, "data_dir"),
@@ -667,7 +675,7 @@ def _for_clients(settings: Values, own_host: str) -> tuple[Address, Address]:
             "reach this node"
         )
     if len(str(advertise).encode()) > MAX_ENDPOINT_BYTES:
-        raise ConfigError(f"--advertise: at most {MAX_ENDPOINT_BYTES} bytes, got {advertise}")
+        raise ConfigError(f"--advertise: {advertise} is longer than {MAX_ENDPOINT_BYTES} bytes")
     return listen, advertise
 
 
@@ -677,7 +685,7 @@ def _check_distinct_ports(listeners: Mapping[str, Address | None]) -> None:
     for (option, one), (other, two) in combinations(given, 2):
         if one.port == two.port and _overlap(one.host, two.host):
             raise ConfigError(
-                f"{other}: {two} is already used by {option}, {one}; give another port"
+                f"{other}: {two} is already used by {option} ({one}); give another port"
             )
 
 
@@ -694,7 +702,7 @@ def _tls(settings: Values, plane: str) -> TlsFiles | None:
         return None
     for part, path in paths.items():
         if not path:
-            raise ConfigError(f"--{plane}-tls-{part} is missing: TLS needs ca, cert and key")
+            raise ConfigError(f"--{plane}-tls-{part} is missing: TLS needs a CA, a cert and a key")
         if not Path(str(path)).is_file():
             raise ConfigError(f"--{plane}-tls-{part}: there is no file {path}")
     return TlsFiles(ca=str(paths["ca"]), cert=str(paths["cert"]), key=str(paths["key"]))

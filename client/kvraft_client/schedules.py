@@ -222,7 +222,9 @@ class Schedule:
         except KvraftError as error:
             # This process has already reserved the run, so the job is safe to run unrecorded.
             _LOG.warning(
-                "could not write the run record %r; the job runs anyway: %s", run.marker, error
+                "could not record the start of a job in key %r; the job runs anyway: %s",
+                run.marker,
+                error,
             )
         return run
 

@@ -77,7 +77,7 @@ def test_rejoining_a_majority_of_the_nodes_is_refused(cluster) -> None:
         with pytest.raises(ClusterError, match=why):
             local_cluster.start(cluster, rejoin=names)
     local_cluster.stop(list(cluster.nodes))
-    with pytest.raises(ClusterError, match="got 2 of 3"):
+    with pytest.raises(ClusterError, match="cannot use --rejoin for 2 of 3 nodes"):
         local_cluster.start(cluster, rejoin=["n1", "n2"])
     assert all(node.data.exists() for node in cluster.nodes)
 

@@ -88,7 +88,7 @@ def test_a_variable_for_the_name_that_holds_none_is_refused():
 
 
 def test_an_address_that_does_not_fit_the_handshake_is_refused():
-    with pytest.raises(ConfigError, match="--advertise: at most 400 bytes, got"):
+    with pytest.raises(ConfigError, match=r"--advertise: .* is longer than 400 bytes"):
         load([*GOOD, "--advertise", f"{'a.' * 200}b:4379"], {})
 
 
@@ -146,7 +146,7 @@ def test_a_key_in_the_place_of_its_path_is_not_logged(between):
     key = between.join(("-----BEGIN PRIVATE KEY-----", "SECRET" * 50, "-----END PRIVATE KEY-----"))
     for written in (key, "SECRET" * 50):
         with pytest.raises(
-            ConfigError, match="--peer-tls-key: expected the path of a file"
+            ConfigError, match="--peer-tls-key: the value looks like the content of a file"
         ) as refused:
             load(GOOD, {"KVRAFT_PEER_TLS_KEY": written})
         assert "SECRET" not in str(refused.value)
@@ -220,7 +220,7 @@ def test_a_relative_path_in_a_folder_that_is_gone_is_named(tmp_path, monkeypatch
     gone.mkdir()
     monkeypatch.chdir(gone)
     gone.rmdir()
-    with pytest.raises(ConfigError, match="--data-dir: d: the node's working directory"):
+    with pytest.raises(ConfigError, match="cannot resolve d, because the node's working directory"):
         load(GOOD, {})
     assert load([*GOOD, "--data-dir", "/d"], {}).data_dir.name == "d"
 
@@ -255,7 +255,7 @@ def test_data_in_the_folder_of_an_earlier_version_stops_the_start_with_advice(
     old = tmp_path / "~" / "kv"
     old.mkdir(parents=True)
     (old / "identity").touch()
-    with pytest.raises(ConfigError, match=f"data in {old}: move the data first"):
+    with pytest.raises(ConfigError, match=f"data in {old}: move the data to the new path first"):
         load([*GOOD, "--data-dir", "~/kv"], {})
     assert load([*GOOD, "--data-dir", str(old)], {}).data_dir == old
     (tmp_path / "d").mkdir()
@@ -446,7 +446,7 @@ def test_tls_needs_files_that_exist(tmp_path):
 )
 def test_each_port_has_one_purpose(one, other):
     words = ["--name", "n1", "--data-dir", "d", "--peers", "n1=h:1,n2=h:2,n3=h:3"]
-    taken = f"{other.split()[0]}: .* is already used by {one.split()[0]}, .*; give another port"
+    taken = f"{other.split()[0]}: .* is already used by {one.split()[0]} .*; give another port"
     with pytest.raises(ConfigError, match=taken):
         load([*words, *one.split(), *other.split()], {})
     for apart in ("--listen a:9 --peer-listen b:9", "--listen [::1]:9 --peer-listen 0.0.0.0:9"):

@@ -32,7 +32,10 @@ def test_it_needs_only_a_directory():
         (["--name", "n1", "--peers", "n1=127.0.0.1:1"], "for a single node, use --single"),
         (["--single", *THREE], "--single and --peers conflict"),
         (["--single", "--join", "127.0.0.1:1"], "--single and --join"),
-        (["--single", "--dial", "n2=127.0.0.1:1"], "--single and --dial: .* need --peer-listen"),
+        (
+            ["--single", "--dial", "n2=127.0.0.1:1"],
+            "--single with --dial also requires --peer-listen",
+        ),
         (["--single", "--peer-listen", "0.0.0.0:1"], "--peer-advertise: 0.0.0.0:1 is a wildcard"),
     ],
 )

@@ -142,7 +142,11 @@ class Batch:
         try:
             return self.schedule.begin(self.claim.before.job, at)
         except KvraftError as error:
-            self.logger.warning('Job "%s" runs without a run record: %s', self.job, error)
+            self.logger.warning(
+                'Job "%s" runs, but its start could not be recorded in the store: %s',
+                self.job,
+                error,
+            )
             return None
 
     def _end(self, run: Run | None, events: list[Any]) -> "Future[None]":

@@ -169,7 +169,8 @@ class Timeline:
             if (at := self._ask(start, max(start, now))) > previous:
                 return at
         raise InvalidRequest(
-            f"trigger {self.trigger} keeps returning times at or before {previous}"
+            f"cannot compute the job's next fire time, because trigger {self.trigger} returns no "
+            f"time later than {previous}"
         )
 
     def _ask(self, previous: datetime | None, now: datetime) -> datetime:

@@ -59,7 +59,7 @@ def fingerprint_of(*parts: object) -> str:
         except (TypeError, RecursionError) as error:
             raise InvalidRequest(
                 f"cannot use a {part.__class__.__name__} in an idempotency key, because its state "
-                f"cannot be fingerprinted ({error}): use the object's ID instead"
+                f"cannot be hashed ({error}): use the object's ID instead"
             ) from error
         if any(len(each) > 1 and repr(each) in str(part) for each in content.sets):
             warn(
@@ -157,7 +157,7 @@ class _Content:
             return getattr(value, "__qualname__", None)
         self._objects += 1
         if self._objects > _OBJECTS_MAX:
-            raise RecursionError(f"it refers to more than {_OBJECTS_MAX} objects")
+            raise RecursionError(f"the value refers to more than {_OBJECTS_MAX} other objects")
         return _pickled_state(value)
 
 
@@ -214,7 +214,7 @@ def _pickled_state(value: Any) -> object:
     except Exception as error:  # unpicklable classes raise many different exception types
         raise TypeError(str(error)) from error
     if type(value) is not value.__class__:
-        raise TypeError("it is a proxy for an object that cannot be reached")
+        raise TypeError("the value is a proxy whose wrapped object cannot be accessed")
     if isinstance(reduced, str):  # `__reduce_ex__` returns a name for a singleton
         return reduced
     _, arguments, state, items, pairs = (*reduced, None, None, None)[:5]

@@ -121,7 +121,7 @@ def announced_size(length: str) -> int | None:
     if not length:
         return None
     if not re.fullmatch(r"\s*[0-9]{1,20}\s*", length):
-        raise Refused(HTTPStatus.BAD_REQUEST, "the Content-Length is not a number of bytes")
+        raise Refused(HTTPStatus.BAD_REQUEST, "Content-Length must be a non-negative integer")
     check_size(int(length), announced=None)
     return int(length)
 

@@ -203,11 +203,11 @@ def _check_unverified(value: Any, data: Any) -> None:
     """
     for each in walk(value):
         if is_secret(each) and each.get_secret_value() in (_MASK, _MASK.encode()):
-            raise TypeError("the record has asterisks instead of a secret")
+            raise TypeError("the stored result contains asterisks instead of a secret's value")
         if missing := _unstored(each):
-            raise TypeError(f"the record lacks {type(each).__name__}.{min(missing)}")
+            raise TypeError(f"the stored result lacks {type(each).__name__}.{min(missing)}")
     if _has_more_fields(data, dump(value)):
-        raise TypeError("the record has fields that the annotated type lacks")
+        raise TypeError("the stored result has fields that the function's return type lacks")
 
 
 def _has_more_fields(data: Any, other: Any) -> bool:

@@ -77,9 +77,11 @@ class RowStatements:
         token.
         """
         if not values:
-            raise InvalidRequest("there is nothing to write: pass column=value")
+            raise InvalidRequest("update() has nothing to write: pass at least one column=value")
         if _unquoted(self._column) in map(_unquoted, values):
-            raise InvalidRequest(f"column {self._column} stores the token: only claim() writes it")
+            raise InvalidRequest(
+                f"cannot update {self._column}: only claim() may write the fencing token"
+            )
         assignments = ", ".join(f"{_identifier(name)} = ?" for name in values)
         text = f"UPDATE {self._table} SET {assignments}{self._where(f'{self._column} = ?')}"
         return self._bind(text, *values.values(), *self._key.values(), token)

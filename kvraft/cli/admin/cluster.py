@@ -135,7 +135,7 @@ def _http(cluster: LocalCluster) -> str:
 def _existing(directory: Path) -> LocalCluster:
     if not (directory / "cluster.json").exists():
         raise ClusterError(
-            f"no cluster in {directory}; to start one: kvraft cluster start{dir_option(directory)}"
+            f"there is no cluster in {directory}; run kvraft cluster start{dir_option(directory)}"
         )
     return local_cluster.describe(directory, None, None)
 

@@ -150,7 +150,7 @@ def describe(directory: Path, count: int | None, base_port: int | None) -> Local
         ):
             if given is not None and given != stored:
                 raise ClusterError(
-                    f"{option}: the cluster in {file} was created with {stored}, got {given}"
+                    f"cannot use {option} {given}: the cluster in {file} was created with {stored}"
                 )
         count, base_port = known
     else:
@@ -267,8 +267,8 @@ def _check_rejoining(cluster: LocalCluster, names: Sequence[str]) -> None:
         raise ClusterError("--rejoin: a single node has no cluster to rejoin; use --restore")
     if 2 * len(set(names)) > len(known):
         raise ClusterError(
-            f"--rejoin: {len(set(names))} of {len(known)} nodes cannot rejoin, because a majority "
-            "must still have its data; use --restore"
+            f"cannot use --rejoin for {len(set(names))} of {len(known)} nodes, because a majority "
+            "of the nodes must still have their data; restore a backup with --restore"
         )
 
 

@@ -212,7 +212,7 @@ def _check_replacement(found: Members, old: str, name: str, address: str) -> Non
             raise InvalidRequest(f"{each.name} is already a member, at {each.peer_address}")
         if each.endpoint == address:
             raise InvalidRequest(
-                f"{address} is the client address of {each.name}: give a peer port"
+                f"{address} is the client address of {each.name}: give the new node's peer address"
             )
     if old not in found:
         if old != name and name not in found:
@@ -321,7 +321,7 @@ def _await_voters(
         state = _unfinished(settings, found, [*new], trouble + also)
         raise failure(f"interrupted: {state}", INTERRUPTED) from None
     state = _unfinished(settings, found, [*new], trouble + also)
-    raise failure(f"error: after {wait_s:g} s, {state}")
+    raise failure(f"error: timed out after {wait_s:g} s: {state}")
 
 
 def _check_as_added(new: Mapping[str, str], found: Members, also: str) -> None:
@@ -393,13 +393,13 @@ def _print_result(settings: Settings, done: str, found: Members) -> None:
     count = len(found)
     if _has_lone_learner(found):
         note(
-            "a single voter promotes learners only in pairs, because a cluster of two voters stops "
-            "when either fails: add another member"
+            "the learner will not be promoted yet, because a cluster of two voters stops when "
+            "either voter fails: add a third member"
         )
     elif count % 2 == 0:
         note(
             f"the cluster {'has' if len(voters) == count else 'will have'} {count} voters, which "
-            f"is no safer than {count - 1}: add or remove a member"
+            f"tolerate no more failures than {count - 1} voters: add or remove a member"
         )
     elif len(voters) % 2 == 0:
         note(

@@ -189,7 +189,7 @@ def _changes(words: list[str]) -> dict[str, int]:
         try:
             number = int(value)
         except ValueError:
-            raise typer.BadParameter(f"{pair}: expected NAME=VALUE, with an integer") from None
+            raise typer.BadParameter(f"{pair} must be NAME=VALUE with an integer VALUE") from None
         if name in changes:
             raise typer.BadParameter(f"the limit {name} is given twice")
         changes[name] = number

@@ -110,7 +110,7 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
         within = next((name for name in _LISTS if isinstance(document.get(name), list)), None)
         if within is None and set(document) <= {"header", "count"} and document:
             if document.get("count") not in _UNSET:
-                raise ExportError("the file has only a count of keys: export without count_only")
+                raise ExportError("the export has only a count of keys: omit etcd's count_only")
             entries = []  # etcd omits the list if no key matched
         else:
             entries = [document] if within is None else document[within]
@@ -122,7 +122,7 @@ def _add_all(export: Export, document: Any) -> Sequence[_Entry]:
 
 def _add(export: Export, entry: Any, within: str | None) -> _Entry:
     if isinstance(entry, str):
-        raise ExportError(f"the file has only key names, such as {_quoted(entry)}: {_ways()}")
+        raise ExportError(f"the file lists keys without values, like {_quoted(entry)}: {_ways()}")
     form = _form_of(entry, within)
     if form is None:
         raise ExportError(f"{_quoted(json.dumps(entry))} is not a key-value entry: {_ways()}")
@@ -134,7 +134,7 @@ def _add(export: Export, entry: Any, within: str | None) -> _Entry:
         key = _text("a key", given) if form is _Form.CONSUL else _decoded("a key", given)
         value = _decoded(f"the value of {printable(key)}", fields.get("value") or "")
     if not key:
-        raise ExportError("a key is empty or missing")
+        raise ExportError("the file has an entry whose key is empty or missing")
     if value is None or fields.get("value_omitted") or fields.get("valueomitted"):
         raise ExportError(f"{printable(key)} has no value in the file: export the keys with values")
     _check_size(key, value)
@@ -186,7 +186,9 @@ def _check_size(key: bytes, value: bytes) -> None:
         (f"the value of {_quoted(printable(key))}", len(value), _LIMITS.value_bytes),
     ):
         if size > most:
-            raise ExportError(f"{what} has {size} bytes; the limit is {most}")
+            raise ExportError(
+                f"{what} is too large: it has {size} bytes; the limit is {most} bytes"
+            )
 
 
 def _quoted(text: str) -> str:

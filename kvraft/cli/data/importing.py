@@ -196,8 +196,8 @@ def _note_losses(file: str, export: Export, valueless: Collection[bytes]) -> Non
     """Warn about missing keys and values, and about leases and flags that are not imported."""
     for key in valueless:
         note(
-            f"{printable(key)} has no value in {file}: it is empty, or was exported with "
-            "--keys-only"
+            f"key {printable(key)} has no value in {file}: either the value is empty, or the file "
+            "was exported with --keys-only"
         )
     if export.is_partial:
         note(f"{file} has only some of the keys: it was exported with a limit or a delimiter")
@@ -220,8 +220,11 @@ def _resumable(importer: Importer) -> Iterator[None]:
         if isinstance(error, KvraftError):
             why = " ".join(str(getattr(error, "why", None) or error).split())
             status = 3 if isinstance(error, OutcomeUnknown) else 1
-        loaded = f"loaded {importer.loaded} of {count_of_keys(len(importer.writes))}"
-        raise failure(f"{why}: {loaded}; run the command again to load the rest", status) from error
+        raise failure(
+            f"the import stopped ({why}) after loading {importer.loaded} of "
+            f"{count_of_keys(len(importer.writes))}; run the command again to load the rest",
+            status,
+        ) from error
 
 
 def _print_summary(settings: Settings, importer: Importer, *, dry_run: bool) -> None:

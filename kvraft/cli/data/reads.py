@@ -84,7 +84,7 @@ def list_entries(
     """
     under = one_prefix(first, prefix) or ""
     if under and (start, end) != (None, None):
-        raise typer.BadParameter("give --prefix P, or --start and --end")
+        raise typer.BadParameter("--prefix cannot be combined with --start or --end")
     with settings.client() as kv:
         found = kv.list(
             under,

@@ -68,8 +68,7 @@ class LockPage(Page):
         if command and "--" not in words:
             behind = words[words.index(command[0], words.index(ctx.params["name"]) + 1) :]
             if taken := [word for word in behind if word.startswith("-") and word != "-"]:
-                ours = f"parsed as options of kvraft {self.name}"
-                note(f"{' '.join(taken)}: {ours}; put -- before COMMAND")
+                note(f"kvraft took {' '.join(taken)} as its own option; put -- before COMMAND")
         return rest
 
 

@@ -133,14 +133,14 @@ def once(
             state = _attempt(kv, new_job(wait=min(left_s, POLL_S)), run, retry=retry)
     if state is None:
         raise failure(
-            f"{name} for {key} did not run: the lock {name!r} was not free within {wait_s:g} s. "
-            "See its holder with kvraft locks, or use a longer --wait",
+            f"job {name} for {key} did not run: the lock {name!r} was not free within {wait_s:g} "
+            "s. Run `kvraft locks` to see the lock's holder, or use a longer --wait",
             NOT_ACQUIRED,
         )
     if state not in ("done", "running"):
         note(
-            f"{name} for {key} has {state} before, and is not repeated: see kvraft runs, or use "
-            "--retry"
+            f"an earlier run of job {name} for {key} has {state}, so the job is not repeated: "
+            "inspect the run with `kvraft runs list`, or pass --retry"
         )
         raise typer.Exit(1)
 

@@ -39,7 +39,7 @@ def grace_period(grace: float | None, ttl: float) -> float:
     if limit_s > 0:  # a TTL of 0 or less is rejected later
         note(
             f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command "
-            f"must end before the lease can expire: for {grace:g} s, use --ttl {2 * grace:g}"
+            f"must exit before the lease can expire: to allow {grace:g} s, use --ttl {2 * grace:g}"
         )
     return limit_s
 

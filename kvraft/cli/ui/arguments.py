@@ -161,8 +161,8 @@ def note_of_one_key(key: str, command: str) -> None:
     prefix = prefix_of(key)
     if prefix != key or key.endswith("/"):
         note(
-            f"this names a single key; to select a prefix: kvraft {command} --prefix "
-            f"{quote(prefix)}"
+            f"the argument is treated as a single key; to select all keys with that prefix, run "
+            f"kvraft {command} --prefix {quote(prefix)}"
         )
 
 
@@ -263,7 +263,7 @@ def value_of(given: str) -> str | bytes:
     from kvraft_client.config import MESSAGE_MAX_BYTES  # noqa: PLC0415 - loads gRPC
 
     if sys.stdin is None:
-        raise typer.BadParameter("- reads the value from standard input, which is closed")
+        raise typer.BadParameter("'-' reads the value from standard input, which is closed")
     if _Read.stream is sys.stdin:
         raise typer.BadParameter("only one value can be read from standard input (-)")
     _Read.stream = sys.stdin

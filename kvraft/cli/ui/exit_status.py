@@ -109,7 +109,7 @@ def asking(kv: "Client", question: str) -> Iterator[None]:
     except KeyboardInterrupt as error:
         if not kv.metrics().attempts:
             raise
-        text = f"interrupted, outcome unknown: see kvraft {question}"
+        text = f"interrupted, outcome unknown: check the result with kvraft {question}"
         raise failure(text, INTERRUPTED) from error
 
 

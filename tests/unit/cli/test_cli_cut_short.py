@@ -51,7 +51,7 @@ def test_ctrl_c_without_an_identity_says_where_to_look(begin, node, method, word
     process = begin(*words, "--timeout", "60")
     until(lambda: node.named(method), 30.0)
     process.send_signal(signal.SIGINT)
-    look = f"see kvraft {question} --endpoints {node.endpoint}"
+    look = f"check the result with kvraft {question} --endpoints {node.endpoint}"
     told = f"kvraft: interrupted, outcome unknown: {look}\n"
     assert (process.communicate(timeout=60)[1], process.returncode) == (told, 130)
 

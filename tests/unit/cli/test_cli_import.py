@@ -77,7 +77,7 @@ BAD = {
     "key\nvalue\n": "'key.*' is not JSON: import reads the output of `consul kv export`",
     FILES["consul kv export"][:90]: "invalid or truncated",
     '{"a": 1}': "is not a key-value entry",
-    '["app/a"]': "only key names, such as 'app/a'",  # Consul's ?keys
+    '["app/a"]': "keys without values, like 'app/a'",  # Consul's ?keys
     '{"header": {}, "count": "3"}': "only a count of keys",  # etcd's count_only
     '{"entries": [{"key": "YQ==", "modRevision": "5", "valueOmitted": true}]}': "a has no value",
     '{"keys": [{"key": "b", "mod_revision": 5}]}': "b has no value",  # kvraft's HTTP API
@@ -86,7 +86,7 @@ BAD = {
     '[{"key": "a", "flags": 0, "value": 7}]': "the value of a is not a string: '7'",
     '[{"key": "a", "flags": 0}, {"key": "a", "flags": 0, "value": "eA=="}]': "a appears twice",
     '{"entries": [{"key": "a", "value_omitted": true}]}': "a has no value in the file",
-    '[{"key": "", "flags": 0}]': "a key is empty",
+    '[{"key": "", "flags": 0}]': "whose key is empty",
     json.dumps([{"key": "k" * 3_000, "flags": 0}]): "has 3000 bytes; the limit is 2048",
 }
 
@@ -284,7 +284,10 @@ def test_ctrl_c_says_how_far_it_came(begin, node, tmp_path):
     until(lambda: len(node.named("Txn")) > 1, 30.0)
     process.send_signal(signal.SIGINT)
 
-    told = "kvraft: interrupted: loaded 256 of 300 keys; run the command again to load the rest\n"
+    told = (
+        "kvraft: the import stopped (interrupted) after loading 256 of 300 keys; run the command "
+        "again to load the rest\n"
+    )
     assert (process.communicate(timeout=60)[1], process.returncode) == (told, 130)
 
 

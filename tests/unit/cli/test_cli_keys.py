@@ -294,8 +294,8 @@ def test_an_action_is_given_in_one_way_everywhere(kvraft):
         (["list", "job/*"], "write b'job/'"),
         (["put", "job\r", "v"], "byte-order mark: 'job\\r'"),
         (["delete", "\ufeffjob"], "byte-order mark: '\\ufeffjob'"),
-        (["delete", "job/*"], "to select a prefix: kvraft delete --prefix job/"),
-        (["delete", "job/"], "to select a prefix: kvraft delete --prefix job/"),
+        (["delete", "job/*"], "with that prefix, run kvraft delete --prefix job/"),
+        (["delete", "job/"], "with that prefix, run kvraft delete --prefix job/"),
     ],
 )
 def test_a_probably_unintended_argument_gets_one_note(kvraft, words, note):

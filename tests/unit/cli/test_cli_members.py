@@ -146,7 +146,7 @@ def test_a_lone_learner_is_explained_and_not_waited_for(kvraft, cluster):
     result = kvraft("member", "add", N4, "--wait", "0")
 
     assert (result.exit_code, result.stdout) == (0, "n4 is a learner\n")
-    assert "add another member" in result.stderr
+    assert "add a third member" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A command that finds only a node's TLS variables says that it not use TLS."""
+"""A command that finds only a node's TLS variables says that it does not use TLS."""
 
 import pytest
 
@@ -18,4 +18,4 @@ def test_a_nodes_variables_do_not_pass_for_a_clients(monkeypatch, capsys, given,
     assert not capsys.readouterr().err
 
     Settings()._reached()
-    assert ("not use TLS: KVRAFT_CLIENT_TLS_CA is for nodes" in capsys.readouterr().err) == is_told
+    assert ("only nodes read KVRAFT_CLIENT_TLS_CA" in capsys.readouterr().err) == is_told

@@ -349,7 +349,7 @@ def test_a_complete_record_of_release_0_3_is_replayed(kv, annotation, answer, ex
         (Envelope[list[Access]], {"content": [{"password": "**********"}]}, "asterisks"),
         (Fee, {}, "lacks Fee.cents"),
         (Traced, {}, "lacks Traced._trace"),
-        (Order, ORDER_JSON | {"reason": "late"}, "fields that the annotated type lacks"),
+        (Order, ORDER_JSON | {"reason": "late"}, "fields that the .* return type lacks"),
     ],
 )
 def test_a_record_of_release_0_3_that_may_be_altered_is_refused(kv, annotation, answer, reason):

@@ -44,7 +44,7 @@ def test_a_command_that_fails_is_listed_and_not_repeated_by_itself(node, tmp_pat
     line = "once", "deploy", "--for", "v1", "--", "test", "-e", str(tmp_path / "ready")
     assert kvraft(*line) == (1, "", "")
     status, _, told = kvraft(*line)
-    assert (status, "has failed, and is not repeated" in told) == (1, True)
+    assert (status, "has failed, so the job is not repeated" in told) == (1, True)
     (listed,) = json.loads(kvraft("runs", "list", "-o", "json")[1])["runs"]
     assert (listed["name"], listed["key"], listed["state"]) == ("deploy", "v1", "failed")
     assert listed["error"] == "CommandFailed: exit status 1"

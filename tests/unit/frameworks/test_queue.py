@@ -155,9 +155,9 @@ def test_places_are_held_all_or_none(node, kv):
     assert not hall.hold("bob", 3, ttl=60.0)
     assert hall.hold("bob", 2, ttl=60.0)
     assert hall.free() == 0
-    with pytest.raises(KeyReused, match="has 3 places, not 2"):
+    with pytest.raises(KeyReused, match="has 3 seats, but this call asks for 2"):
         hall.hold("ann", 2, ttl=60.0)
-    with pytest.raises(KeyReused, match="has 3 places, not 2"):
+    with pytest.raises(KeyReused, match="has 3 seats, but this call asks for 2"):
         hall.confirm("ann", 2)
     with pytest.raises(InvalidRequest):
         hall.hold("cyd", 0, ttl=60.0)

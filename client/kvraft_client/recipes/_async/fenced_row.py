@@ -51,7 +51,9 @@ class AsyncFencedRow:
             TypeError: `db` has no `execute` method, or `key` is not a mapping.
         """
         if not hasattr(db, "execute"):
-            raise TypeError(f"{type(db).__name__} has no execute method: pass connection.cursor()")
+            raise TypeError(
+                f"db (a {type(db).__name__}) has no execute method: pass connection.cursor()"
+            )
         self._kv, self._db, self._fence = kv, db, fence
         self._sql = RowStatements(table, key, column, paramstyle)
 
@@ -124,8 +126,9 @@ class AsyncFencedRow:
         if count is None or count < 0:
             raise TypeError(
                 f"cannot tell whether {self._sql.label} was written, because "
-                f"{type(self._db).__name__} reported no rowcount: pass a DB-API cursor, use the "
-                "form of this class that matches the driver, and do not use pipeline mode"
+                f"{type(self._db).__name__} reported no rowcount: pass a DB-API cursor, turn "
+                "off the driver's pipeline mode, and do not mix synchronous and asynchronous "
+                "clients and drivers"
             )
         if count > 1:
             raise self._sql.ambiguous(count)

@@ -95,7 +95,9 @@ class Bookings:
         """Return whether an order has seats. Raises KeyReused if their number is not `places`."""
         found = [each.key for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:
-            raise KeyReused(f"order {order!r} already has {len(found)} places, not {places}")
+            raise KeyReused(
+                f"order {order!r} already has {len(found)} seats, but this call asks for {places}"
+            )
         return bool(found)
 
     def _of(self, order: str) -> str:
