@@ -53,7 +53,7 @@ TYPO_SIMILARITY = 0.8
 """An unknown variable whose name is at least this similar to a setting is rejected as a typo."""
 _UNSEEN = r"\x00-\x1f\x7f\u200b-\u200f\u2028\u2029\u2060\ufeff"
 AROUND = re.compile(rf"^[\s{_UNSEEN}]+|[\s{_UNSEEN}]+$")
-"""Whitespace and invisible characters that env files leave around a value."""
+"""Matches whitespace and invisible characters around a value, which env files often contain."""
 QUOTED = re.compile(r"""(?:(["'])|[“„‘])(?P<text>.*)(?:\1|[“”’])""", re.DOTALL)  # noqa: RUF001
 VARIABLE = re.compile(r"\$[A-Za-z_{(]|%\w+%|`.+`|\{\{")
 """Matches a placeholder that a shell or a template should have expanded."""

@@ -39,7 +39,9 @@ from kvraft_client.schedules import Schedule
 __all__ = ["AsyncIOOnceExecutor", "OnceExecutor", "name_of"]
 
 LOOP_ALIVE_S = 0.25
-"""The asyncio executor claims a job only if the event loop has responded within this time."""
+"""The asyncio executor takes a due job only if its event loop has run a callback within this time.
+Otherwise the loop may be blocked, and the job is left to other processes.
+"""
 
 _CHANGES = {
     events.EVENT_JOB_ADDED: Change.ADDED,
@@ -315,7 +317,7 @@ class AsyncIOOnceExecutor(OnceExecutor):
         super().start(scheduler, alias)
 
     def shutdown(self, wait: bool = True) -> None:  # noqa: ARG002, FBT001, FBT002 - as above
-        """Stop claiming jobs and cancel running coroutines. APScheduler calls this method.
+        """Stop taking new jobs and cancel running coroutines. APScheduler calls this method.
 
         Args:
             wait: Ignored, because waiting would block the event loop.

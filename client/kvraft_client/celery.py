@@ -91,7 +91,9 @@ class Scheduler(beat.Scheduler):
     def close(self) -> None:
         """Record in the store that this beat process has stopped, waiting at most 3 s."""
         if self._renewed_at > -inf and not self._records.is_unavailable:
-            self._renewed_at = -inf  # Celery calls `close` twice, once from a signal handler
+            # Do this only once: Celery calls `close` twice, and one call comes from a signal
+            # handler.
+            self._renewed_at = -inf
             leave = partial(self._roster.renew, self.app.now(), is_closing=True)
             wait([in_background(leave)], WAIT_S)
         super().close()

@@ -91,7 +91,7 @@ class Settings(Mapping[str, str]):
         if hasattr(self, "_copy"):  # the constructor may have failed
             self._copy.close()
 
-    # The read methods inline the check for a running watch thread, to save a function call.
+    # For speed, each read method checks inline whether the watch thread is running.
 
     def __getitem__(self, name: str) -> str:
         copy = self._copy
@@ -170,7 +170,7 @@ class Settings(Mapping[str, str]):
         while True:
             copy = self._running_copy()
             copy.prepare()
-            if copy is self._copy:  # retry if another thread closed the cache meanwhile
+            if copy is self._copy:  # load again if another thread has closed the cache
                 return copy
 
     def _running_copy(self) -> "_PolledCopy | _WatchedCopy":
@@ -188,7 +188,9 @@ class Settings(Mapping[str, str]):
 
 
 class _Copy:
-    """A process's cached values and their freshness. Subclasses load the values."""
+    """One process's cache of the settings, with the time of its last update. Subclasses implement
+    the loading.
+    """
 
     def __init__(self, prefix: bytes, previous: "_Copy | None" = None) -> None:
         """Start with the values of the previous cache, which count as stale until they are

@@ -1,4 +1,4 @@
-"""Executes the due runs of one APScheduler job that this process has claimed."""
+"""Executes the due runs of an APScheduler job after this process has reserved them in the store."""
 
 import asyncio
 import logging
@@ -164,7 +164,7 @@ class Batch:
 
 @contextmanager
 def _inside(run: Run | None) -> Iterator[None]:
-    """Make `this_run()` return `run` inside the block."""
+    """Make the given run the current run of `this_run()` inside the `with` block."""
     before = running.set(run)
     try:
         yield

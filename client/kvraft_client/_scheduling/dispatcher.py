@@ -154,8 +154,8 @@ class Dispatcher:
             raise outage
 
     def _handle(self, timeline: Timeline) -> bool:
-        """Read a job's record and run the job if it is due. Return True if the job has no fire
-        times left and can be forgotten.
+        """Read a job's record from the store, and run the job if it is due. Return True if the job
+        has no fire times left and need not be tracked any longer.
         """
         if timeline.is_over and not timeline.is_removed and (timeline.read_at or timeline.is_empty):
             return True

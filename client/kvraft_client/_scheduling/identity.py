@@ -79,7 +79,7 @@ def is_chosen(trigger: Any, first: datetime, now: datetime) -> bool:
 def describe(trigger: Any) -> str:
     """Return a description of a trigger that stays the same across process restarts.
 
-    APScheduler derives a default start date from the current time, so such a date is left out.
+    A default start date is left out, because APScheduler derives it from the current time.
     """
     if not recurs(trigger):
         return f"date {trigger.run_date.isoformat()}"

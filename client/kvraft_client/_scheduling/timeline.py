@@ -48,7 +48,9 @@ class Timeline:
     submitted: datetime = LONG_AGO
     """The latest fire time for which the local APScheduler has passed the job to the executor."""
     until: datetime | None = None
-    """The time at which the job was changed, paused or removed. Later fire times are dropped."""
+    """The time at which the job was changed, paused or removed. Fire times of the old schedule
+    after this time are ignored.
+    """
     is_removed: bool = False
     """Whether the application has removed the job."""
     batches: dict[str, Batch] = field(default_factory=dict)
@@ -101,8 +103,8 @@ class Timeline:
         return max(min(self.next, self.read_at + REREAD), self.retry_at)
 
     def follow(self, record: Record, now: datetime) -> bool:
-        """Update the next fire time from the stored record. Return True if the stored state is
-        outdated and must be rewritten.
+        """Update the job's next fire time from its record in the store. Return True if that record
+        is outdated and must be rewritten.
         """
         state, last, last_text = record.state, record.last, record.last_key.text
         if not self.recurs:

@@ -145,7 +145,8 @@ class _Content:
         return sorted(_digest(self.of(each)) for each in items)
 
     def _of_object(self, value: Any) -> Any:
-        # `__class__`, unlike `type`, sees through proxies such as Django's `request.user`.
+        # Use `__class__`, because `type()` would return the class of a proxy, such as Django's lazy
+        # `request.user`.
         return [value.__class__.__name__, self.of(self._state_of(value))]
 
     def _state_of(self, value: Any) -> object:
@@ -181,7 +182,8 @@ class _KeyContent(_Content):
         except TypeError:
             if not is_attribute:
                 raise
-            return value.__class__.__name__  # ignore unpicklable attributes, such as locks
+            # For an attribute that cannot be pickled, such as a lock, hash only its class name.
+            return value.__class__.__name__
         finally:
             self._is_attribute = is_attribute
 

@@ -135,7 +135,7 @@ def check_size(size: int, *, announced: int | None) -> None:
 
 
 class Rules:
-    """The middleware's options, and the request handling that the ASGI and WSGI versions share."""
+    """The idempotency middleware's options and request handling, shared by ASGI and WSGI."""
 
     def __init__(
         self,

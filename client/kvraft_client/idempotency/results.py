@@ -157,7 +157,9 @@ class AnnotatedResults(JsonResults):
             is_type_expected = self._typed or self._is_model
             if done.lacks or (is_type_expected and isinstance(data, dict | list)):
                 return answer_of(marker, replace(done, lacks=_reason(error)))
-            return data  # plain JSON data, or a result that an operator set with `Runs.settle`
+            # Return the data as it is stored: either plain JSON is acceptable here, or an operator
+            # has set the result manually.
+            return data
         has_json_form = not (done.lacks or self._is_typed(value) or ended(done, value).lacks)
         return data if has_json_form else value
 

@@ -10,8 +10,8 @@ from kvraft_client.conditions import Condition
 from kvraft_client.operations import Operation
 
 _LAZY = (Generator, map, filter, chain)
-"""Lazy iterator types. Iterating them runs handler code, so their exceptions count as failures of
-the handler.
+"""Lazy iterator types. If a handler returns such an iterator, iterating it runs the handler's code,
+so an exception during the iteration counts as a failure of the handler.
 """
 
 
@@ -53,7 +53,9 @@ def operations_in(handler: object, result: object) -> list[Operation]:
     except Exception:
         if isinstance(result, _LAZY):
             raise
-        return []  # some iterables cannot be read, such as a closed file or an INSERT's cursor
+        # The result is iterable in name only, such as a closed file or the cursor of an INSERT, so
+        # it contains no operations.
+        return []
     return _flatten(values)
 
 

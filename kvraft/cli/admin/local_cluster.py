@@ -410,7 +410,7 @@ def stop(nodes: list[LocalNode]) -> list[str]:
         while node.pid() == pid:
             if time.monotonic() >= kill_at:
                 _signal(pid, signal.SIGKILL)
-            with contextlib.suppress(ChildProcessError):  # reap the node if it is our child
+            with contextlib.suppress(ChildProcessError):  # reap the node if we started it
                 os.waitpid(pid, os.WNOHANG)
             time.sleep(POLL_S)
         if node.pid() is None:  # keep the pid file if another command has restarted the node
@@ -502,4 +502,4 @@ def _spawn(cluster: LocalCluster, node: LocalNode, extra: Sequence[str]) -> None
                 raise
     except OSError as error:
         raise ClusterError(f"cannot start {node.name}: {error.strerror}") from error
-    process.returncode = 0  # Popen would otherwise warn that the node is still running
+    process.returncode = 0  # stops Popen from warning that the detached node still runs

@@ -190,7 +190,7 @@ def _node_row(node: NodeStatus) -> Sequence[Any]:
 
 
 def _note_cell(node: NodeStatus) -> str | None:
-    """Return why the node does not vote or has no quorum, or None if the node is healthy."""
+    """Return a note if the node is a learner, is not a member yet, or has no quorum."""
     if node.name in node.learners:
         return "no vote yet"
     # A joining node reports no voters and no peers. Older releases report peers but no voters.

@@ -68,7 +68,9 @@ def note_if_earlier(answer: Replayable | Conflict) -> None:
 
 
 def clauses_of(condition: Condition | None) -> list[Clause]:
-    """Return the clauses from left to right, which is how the store numbers them."""
+    """Return a condition's clauses from left to right, the order in which the store numbers
+    them.
+    """
     match condition:
         case Clause():
             return [condition]

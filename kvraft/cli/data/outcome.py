@@ -14,7 +14,7 @@ from kvraft_client.answers import Applied, Fate, Refused
 from kvraft_client.policy.identity import Identity, SessionIdentity
 
 CONDITIONS = frozenset({"CONDITION", "CONFLICT"})
-"""Error reasons that mean that a condition was false."""
+"""The error reasons with which the store rejects a write whose condition is false."""
 
 IdempotencyKey = Annotated[
     str | None, typer.Option(help="The idempotency key that the command used.", metavar="K")

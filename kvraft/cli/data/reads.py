@@ -100,7 +100,7 @@ def list_entries(
             tell_if_old(kv)
         entries = itertools.islice(found, limit)
         if settings.as_json:
-            # Without `value_omitted`, `kvraft import` would load the missing values as empty ones.
+            # Mark omitted values, or `kvraft import` would load them as empty values.
             marked = (replace(each, value_omitted=True) if keys_only else each for each in entries)
             print_json({"entries": [entry_json(entry) for entry in marked]})
         elif keys_only:

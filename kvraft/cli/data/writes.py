@@ -90,7 +90,7 @@ ExpectAbsent = Annotated[
 
 
 class DeletePage(Page):
-    """Parses `--prefix P` as a flag followed by the key, so that `P --prefix` also works."""
+    """The `delete` command, whose `--prefix` flag may be given before or after the prefix."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Split `--prefix=P` into two words before parsing."""

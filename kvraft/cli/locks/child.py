@@ -131,7 +131,7 @@ class Child:
     def _send_to_command(self, number: int) -> None:
         # Avoid `Popen.send_signal`, which may reap the process and so discard its exit status.
         if self._process.returncode is None:
-            with suppress(ProcessLookupError, PermissionError):  # the command may run under `sudo`
+            with suppress(ProcessLookupError, PermissionError):  # EPERM under `sudo`
                 os.kill(self._process.pid, number)
 
 

@@ -66,7 +66,7 @@ def remove_guard(
     fence: Fences = [],  # noqa: B006
     idempotency_key: IdempotencyKey = None,
 ) -> None:
-    """Remove the guard of a prefix. Succeeds even if there is none."""
+    """Stop requiring a lock for writes under a prefix. Succeeds even if none was required."""
     guarded = _guarded(first, prefix)
     with settings.client() as kv:
         known = {guard.prefix for guard in kv.guards()}

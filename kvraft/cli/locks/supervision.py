@@ -36,7 +36,7 @@ def grace_period(grace: float | None, ttl: float) -> float:
         return min(GRACE_S, limit_s)
     if grace <= limit_s:
         return grace
-    if limit_s > 0:  # a TTL of 0 or less is rejected later
+    if limit_s > 0:  # an invalid TTL is reported later, when the lock is requested
         note(
             f"--grace {grace:g} is limited to {limit_s:g} s, half the TTL, because the command "
             f"must exit before the lease can expire: to allow {grace:g} s, use --ttl {2 * grace:g}"

@@ -168,7 +168,7 @@ def _question(identity: "Identity") -> str:
 
 
 def _quoted(key: bytes) -> str:
-    """Quote a key for a shell, escaping bytes that would not survive in a one-line message."""
+    """Quote an idempotency key for a shell. Escape it if it has unprintable characters."""
     text = key.decode(errors="replace")
     if text.encode() == key and text.isprintable() and "  " not in text:
         return shlex.quote(text)

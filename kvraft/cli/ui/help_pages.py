@@ -41,7 +41,7 @@ class Page(TyperCommand):
             formatter.write_text(f"Connection and output (see kvraft --help): {names}")
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
-        """Write the example on one line, so that it can be copied."""
+        """Write the help page's example command on one line, so that it can be copied."""
         del ctx
         formatter.write(f"\n{self.epilog}\n" if self.epilog else "")
 

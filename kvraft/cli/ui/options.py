@@ -82,7 +82,7 @@ class Settings:
 
     @property
     def cluster_options(self) -> str:
-        """The options that select this cluster, for suggested commands in messages."""
+        """The connection options for this cluster, to append to commands that messages suggest."""
         endpoints = self._endpoints()
         given = {
             "endpoints": None if endpoints == DEFAULT_ENDPOINTS else endpoints,
@@ -259,7 +259,7 @@ _CONTEXT = inspect.Parameter("context", inspect.Parameter.KEYWORD_ONLY, annotati
 
 
 class Commands(typer.Typer):
-    """A set of commands: a group if it has a name, otherwise top-level commands."""
+    """A set of CLI commands. In a named set, they become subcommands, as in `kvraft lease list`."""
 
     def __init__(self, **given: Any) -> None:
         super().__init__(**{"cls": Group, "rich_markup_mode": None, **given})
@@ -332,7 +332,7 @@ def _own_parameters(run: _Run, *excluded: str) -> list[inspect.Parameter]:
 
 
 def _with_parameters(command: _Run, parameters: list[inspect.Parameter]) -> _Run:
-    """Set the parameters that typer converts to options."""
+    """Replace a function's signature, from which typer derives the command's options."""
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     command.__annotations__ = {each.name: each.annotation for each in parameters}
     return command

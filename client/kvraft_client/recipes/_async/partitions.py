@@ -25,8 +25,8 @@ class AsyncPartitions:
     """
 
     owned: dict[int, AsyncLock]
-    """This member's locks by partition number. Pass `fence=owned[3]` to every write to partition
-    3.
+    """The locks of the partitions that this member owns, by partition number. Pass a partition's
+    lock as `fence=` to every write to that partition, so that a former owner's writes fail.
     """
 
     def __init__(

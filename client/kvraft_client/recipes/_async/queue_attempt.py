@@ -34,7 +34,9 @@ class AsyncAttempt:
         self._number = earlier + 1
         self._held = layout.held(self._item_id)
         self._attempt_id = uuid4().hex
-        """A random ID, stored in `PREFIX/held/ID` while this attempt owns the item."""
+        """A random ID of this attempt. The store holds the ID in the key `PREFIX/held/ITEM` while
+        this attempt owns the item.
+        """
 
     async def take(self, lease: AsyncLease) -> bool:
         """Take the item under the worker's lease; return False if another worker was faster."""

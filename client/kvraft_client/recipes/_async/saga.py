@@ -97,7 +97,9 @@ class AsyncSaga:
     async def _advance(
         self, number: int, place: str, new: object, effect: Effect | None, *, undoing: bool = False
     ) -> None:
-        """Commit a step's effect with the saga's progress, unless another process already has."""
+        """Commit a step's writes together with the saga's progress, unless another process has
+        already committed that step.
+        """
         effect = effect or Effect()
         here = (json_place(self._key, "/next") == number) & (
             json_place(self._key, "/undoing") == undoing

@@ -18,7 +18,7 @@ PAGE = 100
 """Number of tokens that one request lists or creates."""
 ORDER_MAX = 64
 """Maximum number of tokens in one order. Each token adds two operations and a condition clause to
-the transaction, and a transaction is limited to 256.
+the sale's transaction, which may have at most 256 operations.
 """
 
 

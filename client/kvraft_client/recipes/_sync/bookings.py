@@ -9,7 +9,7 @@ from kvraft_client.requests import as_bytes
 
 PLACES_MAX = 64
 """Maximum number of seats in one order. Each seat adds an operation and a condition clause to the
-transaction, and a transaction is limited to 256.
+booking's transaction, and the store limits the size of a transaction.
 """
 
 
@@ -92,7 +92,9 @@ class Bookings:
         return self._capacity - len(taken)
 
     def _check(self, order: str, places: int) -> bool:
-        """Return whether an order has seats. Raises KeyReused if their number is not `places`."""
+        """Return whether an order already has seats. Raises KeyReused if it has a different number
+        of seats than requested.
+        """
         found = [each.key for each in self._kv.list(self._of(order), keys_only=True)]
         if found and len(found) != places:
             raise KeyReused(
