@@ -53,8 +53,8 @@ def operations_in(handler: object, result: object) -> list[Operation]:
     except Exception:
         if isinstance(result, _LAZY):
             raise
-        # The result is iterable in name only, such as a closed file or the cursor of an INSERT, so
-        # it contains no operations.
+        # Some results fail when iterated, such as a closed file or the cursor of an INSERT. Such a
+        # result contains no operations.
         return []
     return _flatten(values)
 
