@@ -396,7 +396,7 @@ def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
     assert status != 0
     assert FAILED.search(told)[1] == index
     assert f"--before {index} FILE" in told
-    assert f"from {index} on" in site.done(SAVE_BEFORE.replace("1234", index), stopped)
+    assert f"from index {index} on" in site.done(SAVE_BEFORE.replace("1234", index), stopped)
     site.stop("".join(site.nodes))
     for number in "123":
         shutil.rmtree(site.data(number))

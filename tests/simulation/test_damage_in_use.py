@@ -90,12 +90,13 @@ def test_a_follower_gets_a_snapshot_for_entries_that_cannot_be_read(world, damag
         take_snapshot(world, "A")
     (path,) = files(world, "A", WAL)
     damage(world, "A", path)
+    term = world["A"].term
 
     world.restart("C")
 
     world.until(world.converged)
     assert world.leads("A")
-    assert world["A"].term == 2, "it has led all the time"
+    assert world["A"].term == term, "it has led all the time"
     assert warned(world, "A", path) == 1
 
 

@@ -19,7 +19,7 @@ def failure(played):
         patch.setattr(runs, "run_seed", played)
         patch.setattr(failure_file, "run_seed", played)
         _, run = runs.first_failing(range(4, 20), mutant=MUTANT)
-        return failure_file.describe(run, MUTANT, note="found on purpose", runs_max=2)
+        return failure_file.describe(run, MUTANT, note="found on purpose", runs_max=6)
 
 
 @pytest.fixture

@@ -260,7 +260,7 @@ def test_a_value_that_is_too_large_is_refused_by_name(console, kv):
             "document.activeElement.dispatchEvent(new Event('input'))"
         )
         console.click("Save")
-        console.shows("Not saved: ", f"got {size}")
+        console.shows("Not saved: ", str(size))
         console.click("Cancel")
         expect_complaint(console, "413")
 

@@ -312,8 +312,11 @@ def lost_tail_does_not_commit_alone(world: World) -> Findings:
 def a_node_alone_has_what_it_committed(world: World) -> Findings:
     """A node that restarts alone must restore all the state that it had committed."""
     world.boot("A")
-    write_many(world, "A", 17)  # The snapshot covers only some of these writes.
+    write_many(world, "A", 17)
     world.run(0.2)
+    status = world["C"].engine().status
+    while status().snapshot_index == status().applied_index:  # The log must add to the snapshot.
+        write_many(world, "A", 1, pause=0.2)
     expected = world["C"].applied
     world.crash(*world.names)
     world.restart("C")

@@ -161,6 +161,8 @@ def a_disk_that_comes_back_is_a_change_too(world: World) -> Findings:
 @schedule(size=5, settings=REAL)
 def a_disk_comes_back_during_a_change(world: World) -> Findings:
     cluster = _begin(world, "ABCDE")
+    write = world.write("A")  # The leader proposes nothing while a term's first entry is in flight.
+    world.until(lambda: write.acknowledged)
     world.wipe("E")
     world["E"].rejoin = True
     for name in "BC":
