@@ -133,7 +133,7 @@ class ApplyLimits:
 
     state_bytes: int = field(default=0, kw_only=True)
     """Storage quota for all keys and values, enforced by the leader. The value 0 means that the
-    quota comes from the settings of a majority of the members.
+    quota is the median of the voters' `state_mib` settings, by default 512 MiB.
     """
 
     def changed(self, values: Mapping[str, int], version: int) -> "ApplyLimits | str":
@@ -188,7 +188,7 @@ class RequestLimits:
     value_bytes: int = 1 << 20
     """Maximum size of a value. Store larger data elsewhere."""
     request_bytes: int = 3 << 19
-    """Maximum size of a request. The default is the same as etcd's."""
+    """Maximum size of a request, which equals the default of etcd."""
     page_entries: int = 10_000
     """Maximum number of entries in one page of a range read."""
     page_bytes: int = 1 << 20

@@ -112,9 +112,11 @@ def limits() -> Iterator[str]:
         "on a running cluster; see [Setting up nodes](../nodes.md#limits)."
     )
     yield "## Requests"
+    yield "These limits are fixed. The store's size limit is `state_bytes` in the next section."
+    fixed = [row for row in _limit_rows(core_limits.RequestLimits) if "state_bytes" not in row[0]]
     depth = [code("JSON_DEPTH"), str(core_limits.JSON_DEPTH)]
     depth.append(line(definition("kvraft.core.limits.JSON_DEPTH").docstring.value))
-    yield table(["Limit", "Value", "Description"], [*_limit_rows(core_limits.RequestLimits), depth])
+    yield table(["Limit", "Value", "Description"], [*fixed, depth])
     yield "## Replicated state"
     ranges = {
         code(name): " to ".join(_amount(name, each) for each in bounds)
@@ -125,8 +127,8 @@ def limits() -> Iterator[str]:
         ["Limit", "Default", "Allowed range", "Description"],
         ([name, value, ranges.get(name, "fixed"), text] for name, value, text in rows),
     )
-    for title, kind in ("Node", ReplicaLimits), ("API", ServiceLimits), ("HTTP", HttpLimits):
-        yield f"## {title}"
+    for title, kind in ("node", ReplicaLimits), ("API", ServiceLimits), ("HTTP", HttpLimits):
+        yield f"## Internal limits: {title}"
         yield table(["Limit", "Value", "Description"], _limit_rows(kind))
 
 
