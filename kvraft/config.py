@@ -269,8 +269,8 @@ SETTINGS = {each.name: each for each in (
             "Also allow peer connections without TLS, while you switch TLS on or off node by "
             "node."),
     Setting("state_mib", MEBIBYTES,
-            "Soft limit on the total size of keys and values, in MiB. The value on a majority of "
-            "nodes applies, unless the limit state_bytes is set.", default="512"),
+            "Soft limit on the total size of keys and values, in MiB. The median of the voters' "
+            "values applies, unless the limit state_bytes is set.", default="512"),
 )}  # fmt: skip
 
 

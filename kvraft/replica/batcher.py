@@ -333,8 +333,9 @@ class Batcher:
 
     def _propose(self, stamp_ms: int, batch: list[_Waiting], now: float) -> None:
         self.commands += len(batch)
-        if self._nonce is not None:
-            batch, self._nonce = [self._nonce, *batch], None
+        nonce, self._nonce = self._nonce, None
+        if nonce is not None:
+            batch = [nonce, *batch]
         commands = tuple([waiting.command for waiting in batch])
         encoded = [waiting.encoded for waiting in batch]
         payload = assemble_entry(stamp_ms, encoded, rebinds=rebinds(commands))
@@ -345,6 +346,8 @@ class Batcher:
 
         def done(outcome: Applied | Failure) -> None:
             self._in_flight = [other for other in self._in_flight if other is not flight]
+            if nonce is not None and outcome is Failure.NO_QUORUM:  # the entry was not appended
+                self._nonce = nonce
             if self._first or self._queue:  # more commands are queued, and may be ready to propose
                 if self._may_gather:  # a queued lock request is urgent if its lock is now free
                     self._may_gather = all(

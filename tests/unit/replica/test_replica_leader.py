@@ -2,6 +2,7 @@
 
 from kvraft.consensus.interface import Failure, NotHandedOver
 from kvraft.core.commands import (
+    Attach,
     CompareAndSet,
     Delete,
     DeleteRange,
@@ -13,6 +14,7 @@ from kvraft.core.commands import (
     Put,
     Reason,
     Request,
+    decode_entry,
 )
 from kvraft.core.limits import RequestLimits
 from kvraft.core.results import CasResult, PutResult, Refused, Replayed
@@ -351,3 +353,18 @@ def test_a_failed_proposal_is_forgotten(rig):
     assert rig.replica._batcher.known(payload)
     rig.consensus.fail(Failure.LEADERSHIP_LOST)
     assert rig.replica._batcher.known(payload) is None
+
+
+def test_the_first_appended_entry_of_a_term_starts_with_the_boot_id(rig):
+    def propose():
+        rig.submit(Put(b"k", b"v"))
+        rig.tick()
+        return decode_entry(rig.consensus.proposed[-1][0]).commands
+
+    with_nonce = (Attach((rig.consensus.known["n1"].boot_id,)), Put(b"k", b"v"))
+
+    assert propose() == with_nonce
+    rig.consensus.fail(Failure.NO_QUORUM)
+    assert propose() == with_nonce
+    rig.consensus.commit()
+    assert propose() == (Put(b"k", b"v"),)
